@@ -1,12 +1,13 @@
-//! The log on disk alone: what it costs beyond the disk itself, and how long it takes to open.
+//! Benchmarks the on-disk log in isolation: its overhead over the raw disk, and how long it takes to open.
 //!
-//! A batch is staged and synced; in turn with it, as many bytes are written and flushed in a file that was written
-//! before: the least that any log can do. The median ratio of the two is the result, since a disk has no speed of its
-//! own on a shared machine. Opening is measured in a process of its own, over a log whose writer was killed: a million
-//! entries of one group, and a gigabyte of ten thousand groups. That alone is what the argument `open` measures.
+//! Each round stages and syncs a batch, interleaved with a write and fsync of the same number of bytes to a
+//! prewritten file, which is the minimum that any log must do. The result is the median ratio of the two,
+//! because absolute disk speed is meaningless on a shared machine. Opening is measured in a separate process,
+//! on logs whose writer was killed: one with a million entries in one group, and one with a gigabyte across
+//! ten thousand groups. The argument `open` runs only the last measurement.
 //!
-//! Run it with `cargo bench -p quorate-benches --bench disk_log`. `QUORATE_BENCH_DIRECTORY` says on which disk; the
-//! default is the build directory's.
+//! Run with `cargo bench -p quorate-benches --bench disk_log`. `QUORATE_BENCH_DIRECTORY` selects the disk.
+//! The default is the build directory.
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a program that measures and prints")]
 
 use std::{
@@ -61,7 +62,7 @@ fn compare_and_reopen() {
     fs::remove_dir_all(&directory).unwrap();
 }
 
-/// Only the log of many groups, which says more of the code and less of the disk.
+/// Measures only opening the multi-group log, which depends more on the code than on the disk.
 fn open_only() {
     let directory = benchmark_directory();
     measure_reopening(&directory, ["write-groups-and-die", "reopen-groups"]);
@@ -78,7 +79,7 @@ fn compare(directory: &Path, batch: u64, rounds: u64) {
         let ready = ready(round * batch + 1, batch);
         let time_log = |log: &mut DiskStorage| time(|| log.write(&ready).unwrap());
         let time_raw = |raw: &mut RawFile| time(|| raw.write(bytes).unwrap());
-        // First one, then the other first, so that neither always follows the other's flush.
+        // Alternate the order, so that neither always runs right after the other's fsync.
         if round % 2 == 0 {
             log_times.push(time_log(&mut log));
             raw_times.push(time_raw(&mut raw));
@@ -87,7 +88,7 @@ fn compare(directory: &Path, batch: u64, rounds: u64) {
             log_times.push(time_log(&mut log));
         }
     }
-    // Of each pair, since what else the machine does changes from one second to the next.
+    // Compute a ratio per pair, because the machine's background load varies from second to second.
     let pairs = raw_times.iter().zip(&log_times).map(|(raw, log)| raw.as_secs_f64() / log.as_secs_f64());
     let mut ratios: Vec<_> = pairs.collect();
     ratios.sort_by(f64::total_cmp);
@@ -121,7 +122,7 @@ fn measure_reopening(directory: &Path, [write, reopen]: [&str; 2]) {
     let program = std::env::current_exe().unwrap();
     let run = |what: &str| Command::new(&program).arg(what).arg(directory).status().unwrap();
     assert!(run(write).success());
-    // Once with what the kill has left, and once more.
+    // Open the log as the killed writer left it, then a second time.
     for _ in 0..2 {
         assert!(run(reopen).success());
     }
@@ -133,7 +134,7 @@ fn write_and_die(directory: &Path) {
     for first in (1..REOPENED_ENTRIES).step_by(usize::try_from(BATCH).unwrap()) {
         log.write(&ready(first, BATCH)).unwrap();
     }
-    // Without closing the log.
+    // Exit without closing the log.
     std::process::exit(0);
 }
 
@@ -147,7 +148,7 @@ fn reopen(directory: &Path) {
         "opening {REOPENED_ENTRIES} entries: {cpu:.2} s of CPU, {:.2} s in all, {resident} MB resident",
         wall.as_secs_f64()
     );
-    // Without closing the log, so that the next finds the same.
+    // Exit without closing the log, so that the next run finds it in the same state.
     std::process::exit(0);
 }
 
@@ -159,7 +160,7 @@ fn open_groups(directory: &Path) -> (DiskLog, Vec<DiskStorage>) {
     (log, groups)
 }
 
-/// About a gigabyte: entries of all groups by turns.
+/// Writes about a gigabyte of entries, interleaved across all groups.
 fn write_groups_and_die(directory: &Path) {
     const BATCH: u64 = 8;
     let (_log, mut groups) = open_groups(directory);
@@ -187,7 +188,8 @@ fn reopen_groups(directory: &Path) {
     std::process::exit(0);
 }
 
-/// What this thread has used, in user and kernel mode; by the scheduler's clock, which does not count in ticks.
+/// Returns this thread's user and kernel CPU time. Uses the scheduler's clock, which is finer than clock
+/// ticks.
 fn cpu_seconds() -> f64 {
     let statistics = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     statistics.split(' ').next().unwrap().parse::<f64>().unwrap() / 1e9

@@ -1,7 +1,7 @@
-//! Sends one request to the servers of `kv_server`.
+//! Sends a single request to a `kv_server` cluster.
 //!
 //! `cargo run --example kv_client -- --servers 127.0.0.1:7001,127.0.0.1:7002 put color red`
-#![expect(clippy::print_stdout, reason = "the user reads it")]
+#![expect(clippy::print_stdout, reason = "the client prints the response")]
 
 use std::{error::Error, path::PathBuf};
 
@@ -9,16 +9,16 @@ use clap::{Parser, Subcommand};
 use quorate::{Client, Consistency};
 use quorate_examples::kv_store::{Command, Query, Store};
 
-/// Sends one request to the servers of `kv_server`.
+/// Sends a single request to a `kv_server` cluster.
 #[derive(Parser)]
 struct Arguments {
-    /// Some servers of the cluster. One of them must be running.
+    /// Addresses of one or more servers in the cluster. At least one must be running.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     servers: Vec<String>,
-    /// A file with the secret of the cluster, if it has one.
+    /// File containing the cluster secret, if the cluster uses one.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
-    /// Read the copy of one server. The answer may be outdated, but this works even if most servers are down.
+    /// Read from a single server's replica. The answer may be stale, but no quorum is needed.
     #[arg(long)]
     local: bool,
     #[command(subcommand)]

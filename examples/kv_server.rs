@@ -1,4 +1,4 @@
-//! A server of a replicated key-value store. `examples/README.md` shows how to start three of them.
+//! A replicated key-value server. `examples/README.md` shows how to start a cluster of three.
 
 use std::{error::Error, path::PathBuf};
 
@@ -9,31 +9,31 @@ use quorate::{
 };
 use quorate_examples::kv_store::Store;
 
-/// A server of a replicated key-value store.
+/// A replicated key-value server.
 #[derive(Parser)]
 struct Arguments {
-    /// The directory for the data of this server. Each server needs a different one.
+    /// Data directory. Each server needs its own.
     #[arg(long)]
     data: PathBuf,
-    /// The address at which clients and the other servers reach this one.
+    /// Address at which clients and other servers reach this server.
     #[arg(long, value_name = "HOST:PORT")]
     listen: String,
-    /// The addresses of all servers of a new cluster, including this one. Pass the same list to each of them.
+    /// Addresses of all initial members of a new cluster, including this server. Pass the same list to each.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', group = "others")]
     cluster: Vec<String>,
-    /// The address of any server of an existing cluster, to join that cluster.
+    /// Join an existing cluster, given the address of any of its servers.
     #[arg(long, value_name = "HOST:PORT", group = "others")]
     join: Option<String>,
-    /// Join without a vote: as a read replica, or to replace another server with `quorate replace`.
+    /// Join as a non-voting member, to act as a read replica or to replace a server with `quorate replace`.
     #[arg(long, requires = "others")]
     learner: bool,
-    /// Replace the server that had this address, because its data are lost.
+    /// Replace the server that previously had this address and lost its data.
     #[arg(long, requires = "others")]
     take_over: bool,
-    /// A file with the secret of the cluster. Needed if the servers run on several machines.
+    /// File containing the cluster secret. Required if the servers run on different machines.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
-    /// The address of a dashboard, a web page that shows the cluster, such as 127.0.0.1:8080.
+    /// Serve a web dashboard of the cluster at this address, such as 127.0.0.1:8080.
     #[arg(long, value_name = "HOST:PORT")]
     dashboard: Option<String>,
 }

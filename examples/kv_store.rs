@@ -1,10 +1,8 @@
-//! The replicated state of `kv_server`: a key-value store for text, for example for sessions, caches and
-//! settings.
+//! The `kv_server` state machine: a string key-value store for data such as sessions, caches and settings.
 //!
-//! The difficult part are keys that expire. If each server deleted them by its own clock, the states would
-//! diverge. For example, a key that is set again at that moment would be lost on some servers. So the time is
-//! part of the log ([`Replicated::advance_time`]), and a deadline only deletes the value for which it was
-//! set.
+//! The hard part is key expiration. If each server expired keys by its own clock, the replicas would diverge:
+//! a key overwritten just as it expires could be lost on some servers. Time is therefore replicated through
+//! the log ([`Replicated::advance_time`]), and a deadline deletes only the value it was set for.
 #![expect(missing_docs, reason = "keys and values need no explanation")]
 
 use std::{
@@ -18,16 +16,16 @@ use quorate::Replicated;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
-/// Keys and their values.
+/// A key-value store with optional key expiration.
 ///
-/// The maps are persistent: a clone shares its data with the original, so a snapshot of a large store is
+/// The maps are persistent data structures: clones share data, so taking a snapshot of a large store is
 /// cheap.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
     entries: RedBlackTreeMapSync<String, Entry>,
-    /// The times at which keys expire, the earliest first.
+    /// Key expiration times, earliest first.
     deadlines: RedBlackTreeSetSync<(Duration, String)>,
-    /// The time of the log.
+    /// Current log time.
     now: Duration,
 }
 
@@ -37,26 +35,26 @@ struct Entry {
     expires: Option<Duration>,
 }
 
-/// The queries of clients, which are not written to the log. `kv_client` has the same ones on its command line.
+/// Read-only requests, which are not written to the log. They double as `kv_client` subcommands.
 #[derive(Clone, Debug, Serialize, Deserialize, Subcommand)]
 pub enum Query {
     /// Show the value of a key.
     Get { key: String },
-    /// Show all keys that begin with PREFIX, and their values.
+    /// Show all keys that start with PREFIX, and their values.
     List {
         #[arg(default_value = "")]
         prefix: String,
     },
 }
 
-/// The commands of clients. `kv_client` has the same ones on its command line.
+/// Requests that modify the store. They double as `kv_client` subcommands.
 #[derive(Clone, Debug, Serialize, Deserialize, Subcommand)]
 pub enum Command {
     /// Set a key.
     Put {
         key: String,
         value: String,
-        /// Delete the key after this number of seconds, unless it is set again before.
+        /// Delete the key after this many seconds, unless it is overwritten first.
         #[arg(long, value_name = "SECONDS")]
         expires: Option<u64>,
     },
@@ -103,7 +101,9 @@ impl Replicated for Store {
                 }
                 self.put(key, value, None);
             }
-            Command::Delete { key } => drop(self.entries.remove_mut(&key)),
+            Command::Delete { key } => {
+                self.entries.remove_mut(&key);
+            }
         }
         Reply::Done
     }
@@ -113,7 +113,7 @@ impl Replicated for Store {
         while let Some(deadline) = self.deadlines.first().filter(|(time, _)| *time <= self.now).cloned() {
             self.deadlines.remove_mut(&deadline);
             let (time, key) = deadline;
-            // The key may have been set again since then.
+            // The key may have been overwritten since this deadline was set.
             if self.entries.get(&key).is_some_and(|entry| entry.expires == Some(time)) {
                 self.entries.remove_mut(&key);
             }
@@ -166,8 +166,8 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("done"),
-            Self::NotSwapped(Some(value)) => write!(f, "not done: the value is {value}"),
-            Self::NotSwapped(None) => f.write_str("not done: there is no such key"),
+            Self::NotSwapped(Some(value)) => write!(f, "not swapped: current value is {value}"),
+            Self::NotSwapped(None) => f.write_str("not swapped: no such key"),
         }
     }
 }
@@ -178,12 +178,14 @@ mod tests {
 
     fn store(entries: &[(&str, &str)]) -> Store {
         let mut store = Store::default();
-        entries.iter().for_each(|(key, value)| store.put((*key).to_owned(), (*value).to_owned(), None));
+        for (key, value) in entries {
+            store.put((*key).to_owned(), (*value).to_owned(), None);
+        }
         store
     }
 
     #[test]
-    fn swap_sets_a_key_only_if_its_value_is_the_expected_one() {
+    fn swap_requires_expected_value() {
         let mut store = store(&[("color", "red")]);
         let mut swap = |key: &str, old: Option<&str>| {
             store.apply(Command::Swap { key: key.into(), value: "blue".into(), old: old.map(Into::into) })
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_expires_unless_it_is_set_again() {
+    fn key_expires_unless_overwritten() {
         let mut store = store(&[("kept", "red")]);
         let second = Duration::from_secs(1);
         for key in ["gone", "renewed", "settled"] {
@@ -213,10 +215,10 @@ mod tests {
     }
 
     #[test]
-    fn a_list_contains_the_keys_with_the_prefix() {
+    fn list_filters_by_prefix() {
         let store = store(&[("a", "1"), ("ab", "2"), ("abc", "3"), ("b", "4")]);
         let Answer::Entries(entries) = store.query(Query::List { prefix: "ab".into() }) else {
-            panic!("no list")
+            panic!("expected a list of entries")
         };
         assert_eq!(entries, [("ab".into(), "2".into()), ("abc".into(), "3".into())]);
     }

@@ -1,11 +1,11 @@
-//! Code that several examples share.
+//! Code shared by several examples.
 
 pub mod kv_store;
 pub mod load;
 
 use quorate::{ServerBuilder, state::State};
 
-/// Makes a server stop without transferring its leadership, so that the others react as if it had been killed.
+/// Disables leadership transfer on shutdown, so that stopping a server looks like a crash to its peers.
 pub fn without_leadership_transfer<S: State>(builder: ServerBuilder<S>) -> ServerBuilder<S> {
     builder.configure(|config| config.node.stop_transfer_ticks = 0)
 }

@@ -1,5 +1,4 @@
-//! Clients that continuously use a key-value store, to show how they are affected when a server fails or data
-//! move.
+//! A load generator for the key-value store. Shows how server failures and data migration affect clients.
 
 use std::{
     error::Error,
@@ -13,24 +12,24 @@ use quorate::client::CallError;
 
 use crate::kv_store::{Command, Reply};
 
-/// The results of the clients since [`watch`](Self::watch) last printed them.
+/// Client statistics collected since the last call to [`watch`](Self::watch).
 #[derive(Default)]
 pub struct Load {
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
     requests: AtomicU64,
     slowest_ms: AtomicU64,
 }
 
 impl Load {
-    /// Runs `scenes` while clients use the store, each in its own thread. `connect` returns a function with
-    /// which a client sends a command for a key.
+    /// Runs `scenario` while `clients` threads write to the store. Each thread calls `connect` to get a
+    /// function that sends a command for a given key.
     ///
     /// # Errors
-    /// If a scene or a command fails, or if a write is lost or takes effect twice.
+    /// Fails if the scenario or a command fails, or if a write is lost or applied twice.
     pub fn run<C: FnMut(&str, &Command) -> Result<Reply, CallError>>(
         clients: usize,
         connect: impl Fn() -> C + Sync,
-        scenes: impl FnOnce(&Self) -> Result<(), Box<dyn Error>>,
+        scenario: impl FnOnce(&Self) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
         let load = Self::default();
         let load = &load;
@@ -38,16 +37,16 @@ impl Load {
         thread::scope(|scope| {
             let start = |number| scope.spawn(move || load.count(&format!("client {number}"), connect()));
             let clients: Vec<_> = (0..clients).map(start).collect();
-            let played = scenes(load);
-            load.is_over.store(true, Relaxed);
+            let result = scenario(load);
+            load.is_stopped.store(true, Relaxed);
             for client in clients {
                 client.join().unwrap_or_else(|panic| resume_unwind(panic))?;
             }
-            played
+            result
         })
     }
 
-    /// Increments the number in a key with compare-and-set.
+    /// Repeatedly increments the counter stored at `key`, using compare-and-swap.
     fn count(
         &self,
         key: &str,
@@ -55,30 +54,30 @@ impl Load {
     ) -> Result<(), String> {
         let mut old = None;
         for count in 1_u64.. {
-            if self.is_over.load(Relaxed) {
+            if self.is_stopped.load(Relaxed) {
                 break;
             }
-            let begin = Instant::now();
+            let started = Instant::now();
             let value = count.to_string();
             let swap = Command::Swap { key: key.to_owned(), value: value.clone(), old: old.replace(value) };
             match call(key, &swap) {
                 Ok(Reply::Done) => {}
-                Ok(reply) => return Err(format!("{swap:?} was answered: {reply}")),
-                Err(error) => return Err(format!("{swap:?} has failed: {error}")),
+                Ok(reply) => return Err(format!("unexpected reply to {swap:?}: {reply}")),
+                Err(error) => return Err(format!("{swap:?} failed: {error}")),
             }
-            let took = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let took = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
             self.requests.fetch_add(1, Relaxed);
             self.slowest_ms.fetch_max(took, Relaxed);
         }
         Ok(())
     }
 
-    /// Lets the clients work for this number of seconds, and prints their results.
-    #[expect(clippy::print_stdout, reason = "examples are there to be watched")]
-    pub fn watch(&self, scene: &str, seconds: u64) {
+    /// Lets the clients run for `seconds`, then prints their statistics.
+    #[expect(clippy::print_stdout, reason = "the examples print their progress")]
+    pub fn watch(&self, label: &str, seconds: u64) {
         thread::sleep(Duration::from_secs(seconds));
         let requests = self.requests.swap(0, Relaxed);
         let slowest = self.slowest_ms.swap(0, Relaxed);
-        println!("{scene}\n  {requests} commands. The slowest took {slowest} ms.");
+        println!("{label}\n  {requests} commands. The slowest took {slowest} ms.");
     }
 }

@@ -1,8 +1,8 @@
-//! Three servers with a replicated queue of jobs. The leader is killed, and the others continue.
+//! Three servers replicate a job queue. The leader is killed, and the others keep serving.
 //!
-//! Run it with `cargo run`. It exits by itself. With `-- --keep-running`, the servers keep running
-//! under some load, so that you can try the command `quorate`.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run`. Add `-- --keep-running` to leave the servers running under load, so that you can
+//! try the `quorate` CLI.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::{
     collections::VecDeque,
@@ -48,34 +48,36 @@ impl Replicated for Queue {
 
 const ADDRESSES: [&str; 3] = ["127.0.0.1:7411", "127.0.0.1:7412", "127.0.0.1:7413"];
 
-/// Each server has its own directory and address. In production, it would also have its own machine.
+/// Starts a server with its own data directory and address. In production, it would also have its own
+/// machine.
 fn start(data: &Path, address: &str) -> Result<Server<Queue>, ServerError> {
     Server::builder(data.join(address.replace(':', "-")))
         .listen(address)
         .cluster(ADDRESSES)
-        // A server that stops does not transfer its leadership first, so stopping it is like killing it.
+        // Disable leadership transfer on shutdown, so that stopping a server looks like a crash.
         .configure(|config| config.node.stop_transfer_ticks = 0)
         .start(Queue::default())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let data = tempfile::tempdir()?;
-    // Each server waits for the others, so all three are started at the same time.
+    // Start all three servers concurrently, because each one waits for the others.
     let started = thread::scope(|scope| {
         let starting = ADDRESSES.map(|address| scope.spawn(|| start(data.path(), address)));
         starting.map(|server| server.join().unwrap_or_else(|panic| resume_unwind(panic)))
     });
     let mut servers = started.into_iter().collect::<Result<Vec<_>, _>>()?;
-    println!("Three servers have created a cluster.\n");
+    println!("Three servers form a cluster.\n");
 
     servers[0].call(Command::Add("paint the fence".into()))?;
     servers[1].call(Command::Add("feed the cat".into()))?;
-    println!("The first two servers have added one job each.");
+    println!("The first two servers each add a job.");
     println!("The third server sees both: {:?}\n", servers[2].read(|queue| queue.0.clone())?);
 
     let leads = |server: &Server<Queue>| server.server_status().main.role == ReplicaRole::Leader;
-    let leader = servers.iter().position(leads).ok_or("the leader has changed: run this again")?;
-    println!("Server {} is the leader. It is killed.", leader + 1);
+    let leader =
+        servers.iter().position(leads).ok_or("leader changed unexpectedly; run the example again")?;
+    println!("The leader, server {}, is killed.", leader + 1);
     let killed = Instant::now();
     servers.remove(leader).stop()?;
 
@@ -86,11 +88,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
 
     let restarted = start(data.path(), ADDRESSES[leader])?;
-    println!(
-        "Server {} is started again, and catches up: {:?}",
-        leader + 1,
-        restarted.read(|queue| queue.0.clone())?
-    );
+    println!("Server {} restarts and catches up: {:?}", leader + 1, restarted.read(|queue| queue.0.clone())?);
     if std::env::args().any(|argument| argument == "--keep-running") {
         servers.push(restarted);
         keep_running(&servers)?;
@@ -98,7 +96,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Lets all servers add and take jobs until the user stops the program.
+/// Adds and takes jobs on all servers until the user presses Enter.
 fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
     println!("\nAll servers keep running. Try these commands in another terminal:\n");
     for command in ["status", "members", "transfer n1"] {
@@ -108,7 +106,7 @@ fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
     let is_over = AtomicBool::new(false);
     let work = |server: &Server<Queue>| {
         while !is_over.load(Ordering::Relaxed) {
-            // While there is no leader, a call fails, and the next one may succeed.
+            // Ignore errors: calls fail while there is no leader, but later ones may succeed.
             let _added = server.call(Command::Add("sweep the floor".into()));
             let _taken = server.call(Command::Take);
             thread::sleep(Duration::from_millis(5));

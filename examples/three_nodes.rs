@@ -1,9 +1,11 @@
-//! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and
-//! comes back.
+//! Three nodes that use Quorate's main loop, on-disk log and TCP transport. The leader is stopped and then
+//! restarted.
 //!
-//! It needs the crates `quorate-node`, `quorate-log` and `quorate-tcp`. `docs/guide/nodes.md`
-//! explains it. Run it with `cargo run --example three_nodes`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! The example needs the `quorate-node`, `quorate-log` and `quorate-tcp` crates. See `docs/guide/nodes.md`
+//! for a walkthrough.
+//!
+//! Run it with `cargo run --example three_nodes`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +26,7 @@ use quorate_node::{
 };
 use quorate_tcp::{Identity, Secret, TcpOptions, TcpTransport};
 
-/// The replicated state: a number to which commands add.
+/// The state machine: a counter that each command adds to.
 #[derive(Default)]
 struct Counter {
     total: i64,
@@ -50,7 +52,7 @@ impl StateMachine for Counter {
         self.total
     }
 
-    /// The snapshot replaces the old entries of the log when it is compacted.
+    /// Takes a snapshot, which replaces old entries when the log is compacted.
     fn snapshot(&self) -> WriteSnapshotFn {
         let total = self.total;
         Box::new(move |output| write!(output, "{total}"))
@@ -64,7 +66,7 @@ impl StateMachine for Counter {
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-/// A node and its transport. Usually each is in a process of its own.
+/// A node and its transport. In production, each member usually runs in its own process.
 struct Member {
     node: Node<Counter>,
     transport: TcpTransport,
@@ -84,29 +86,29 @@ fn main() -> Result<()> {
         join(&mut group, id, start(id, &data.join(id.to_string()), &secret)?);
     }
     let leader = wait_for_leader(&group);
-    println!("{leader} leads. 10 through it: the total is {}", add(&group[&leader], 10)?);
+    println!("added 10 via leader {leader}: the total is {}", add(&group[&leader], 10)?);
 
     // You can send commands to any node. Followers forward them to the leader.
     let follower = if leader == VOTERS[0] { VOTERS[1] } else { VOTERS[0] };
-    println!("5 through {follower}, a follower: the total is {}", add(&group[&follower], 5)?);
+    println!("added 5 via follower {follower}: the total is {}", add(&group[&follower], 5)?);
 
-    // Two of three nodes are a majority. They have a new leader, and no committed command is lost.
+    // The two remaining nodes form a majority, so they elect a new leader and lose no committed command.
     group.remove(&leader);
     let next = wait_for_leader(&group);
-    println!("{leader} is stopped, and {next} leads. 1 more: the total is {}", add(&group[&next], 1)?);
+    println!("stopped {leader}, added 1 via new leader {next}: the total is {}", add(&group[&next], 1)?);
 
-    // The node begins with an empty state. It applies its log again, and then gets what it has missed.
+    // The node restarts with an empty state machine, replays its log, and then catches up.
     join(&mut group, leader, start(leader, &data.join(leader.to_string()), &secret)?);
     // A query is not written to the log, but is still linearizable on every node.
     let total = group[&leader].node.handle().query(()).wait(TIMEOUT)?.applied().ok_or("no leader")?;
-    println!("{leader} is started again, and answers: {total}");
+    println!("restarted {leader} and queried it: the total is {total}");
     assert_eq!(total, 16);
 
     drop(group);
     Ok(fs::remove_dir_all(data)?)
 }
 
-/// Starts a node from its directory. If that is empty, the node is a new voter.
+/// Starts a node from its data directory. If the directory is empty, the node starts as a new voter.
 fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let logger = logging::to_stderr(logging::Level::Error);
     let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
@@ -114,7 +116,7 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let storage = log.group(GroupId::DEFAULT, id, Membership::of_voters(VOTERS))?;
 
     let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
-    // Port 0 means any free port. A real node needs a port that its peers know.
+    // Port 0 picks any free port. In production, use a port that the peers know.
     let address = "127.0.0.1:0";
     let options = TcpOptions {
         address: Some(address.into()),
@@ -127,12 +129,12 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let config = Config::with_random_seed(id);
     let node =
         Node::start(config, Options::default(), Counter::default(), storage, transport.sender(), logger)?;
-    // From now on, the node receives messages.
+    // Start delivering incoming messages to the node.
     transport.attach(node.handle());
     Ok(Member { node, transport })
 }
 
-/// Tells a member the addresses of the others, and them its own.
+/// Adds a member to `group` and exchanges addresses between it and the other members.
 fn join(group: &mut Group, id: NodeId, member: Member) {
     for (other_id, other) in group.iter() {
         member.transport.set_peer(*other_id, other.transport.local_address().to_string());
@@ -141,7 +143,7 @@ fn join(group: &mut Group, id: NodeId, member: Member) {
     group.insert(id, member);
 }
 
-/// Waits until there is a leader, and all nodes know it.
+/// Waits until all nodes agree on a leader.
 fn wait_for_leader(group: &Group) -> NodeId {
     loop {
         let cores: Vec<_> = group.values().map(|member| member.node.handle().status().core).collect();
@@ -155,12 +157,12 @@ fn wait_for_leader(group: &Group) -> NodeId {
     }
 }
 
-/// Adds to the total through a member, and returns the new total.
+/// Proposes adding `amount` via `member`, and returns the new total.
 fn add(member: &Member, amount: i64) -> Result<i64> {
     loop {
         match member.node.handle().propose(amount.to_string()).wait(TIMEOUT)? {
             Outcome::Applied(total) => return total.ok_or_else(|| "the total is out of range".into()),
-            // The command certainly had no effect, so it is safe to retry it when there is a new leader.
+            // The command definitely had no effect, so it is safe to retry once there is a new leader.
             Outcome::Rejected(rejection) => println!("  {rejection}"),
             // The command may have taken effect, so a retry could add the amount twice. A `Server` retries
             // safely.

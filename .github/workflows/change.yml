@@ -21,6 +21,19 @@ jobs:
       - run: .ci/prepare-ubuntu
       - run: .ci/run
 
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup default stable
+      - run: cargo run
+      - run: cargo test --no-fail-fast
+
   portability:
     strategy:
       fail-fast: false
@@ -28,8 +41,8 @@ jobs:
         include:
           - { check: msrv, runner: ubuntu-latest }
           - { check: wasm, runner: ubuntu-latest }
-          - { check: windows, runner: ubuntu-latest }
-          # The build script of `ring` needs a C compiler for macOS.
+          # The build script of `ring` needs a C compiler for the target.
+          - { check: windows, runner: windows-latest }
           - { check: macos, runner: macos-latest }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
@@ -37,3 +50,4 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup default stable
       - run: .ci/portability ${{ matrix.check }}
+        shell: bash

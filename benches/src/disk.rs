@@ -1,4 +1,5 @@
-//! The log on disk. For comparison, a plain file to which the same number of bytes is written and flushed.
+//! Benchmark helpers for the on-disk log, and a plain-file baseline that writes and fsyncs the same number of
+//! bytes.
 
 use std::{
     fs::{self, File},
@@ -84,7 +85,7 @@ impl RawFile {
         Ok(Self { file, offset: 0, buffer: Vec::new() })
     }
 
-    /// Writes so many bytes after those of the last call, and waits until they are on the disk.
+    /// Writes `bytes` bytes after the previous write and fsyncs them.
     ///
     /// # Errors
     /// Returns the error of the file system.

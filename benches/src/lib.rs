@@ -1,4 +1,4 @@
-//! The code that the benchmarks of the runtime measure, and the tools for it. The comparison in `peers` uses it too.
+//! Workloads and helpers for the runtime benchmarks. Also used by the comparisons in `peers`.
 
 pub mod disk;
 

@@ -1,4 +1,4 @@
-//! The workload with many groups.
+//! Tests the multi-group workload.
 
 use quorate_core_benches::{
     groups::Groups,
@@ -6,7 +6,7 @@ use quorate_core_benches::{
 };
 
 #[test]
-fn each_batch_goes_to_another_group() {
+fn batches_rotate_across_groups() {
     let mut groups = Groups::new(3, || Cluster::new(3)).unwrap();
     for _ in 0..6 {
         groups.commit(2, b"four").unwrap();

@@ -1,5 +1,5 @@
-//! The memory that a replica needs while its group is quiesced. A server may have tens of thousands of them.
-//! A replica whose group was removed must return its memory.
+//! Checks the memory usage of a quiesced replica, of which a server may have tens of thousands. Also checks
+//! that removing a group frees its replicas' memory.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of a test fail by a panic too")]
 
@@ -65,7 +65,7 @@ impl Replicated for Empty {
 }
 
 #[test]
-fn a_quiesced_replica_needs_little_memory() {
+fn quiesced_replica_needs_little_memory() {
     let _measuring = MEASURING.lock();
     let directory = tempfile::tempdir().unwrap();
     let servers = start_servers(directory.path());

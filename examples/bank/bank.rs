@@ -1,18 +1,17 @@
-//! The replicated state: accounts, and cheques that nobody has cashed yet.
+//! The bank's state machine: accounts and outstanding cheques.
 
 use std::collections::BTreeSet;
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
-/// The number of accounts.
 pub(crate) const ACCOUNTS: usize = 5;
 
-/// A bank. To move money, a client writes a cheque on one account, and cashes it to another.
+/// A bank. To move money, a client draws a cheque on one account and deposits it into another.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Bank {
     accounts: [u64; ACCOUNTS],
-    /// The cheques that nobody has cashed yet.
+    /// Cheques that have not been cashed yet.
     pub(crate) cheques: BTreeSet<Cheque>,
     pub(crate) last_number: u64,
 }
@@ -25,15 +24,15 @@ pub(crate) struct Cheque {
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Takes money from an account. The reply is a cheque, unless there is not enough money on the account.
+    /// Withdraws money from an account. Replies with a cheque unless the account has insufficient funds.
     Write { account: usize, amount: u64 },
-    /// Pays a cheque into an account, but only once.
+    /// Deposits a cheque into an account. Has no effect if the cheque was already cashed.
     Cash { cheque: Cheque, account: usize },
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Query {
-    /// Finds the oldest cheque that nobody has cashed.
+    /// Returns the oldest outstanding cheque.
     Oldest,
 }
 
@@ -48,7 +47,7 @@ impl Bank {
         Self { accounts: [100; ACCOUNTS], cheques: BTreeSet::new(), last_number: 0 }
     }
 
-    /// The money on all accounts and in all cheques. It must never change.
+    /// Returns the sum of all balances and outstanding cheques, which must never change.
     pub(crate) fn total(&self) -> u64 {
         self.accounts.iter().chain(self.cheques.iter().map(|cheque| &cheque.amount)).sum()
     }

@@ -1,4 +1,4 @@
-//! Typical bugs of a replicated state.
+//! Common bugs in replicated state machines.
 
 use std::{
     borrow::Borrow,
@@ -14,17 +14,17 @@ use crate::bank::{Bank, Cheque, Command, Query, Reply};
 /// A bug that the simulator must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
 pub(crate) enum Bug {
-    /// A cheque can be cashed twice, by two clients or by one that tries again.
+    /// A cheque can be cashed twice, by two clients or by one client that retries.
     Twice,
-    /// The bank knows which cheques were cashed, but its snapshots do not.
+    /// The set of cashed cheques is missing from snapshots.
     Snapshot,
-    /// Which cheque a query finds depends on the order of a `HashSet`.
+    /// A query's answer depends on the iteration order of a `HashSet`.
     Order,
-    /// The number of a cheque comes from the server's clock.
+    /// Cheque numbers come from the server's clock.
     Clock,
 }
 
-/// A bank with a bug.
+/// A bank with an injected bug.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Flawed {
     bank: Bank,

@@ -1,4 +1,4 @@
-//! What the customers of the bank do, and the invariant that the simulator checks.
+//! The bank's client workload and the invariant that the simulator checks.
 
 use std::borrow::Borrow;
 
@@ -10,7 +10,7 @@ use quorate_simulator::{
 
 use crate::bank::{ACCOUNTS, Bank, Cheque, Command, Query, Reply};
 
-/// The bank, or a bank with a bug.
+/// [`Bank`], or a variant with an injected bug.
 pub(crate) trait AnyBank:
     Replicated<Command = Command, Reply = Reply, Query = Query, Answer = Option<Cheque>> + Borrow<Bank>
 {
@@ -21,15 +21,15 @@ impl<B: Replicated<Command = Command, Reply = Reply, Query = Query, Answer = Opt
 {
 }
 
-/// Moves money from one account to another. A real program would pass its `Client` to this function.
+/// Moves money from one account to another. A real application would pass its `Client` to this function.
 fn pay<B: AnyBank>(bank: &impl GroupApi<B>, from: usize, to: usize, amount: u64) -> Result<(), CallError> {
     let Reply::Cheque(cheque) = bank.call(Command::Write { account: from, amount })? else { return Ok(()) };
-    // After an error, the cheque may have been cashed. Then the next attempt must have no effect.
+    // A failed call may still have cashed the cheque, so `Cash` must be idempotent for the retry to be safe.
     while bank.call(Command::Cash { cheque, account: to }).is_err() {}
     Ok(())
 }
 
-/// Cashes a cheque that nobody has cashed yet, such as one whose reply was lost.
+/// Cashes an outstanding cheque, such as one that was issued in a reply that got lost.
 fn collect<B: AnyBank>(bank: &impl GroupApi<B>, account: usize) -> Result<(), CallError> {
     if let Some(cheque) = bank.query(Query::Oldest)? {
         bank.call(Command::Cash { cheque, account })?;
@@ -37,7 +37,7 @@ fn collect<B: AnyBank>(bank: &impl GroupApi<B>, account: usize) -> Result<(), Ca
     Ok(())
 }
 
-/// The customers of a bank.
+/// A workload that simulates the bank's customers.
 pub(crate) struct Customers<B>(pub(crate) B);
 
 impl<B: AnyBank> TypedWorkload for Customers<B> {
@@ -57,10 +57,11 @@ impl<B: AnyBank> TypedWorkload for Customers<B> {
         Ok(())
     }
 
-    /// The simulator calls this for the state of each server after every change.
+    /// Checks that the total is unchanged. The simulator calls this on each server's state after every
+    /// change.
     fn check(&self, bank: &B) -> Result<(), String> {
         let total = bank.borrow().total();
         let before = Bank::new().total();
-        if total == before { Ok(()) } else { Err(format!("there is {total} in all, and there was {before}")) }
+        if total == before { Ok(()) } else { Err(format!("total is {total}, expected {before}")) }
     }
 }

@@ -1,9 +1,10 @@
 //! A replicated bank, and a simulation that checks that it never loses money.
 //!
-//! Run it with `cargo run --release --example bank --features simulation`: this simulates many clusters with
-//! crashes, network partitions and disk errors. The result is the same in every run. With `-- --bug`, the
-//! bank has a bug. The program then prints the shortest story that it has found, and a command that repeats it.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --release --example bank --features simulation`. It simulates many clusters with
+//! crashes, network partitions and disk errors, and the result is deterministic. Add `-- --bug` to inject a
+//! bug into the bank. The program then prints the shortest failing scenario it found and a command to
+//! reproduce it.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod bank;
 mod bugs;
@@ -26,13 +27,13 @@ use clients::Customers;
 /// Tests a replicated bank in simulated clusters.
 #[derive(Parser)]
 struct Arguments {
-    /// The number of simulated clusters.
+    /// Number of clusters to simulate.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// Adds a bug.
+    /// Inject a bug.
     #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "twice")]
     bug: Option<Bug>,
-    /// Writes an HTML page to this file, which shows everything that happens in the first cluster.
+    /// Write an HTML trace of the first cluster to this file.
     #[arg(long)]
     page: Option<PathBuf>,
 }
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
     let Arguments { seeds, bug, page } = Arguments::parse();
     if let Some(path) = page {
         if let Err(error) = fs::write(&path, page_of(1, bug)) {
-            println!("{} cannot be written: {error}", path.display());
+            println!("cannot write {}: {error}", path.display());
             return ExitCode::FAILURE;
         }
         println!("Open this page in a browser: {}", path.display());
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
         Ok(checked) => {
             println!("{checked}, with these events:");
             println!("{:>9} crashes", checked.counts.executed("Fault Crash"));
-            println!("{:>9} servers cut off", checked.counts.executed("Fault Isolate"));
+            println!("{:>9} servers isolated", checked.counts.executed("Fault Isolate"));
             for count in [Count::Leaders, Count::CommandsUnknown] {
                 println!("{:>9} {}", checked.counts.of(count), count.name());
             }
@@ -64,7 +65,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A bank with its clients.
+/// Returns the bank workload, optionally with an injected bug.
 fn workload(bug: Option<Bug>) -> Typed {
     match bug {
         None => typed(Customers(Bank::new())),
@@ -72,7 +73,7 @@ fn workload(bug: Option<Bug>) -> Typed {
     }
 }
 
-/// Three servers and three clients, with faults for five seconds.
+/// Configures three servers, three clients and five seconds of fault injection.
 fn small(simulation: Simulation) -> Simulation {
     simulation.nodes(3).clients(3).fault_phase(Duration::from_secs(5))
 }
@@ -82,7 +83,7 @@ fn check(seeds: u64, bug: Option<Bug>) -> Result<CheckSummary, Box<Failure>> {
     Simulation::try_check(1..=seeds, small, || workload(bug))
 }
 
-/// Returns an HTML page that shows everything that happens with this seed.
+/// Returns an HTML trace of the simulation for `seed`.
 fn page_of(seed: u64, bug: Option<Bug>) -> String {
     let plan = small(Simulation::new(seed)).to_plan();
     trace::html(&plan, &run(plan.clone(), workload(bug), true))

@@ -6,8 +6,8 @@ use crate::{Bug, check, page_of, small, workload};
 
 #[test]
 fn correct_bank_preserves_the_total_balance() {
-    let checked = check(4, None).expect("nothing is wrong with it");
-    // The simulations must have caused enough faults and requests.
+    let checked = check(4, None).expect("the correct bank should pass");
+    // Make sure that the simulations exercised enough faults and requests.
     assert!(checked.counts.faults() > 5 && checked.requests > 300, "{checked}");
 }
 
@@ -21,22 +21,22 @@ fn total_balance_is_preserved_with_restores_and_extreme_arguments() {
 }
 
 #[test]
-fn a_planted_bug_is_found_and_explained() {
-    let failure = check(50, Some(Bug::Twice)).expect_err("it is wrong");
+fn injected_bug_is_found_and_reported() {
+    let failure = check(50, Some(Bug::Twice)).expect_err("the bug should be detected");
     assert_eq!(failure.violation.guarantee, "the workload's invariant", "{failure}");
-    assert!(failure.violation.message.contains("there was 500"), "{failure}");
+    assert!(failure.violation.message.contains("expected 500"), "{failure}");
     for words in [r#"calls {"Cash""#, "the failing step", "before:", "no fault is needed", "QUORATE_SEED="] {
         assert!(failure.to_string().contains(words), "{words} is missing: {failure}");
     }
-    let directory = failure.directory.expect("the build directory can be written");
+    let directory = failure.directory.expect("the build directory should be writable");
     for name in ["plan.json", "original.json", "trace.html", "trace.txt"] {
         assert!(directory.join(name).exists(), "{name} is missing");
     }
 }
 
-/// The first line of the report of each bug. A `…` stands for what depends on the run.
+/// The expected first line of each bug's report. `…` matches text that varies between runs.
 const REPORTS: [(Bug, &str); 4] = [
-    (Bug::Twice, "the workload's invariant is violated at … s: there is … in all, and there was 500 (on n…)"),
+    (Bug::Twice, "the workload's invariant is violated at … s: total is …, expected 500 (on n…)"),
     (
         Bug::Snapshot,
         "completeness of snapshots is violated at … s: something is missing from snapshots, such as a field with \
@@ -48,7 +48,8 @@ const REPORTS: [(Bug, &str); 4] = [
         "determinism is violated at … s: results must depend only on the state and the command, and not on the order \
          of a `HashMap`, a clock or random numbers: the reply to the query \"Oldest\" is … on n…, but … in an equal state",
     ),
-    // This clock shows nanoseconds. One that shows seconds would hardly ever tick between two replicas.
+    // This bug reads the clock in nanoseconds. With whole seconds, two replicas would rarely see different
+    // values.
     (
         Bug::Clock,
         "determinism is violated at … s: … a clock …: the reply to the command {\"Write\":…} is … on n…, but …",
@@ -56,7 +57,7 @@ const REPORTS: [(Bug, &str); 4] = [
 ];
 
 #[test]
-fn each_planted_bug_is_found_in_the_first_seeds_without_a_fault() {
+fn injected_bugs_are_found_without_faults() {
     for (bug, expected) in REPORTS {
         let no_faults = |simulation| small(simulation).faults(Faults::none());
         let (_, violation) =
@@ -68,6 +69,6 @@ fn each_planted_bug_is_found_in_the_first_seeds_without_a_fault() {
 }
 
 #[test]
-fn trace_page_of_a_seed_shows_commits() {
+fn html_trace_shows_commits() {
     assert!(page_of(1, None).contains("\"what\":\"committed\""));
 }

@@ -1,57 +1,57 @@
-//! 64-bit ids that are unique in the whole cluster, roughly ordered by time, and need no request to a server.
+//! Cluster-wide unique 64-bit IDs that are roughly time-ordered and generated without contacting a server.
 //!
-//! **The difficult part** are wrong clocks. Such an id usually consists of the time, the number of a worker,
-//! and a counter (Snowflake ids). If the clock of a worker jumps back, or if a worker restarts within the
-//! same millisecond, it generates the same ids again. Here, a worker leases a range of **timestamps**
-//! together with its number, and no other worker ever gets the same ones. So the ids are unique even if the
-//! clock is wrong. If the clock leaves the leased range, the worker only has to lease another one.
+//! **The hard part** is unreliable clocks. A Snowflake ID consists of a timestamp, a worker number and a
+//! counter. If a worker's clock jumps backward, or the worker restarts within the same millisecond, it
+//! generates duplicate IDs. Here, a worker leases a range of **timestamps** along with its worker number, and
+//! that combination is never leased again. IDs are therefore unique even if the clock is wrong. When the
+//! clock moves outside the leased range, the worker just leases another one.
 //!
-//! A cluster that is restored from a backup does not know the latest leases. So only timestamps in the past
-//! are leased, and each epoch begins with the time of the server's clock. Only for this, that clock must not
-//! be behind.
+//! A cluster restored from a backup does not know about the latest leases. To avoid reissuing them, only past
+//! timestamps are leased, and each epoch starts at the server's wall-clock time. This is the only place that
+//! relies on a clock: the server's must not be behind.
 
 use std::{ops::Range, time::Duration};
 
 use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
-/// An id has 41 bits for the time in milliseconds, which is enough for 69 years, 10 bits for the worker's
-/// number, and 12 bits for a counter within the millisecond.
+/// An ID has a 41-bit millisecond timestamp (enough for 69 years), a 10-bit worker number and a 12-bit
+/// per-millisecond counter.
 const WORKER_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
 
-/// The timestamps count from the beginning of 2026, which is this many milliseconds after 1970.
+/// The origin of ID timestamps: the start of 2026, as Unix time in milliseconds.
 const ORIGIN_MS: u64 = 1_767_225_600_000;
 
-/// The replicated state: which timestamps were leased.
+/// The state machine, which tracks the leased timestamps.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Ids {
     now: Duration,
-    /// No earlier timestamps are leased.
+    /// Start of the current epoch. New leases never include earlier timestamps.
     epoch_began: Duration,
     lease: Duration,
-    /// For each worker's number, the end of the timestamps that were leased.
+    /// End of the last leased timestamp range, indexed by worker number.
     leased_ms: Vec<u64>,
     next_number: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Leases a worker's number with a range of timestamps.
+    /// Leases a worker number and a timestamp range.
     Lease,
-    /// Returns this many consecutive numbers, for example for invoices. If the caller does not use all of
-    /// them, there are gaps. After a restore, they continue from the backup.
+    /// Allocates this many consecutive numbers, such as invoice numbers. Any that the caller does not use
+    /// become gaps. After a restore, numbering resumes from the value in the backup.
     Numbers(u32),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// `None` if no timestamps are free at the moment.
+    /// The new lease, or `None` if no timestamp range is currently available.
     Lease(Option<Lease>),
     Numbers(Range<u64>),
 }
 
-/// The permission to generate ids with this worker's number and these timestamps.
+/// The right to generate IDs with a given worker number and timestamp range.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Lease {
     worker: u64,
@@ -59,7 +59,8 @@ pub(crate) struct Lease {
 }
 
 impl Ids {
-    /// A worker needs a new lease after about this time. If it crashes, its number stays unused for as long.
+    /// Creates the state machine. A worker needs a new lease about once per `lease`. If it crashes, its
+    /// worker number stays unused for the same duration.
     pub(crate) fn new(lease: Duration) -> Self {
         Self {
             now: Duration::ZERO,
@@ -97,15 +98,15 @@ impl Replicated for Ids {
         }
     }
 
-    /// An epoch is the time in milliseconds at which the cluster was created or restored, or greater.
+    /// `epoch` is at least the Unix time in milliseconds at which the cluster was created or restored.
     fn begin_epoch(&mut self, epoch: u64) {
         self.now = self.now.max(Duration::from_millis(epoch.saturating_sub(ORIGIN_MS)));
         self.epoch_began = self.now;
     }
 
-    /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It
-    /// stands still while there is no leader, so the ids from before and after an election may be out of
-    /// order, by at most the length of a lease.
+    /// IDs embed log time, which is monotonic and does not depend on correct clocks. Log time stops while
+    /// there is no leader, so IDs from before and after an election may be out of order by up to one lease
+    /// duration.
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
     }
@@ -113,16 +114,16 @@ impl Replicated for Ids {
     fn query(&self, (): ()) {}
 }
 
-/// [`Ids`], or a variant with a planted bug in the tests.
+/// [`Ids`], or a test variant with an injected bug.
 pub(crate) trait AnyIds: Replicated<Command = Command, Reply = Reply> {}
 
 impl<S: Replicated<Command = Command, Reply = Reply>> AnyIds for S {}
 
-/// Generates the ids of one lease.
+/// Generates IDs from a single lease.
 #[derive(Clone)]
 pub(crate) struct Generator {
     lease: Lease,
-    /// The next timestamp, followed by the counter. This only grows, so no id is generated twice.
+    /// The next timestamp (high bits) and counter (low bits). Strictly increasing, so IDs are unique.
     next: u64,
 }
 
@@ -131,13 +132,13 @@ impl Generator {
         Self { next: lease.stamps_ms.start << COUNTER_BITS, lease }
     }
 
-    /// Returns a new id, or `None` if another lease is needed. `elapsed` is the time since the lease was
+    /// Returns a new ID, or `None` if the lease is exhausted. `elapsed` is the time since the lease was
     /// requested, measured with any clock.
     pub(crate) fn next(&mut self, elapsed: Duration) -> Option<u64> {
         let Range { start, end } = self.lease.stamps_ms;
         let now = start.saturating_add(milliseconds(elapsed)).min(end);
-        // If the clock has gone back, or if too many ids are generated in a millisecond, the ids run ahead of
-        // the clock.
+        // If the clock jumps backward or the counter overflows within a millisecond, IDs run ahead of the
+        // clock.
         let next = self.next.max(now << COUNTER_BITS);
         let stamp = next >> COUNTER_BITS;
         let counter = next % (1 << COUNTER_BITS);
@@ -149,18 +150,18 @@ impl Generator {
     }
 }
 
-/// A worker that generates ids. It only calls the cluster when it needs another lease.
+/// A worker that generates IDs. It contacts the cluster only when it needs a new lease.
 #[derive(Clone, Default)]
 pub(crate) struct Worker {
-    /// The generator of the current lease, and the time at which that lease was requested.
+    /// The generator for the current lease, and when that lease was requested.
     leased: Option<(Generator, Duration)>,
 }
 
 impl Worker {
-    /// Returns a new id. `clock` may be any clock, even one that jumps.
+    /// Returns a new ID. `clock` may be any clock, even one that jumps.
     ///
     /// # Errors
-    /// If the cluster does not answer. Call it again.
+    /// Fails if the cluster does not respond. It is safe to retry.
     pub(crate) fn next_id<S: AnyIds>(
         &mut self,
         ids: &impl GroupApi<S>,
@@ -172,13 +173,12 @@ impl Worker {
             {
                 return Ok(id);
             }
-            // This is taken before the request. If the answer arrives late, a later time would make the ids
-            // lag behind.
+            // Read the clock before the request. Otherwise a delayed response would make the IDs lag behind.
             let since = clock();
             if let Reply::Lease(Some(lease)) = ids.call(Command::Lease)? {
                 self.leased = Some((Generator::new(lease), since));
             } else {
-                // The cluster is new, or all workers' numbers are in use.
+                // The cluster is new, or all worker numbers are in use.
                 ids.sleep(Duration::from_millis(100));
             }
         }

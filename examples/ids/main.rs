@@ -1,7 +1,7 @@
-//! Three workers generate ids while one of them restarts again and again, and while the leader is killed.
+//! Three workers generate IDs, while a worker restarts repeatedly and the leader is killed.
 //!
-//! Run it with `cargo run --example ids`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --example ids`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod ids;
 #[cfg(test)]
@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let client = cluster.client();
     let clock = || client.now();
 
-    println!("Three workers generate ids in turn:");
+    println!("Three workers take turns generating IDs:");
     let mut workers = [1, 2, 3].map(|_| Worker::default());
     for turn in 0..6 {
         println!("  worker {}: {}", turn % 3 + 1, workers[turn % 3].next_id(&client, clock)?);
@@ -37,9 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         workers[0].next_id(&client, clock)?;
         count += 1;
     }
-    println!("One of them has generated {count} ids in a second, without a request to a server.\n");
+    println!("One worker generated {count} IDs in one second without contacting a server.\n");
 
-    println!("A worker restarts after each id, within the same millisecond, and still generates unique ids:");
+    println!("A worker restarts after each ID, within the same millisecond, and still generates unique IDs:");
     for _ in 0..3 {
         println!("  {}", Worker::default().next_id(&client, clock)?);
     }
@@ -47,6 +47,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     cluster.stop(cluster.leader()?)?;
     println!("\nThe leader is killed.");
     println!("A worker with a lease is not affected: {}", workers[0].next_id(&client, clock)?);
-    println!("Invoices need numbers without gaps: {:?}", client.call(Command::Numbers(3))?);
+    println!("Gapless invoice numbers: {:?}", client.call(Command::Numbers(3))?);
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Tests that all ids are unique, even if the clocks of workers jump, and if workers crash and restart at
-//! once.
+//! Tests that IDs are unique even if worker clocks jump and workers crash and restart immediately.
 
 use std::{
     cell::RefCell,
@@ -23,13 +22,13 @@ use crate::ids::{AnyIds, Command, Generator, Ids, Lease, Reply, Worker};
 
 const LEASE: Duration = Duration::from_millis(500);
 
-/// How many of a thousand steps are followed by a crash or a jump of the clock.
+/// Crashes and clock jumps per 1,000 steps.
 const CRASHES: u32 = 50;
 const JUMPS: u32 = 50;
 const JUMP: Duration = Duration::from_millis(400);
 
-/// Two ids that were generated this long after each other must be in order, unless a clock has jumped, or the
-/// cluster had no leader.
+/// IDs generated more than this far apart must be ordered, unless a clock jumped or the cluster had no
+/// leader.
 const ORDER: Duration = Duration::from_secs(1);
 
 /// The example's worker, or one with a bug.
@@ -60,31 +59,35 @@ struct Process<G> {
 
 struct Workers<S, G> {
     state: S,
-    /// Whether the ids must be in order, because the cluster always has a leader and no clock jumps.
+    /// Whether to check ID order, which requires that the cluster always has a leader. Disables clock jumps.
     checks_order: bool,
-    made: RefCell<Made<G>>,
+    generated: RefCell<Generated<G>>,
     total: Arc<AtomicU64>,
 }
 
-struct Made<G> {
-    /// The running workers, by the numbers of their clients. They outlive a restore.
+struct Generated<G> {
+    /// Running workers, keyed by client number. They survive a restore.
     workers: BTreeMap<usize, Process<G>>,
     ids: BTreeSet<u64>,
-    /// The ids that were generated with correct clocks, and when.
-    in_time: Vec<(Duration, u64)>,
+    /// IDs generated with correct clocks, each with its generation time.
+    timeline: Vec<(Duration, u64)>,
     numbers: Vec<Range<u64>>,
 }
 
 impl<S: AnyIds, G: AnyWorker> Workers<S, G> {
     fn new(state: S, total: &Arc<AtomicU64>) -> Self {
-        let made =
-            Made { workers: BTreeMap::new(), ids: BTreeSet::new(), in_time: Vec::new(), numbers: Vec::new() };
-        Self { state, checks_order: false, made: RefCell::new(made), total: Arc::clone(total) }
+        let generated = Generated {
+            workers: BTreeMap::new(),
+            ids: BTreeSet::new(),
+            timeline: Vec::new(),
+            numbers: Vec::new(),
+        };
+        Self { state, checks_order: false, generated: RefCell::new(generated), total: Arc::clone(total) }
     }
 
-    /// Sometimes crashes a worker, or makes its clock jump.
-    fn disturb(&self, client: usize, random: &mut Random) {
-        let workers = &mut self.made.borrow_mut().workers;
+    /// Randomly crashes a worker or makes its clock jump.
+    fn inject_faults(&self, client: usize, random: &mut Random) {
+        let workers = &mut self.generated.borrow_mut().workers;
         if random.per_mille(CRASHES) {
             workers.remove(&client);
         }
@@ -93,21 +96,21 @@ impl<S: AnyIds, G: AnyWorker> Workers<S, G> {
         }
     }
 
-    /// Has the client's worker generate an id, and checks it.
+    /// Generates an ID on the client's worker and checks it.
     fn generate(&self, client: &SimulatedClient<S>) -> Result<(), CallError> {
-        // The worker is cloned because `made` must not stay borrowed during a request.
-        let mut process = self.made.borrow_mut().workers.entry(client.number()).or_default().clone();
+        // The worker is cloned because `generated` must not stay borrowed during a request.
+        let mut process = self.generated.borrow_mut().workers.entry(client.number()).or_default().clone();
         let result = process.worker.next_id(client, || client.now() + process.clock_offset);
-        let made = &mut *self.made.borrow_mut();
-        made.workers.insert(client.number(), process);
+        let generated = &mut *self.generated.borrow_mut();
+        generated.workers.insert(client.number(), process);
         let id = result?;
         let now = client.now();
-        assert!(made.ids.insert(id), "the id {id} was made twice");
+        assert!(generated.ids.insert(id), "ID {id} was generated twice");
         if self.checks_order {
-            for (time, earlier) in made.in_time.iter().take_while(|(time, _)| *time + ORDER < now) {
-                assert!(*earlier < id, "{id} was made at {now:?}, and {earlier} at {time:?}");
+            for (time, earlier) in generated.timeline.iter().take_while(|(time, _)| *time + ORDER < now) {
+                assert!(*earlier < id, "IDs out of order: {id} at {now:?}, {earlier} at {time:?}");
             }
-            made.in_time.push((now, id));
+            generated.timeline.push((now, id));
         }
         self.total.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -126,30 +129,30 @@ where
     }
 
     fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> TaskResult {
-        self.disturb(client.number(), random);
+        self.inject_faults(client.number(), random);
         if random.per_mille(50) {
             if let Reply::Numbers(numbers) = client.call(Command::Numbers(random.below(5).try_into()?))? {
-                self.made.borrow_mut().numbers.push(numbers);
+                self.generated.borrow_mut().numbers.push(numbers);
             }
             return Ok(());
         }
-        // Several ids are generated at the same moment.
+        // Generate several IDs at the same instant.
         for _ in 0..random.below(5) {
             self.generate(client)?;
         }
         Ok(())
     }
 
-    /// The workers go on with their leases.
+    /// Invoice numbers may be reissued after a restore. Workers keep using their leases.
     fn on_restore(&self, _taken: Duration) {
-        self.made.borrow_mut().numbers.clear();
+        self.generated.borrow_mut().numbers.clear();
     }
 
     fn check_end(&self, _state: &S) -> Result<(), String> {
-        let numbers = &mut self.made.borrow_mut().numbers;
+        let numbers = &mut self.generated.borrow_mut().numbers;
         numbers.sort_by_key(|numbers| (numbers.start, numbers.end));
         let overlap = numbers.windows(2).find(|pair| pair[0].end > pair[1].start);
-        overlap.map_or(Ok(()), |pair| Err(format!("{pair:?} were given out")))
+        overlap.map_or(Ok(()), |pair| Err(format!("allocated ranges overlap: {pair:?}")))
     }
 }
 
@@ -158,23 +161,23 @@ fn short(simulation: Simulation) -> Simulation {
 }
 
 #[test]
-fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
+fn ids_are_unique_despite_clock_jumps_and_crashes() {
     let total = Arc::default();
     let workload = || typed(Workers::<_, Worker>::new(Ids::new(LEASE), &total));
     let checked = Simulation::check(1..=4, short, workload);
     let total = total.load(Ordering::Relaxed);
-    println!("{total} ids\n{checked}");
-    // The simulations must have caused enough faults and requests.
+    println!("{total} IDs\n{checked}");
+    // Make sure that the simulations exercised enough faults and requests.
     assert!(checked.counts.faults() > 3 && total > 500, "{checked}");
 }
 
-/// With a restore, the clocks of the servers must be right.
+/// Enables restores. Clock faults are disabled, because restores rely on correct server clocks.
 fn restoring(simulation: Simulation) -> Simulation {
     short(simulation).faults(Faults { clocks: false, ..Faults::all() }).restores().extreme_arguments()
 }
 
 #[test]
-fn no_id_is_made_again_after_a_restore() {
+fn ids_are_unique_across_restore() {
     Simulation::check(1..=2, restoring, || {
         typed(Workers::<_, Worker>::new(Ids::new(LEASE), &Arc::default()))
     });
@@ -187,17 +190,16 @@ fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
     Simulation::check(1..=2, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
 
-/// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each
-/// millisecond.
+/// The standard Snowflake algorithm: clock time, worker number, and a counter that resets every millisecond.
 #[derive(Clone, Default)]
-struct Usual {
+struct Snowflake {
     lease: Option<Lease>,
     since: Duration,
     last: Duration,
     counter: u64,
 }
 
-impl AnyWorker for Usual {
+impl AnyWorker for Snowflake {
     fn next_id<S: AnyIds>(
         &mut self,
         client: &SimulatedClient<S>,
@@ -215,22 +217,22 @@ impl AnyWorker for Usual {
     }
 }
 
-impl Usual {
+impl Snowflake {
     fn next(&mut self, elapsed: Duration) -> Option<u64> {
         self.counter = if elapsed == self.last { self.counter + 1 } else { 0 };
         self.last = elapsed;
-        // A new generator trusts its clock.
+        // A fresh generator has no history, so it follows the clock even after a backward jump.
         let mut generator = Generator::new(self.lease.clone()?);
         (0..=self.counter).map(|_| generator.next(elapsed)).last()?
     }
 }
 
-/// A state with a bug: it leases a worker's number again at once, although ids with later timestamps may
+/// A buggy state machine that reuses a worker number immediately, although IDs with later timestamps may
 /// exist.
 #[derive(Clone, Serialize, Deserialize)]
-struct Hasty(Ids, Duration);
+struct ReusesWorkers(Ids, Duration);
 
-impl Replicated for Hasty {
+impl Replicated for ReusesWorkers {
     type Command = Command;
     type Reply = Reply;
     type Query = ();
@@ -252,7 +254,7 @@ impl Replicated for Hasty {
     fn query(&self, (): ()) {}
 }
 
-/// A state with a bug: its time goes back when a backup is restored.
+/// A buggy state machine whose time goes backward when a backup is restored.
 #[derive(Clone, Serialize, Deserialize)]
 struct IgnoresEpochs(Ids);
 
@@ -274,16 +276,17 @@ impl Replicated for IgnoresEpochs {
 }
 
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_found() {
     let find = |what: &str, workload: &(dyn Fn() -> Typed + Sync)| {
         let (seed, violation) = Simulation::first_violation(1..=200, restoring, workload).expect(what);
         println!("{what}: seed {seed}: {violation}");
-        assert!(violation.message.contains("was made twice"), "{violation}");
+        assert!(violation.message.contains("was generated twice"), "{violation}");
     };
-    let usual = || typed(Workers::<_, Usual>::new(Ids::new(LEASE), &Arc::default()));
-    find("ids begin anew when the clock goes back", &usual);
-    let hasty = || typed(Workers::<_, Worker>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Arc::default()));
-    find("a number is given away at once", &hasty);
+    let snowflake = || typed(Workers::<_, Snowflake>::new(Ids::new(LEASE), &Arc::default()));
+    find("IDs repeat when the clock jumps backward", &snowflake);
+    let reuses =
+        || typed(Workers::<_, Worker>::new(ReusesWorkers(Ids::new(LEASE), Duration::ZERO), &Arc::default()));
+    find("worker number is reused immediately", &reuses);
     let ignores = || typed(Workers::<_, Worker>::new(IgnoresEpochs(Ids::new(LEASE)), &Arc::default()));
-    find("the time goes back with a restore", &ignores);
+    find("time goes backward after a restore", &ignores);
 }

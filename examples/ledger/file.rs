@@ -1,8 +1,7 @@
-//! The file of a database, which can be copied while the database goes on writing to it.
+//! A copy-on-write database file that can be copied while the database keeps writing to it.
 //!
-//! redb cannot keep its file unchanged for a backup. So while a snapshot exists, each block of the file is
-//! saved in memory before it is overwritten for the first time. Blocks beyond the snapshot's end need not be
-//! saved.
+//! redb cannot freeze its file for a backup. Instead, while a snapshot exists, each block is saved in memory
+//! before it is first overwritten. Blocks past the end of the snapshot are not saved.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -26,7 +25,7 @@ pub(super) struct CopyOnWriteFile {
 
 struct Snapshot {
     size: u64,
-    /// The old contents of the blocks that have changed, by their offsets.
+    /// Original contents of modified blocks, keyed by offset.
     saved: Mutex<BTreeMap<u64, Vec<u8>>>,
 }
 
@@ -36,7 +35,7 @@ impl CopyOnWriteFile {
         Ok(Self { file: Arc::new(FileBackend::new(file)?), snapshots: Arc::default() })
     }
 
-    /// Returns the file as it is now.
+    /// Returns a point-in-time snapshot of the file.
     pub(super) fn snapshot(&self, name: &str) -> io::Result<SnapshotFile> {
         let snapshot = Arc::new(Snapshot { size: self.file.len()?, saved: Mutex::default() });
         lock(&self.snapshots).push(Arc::downgrade(&snapshot));
@@ -44,7 +43,7 @@ impl CopyOnWriteFile {
         Ok(SnapshotFile::new(name, snapshot.size, move |buffer, offset| snapshot.read(&file, buffer, offset)))
     }
 
-    /// Saves these bytes for each snapshot that is still needed.
+    /// Saves the current contents of a byte range in every live snapshot.
     fn save(&self, bytes: &Range<u64>) -> io::Result<()> {
         let mut snapshots = lock(&self.snapshots);
         snapshots.retain(|snapshot| snapshot.strong_count() > 0);
@@ -52,7 +51,7 @@ impl CopyOnWriteFile {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "these sizes are at most those of a block or a buffer")]
+#[expect(clippy::cast_possible_truncation, reason = "sizes are bounded by the block or buffer size")]
 impl Snapshot {
     fn save(&self, file: &FileBackend, bytes: &Range<u64>) -> io::Result<()> {
         let mut saved = lock(&self.saved);
@@ -70,7 +69,7 @@ impl Snapshot {
         // The lock keeps the database from changing a block that is not saved yet.
         let saved = lock(&self.saved);
         let end = offset + buffer.len() as u64;
-        // The file may have become shorter. The blocks that it has lost are saved.
+        // The file may have been truncated, in which case the missing blocks are in `saved`.
         let in_file = end.min(file.len()?).saturating_sub(offset) as usize;
         file.read(offset, &mut buffer[..in_file])?;
         for (&start, block) in saved.range(block_of(offset)..end) {

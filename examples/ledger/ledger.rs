@@ -1,4 +1,4 @@
-//! A ledger in an embedded database, [redb](https://docs.rs/redb). It can be larger than the memory.
+//! A ledger stored in the embedded database [redb](https://docs.rs/redb), so it can be larger than memory.
 
 #[path = "file.rs"]
 mod file;
@@ -16,21 +16,19 @@ use file::CopyOnWriteFile;
 
 const FILE_NAME: &str = "ledger.redb";
 
-/// Every posting, by its number.
+/// All postings, keyed by sequence number.
 const POSTINGS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("postings");
 /// The balance of each account.
 const BALANCES: TableDefinition<'_, &str, i64> = TableDefinition::new("balances");
-/// The data of the library that are committed together with the ledger.
+/// Quorate's metadata, committed atomically with the ledger.
 const METADATA: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("metadata");
 
-/// The commands of clients.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Adds a posting. The reply is the new balance of its account.
     Post(Posting),
 }
 
-/// The queries of clients.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Query {
     /// Returns the balance of an account.
@@ -40,24 +38,22 @@ pub(crate) enum Query {
 /// A payment to or from an account.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Posting {
-    /// The name of the account.
     pub(crate) account: String,
-    /// The amount. It is negative for a payment from the account.
+    /// Negative for a withdrawal.
     pub(crate) amount: i64,
-    /// The purpose of the payment.
     pub(crate) purpose: String,
 }
 
-/// The ledger.
+/// The on-disk state machine.
 pub(crate) struct Ledger {
-    /// The changes since the last commit. This field is declared before the database so that it is dropped
-    /// first, because dropping a database waits for its transactions.
+    /// Uncommitted changes. Declared before `database` so that it is dropped first: dropping a database
+    /// blocks until its transactions finish.
     transaction: Option<WriteTransaction>,
     database: Database,
     file: CopyOnWriteFile,
 }
 
-/// The ledger as it was at one commit.
+/// A read-only view of the ledger as of one commit.
 pub(crate) struct LedgerView(ReadTransaction);
 
 impl Ledger {
@@ -74,7 +70,7 @@ impl Ledger {
         Ok(Self { transaction: None, database, file })
     }
 
-    /// Takes the open transaction, or begins one.
+    /// Takes the open transaction, or starts a new one.
     fn take_transaction(&mut self) -> Result<WriteTransaction, DatabaseError> {
         self.transaction.take().map_or_else(|| begin(&self.database), Ok)
     }
@@ -87,7 +83,7 @@ impl LedgerView {
     }
 }
 
-/// Begins a transaction whose commit does not wait for the disk.
+/// Starts a transaction that commits without an fsync.
 fn begin(database: &Database) -> Result<WriteTransaction, DatabaseError> {
     let mut transaction = database.begin_write()?;
     transaction.set_durability(Durability::None)?;
@@ -114,7 +110,7 @@ impl OnDiskStateMachine for Ledger {
     type Answer = i64;
     type View = LedgerView;
 
-    // No command is ever rolled back.
+    // Commands can share a transaction, because none is ever rolled back.
     const BATCH_COMMITS: bool = true;
 
     fn apply(&mut self, Command::Post(posting): Command) -> Result<i64, DatabaseError> {
@@ -134,10 +130,10 @@ impl OnDiskStateMachine for Ledger {
         Ok(table.get(key)?.map(|metadata| metadata.value().to_vec()))
     }
 
-    /// A durable commit also makes the commits before it durable.
+    /// A durable commit also makes all earlier commits durable.
     fn sync(&mut self) -> Result<(), DatabaseError> {
         let mut transaction = self.database.begin_write()?;
-        // Without this, redb reads the whole file when it opens it after a crash, or opens a copy of it.
+        // Without quick repair, redb scans the whole file when recovering from a crash or opening a copy.
         transaction.set_quick_repair(true);
         Ok(transaction.commit()?)
     }

@@ -1,11 +1,11 @@
-//! A server with its state in a database on disk. Each run adds an amount to an account, and sees the amounts
-//! of earlier runs.
+//! A server with an on-disk state machine. Each run deposits money into an account, whose balance persists
+//! across runs.
 //!
 //! ```sh
 //! cargo run --example ledger
 //! ```
 
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod ledger;
 #[cfg(test)]
@@ -23,9 +23,9 @@ use ledger::{Command, Ledger, Posting};
 fn main() -> Result<(), Box<dyn Error>> {
     let server = Server::builder("target/ledger").start(OnDisk::new(Ledger::open))?;
     let posting = Posting { account: "ada".into(), amount: 10, purpose: "for the engine".into() };
-    println!("There is {} on Ada's account.", server.call(Command::Post(posting))?);
-    // The closure gets a read transaction of the database.
-    println!("Bob has {}.", server.read(|ledger| ledger.balance("bob").unwrap_or_default())?);
+    println!("Ada's balance is {}.", server.call(Command::Post(posting))?);
+    // The closure receives a read-only database transaction.
+    println!("Bob's balance is {}.", server.read(|ledger| ledger.balance("bob").unwrap_or_default())?);
     server.stop()?;
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Tests the ledger in simulated clusters, with power failures, restores of backups, and the greatest
-//! amounts.
+//! Tests the ledger in simulated clusters with power failures, backup restores and extreme amounts.
 
 use std::{
     cell::{Cell, RefCell},
@@ -14,7 +13,7 @@ use quorate_simulator::{
 
 use crate::ledger::{Command, Ledger, LedgerView, Posting};
 
-/// Most clients pay 1 to Ada, so her balance counts their postings. Others pay extreme amounts to Bob.
+/// Most payments add 1 to Ada's account, so her balance counts them. The rest post extreme amounts to Bob's.
 #[derive(Default)]
 struct Payments {
     sent: Cell<i64>,
@@ -60,13 +59,13 @@ impl TypedWorkload for Payments {
         if possible.contains(&balance) {
             Ok(())
         } else {
-            Err(format!("Ada has {balance}, and not {possible:?}"))
+            Err(format!("Ada's balance is {balance}, expected {possible:?}"))
         }
     }
 }
 
 #[test]
-fn no_posting_is_lost_or_made_twice() {
+fn postings_are_applied_exactly_once() {
     let short = |simulation: Simulation| {
         simulation.nodes(3).clients(2).fault_phase(Duration::from_secs(2)).restores()
     };

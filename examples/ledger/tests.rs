@@ -16,7 +16,7 @@ use super::{ledger::Query, *};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a server that syncs the database, and compacts its log, after every few postings.
+/// Configures a server to fsync the database and compact its log every few postings.
 fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
     Server::builder(directory).logger(logging::discard()).timeout(TIMEOUT).configure(|config| {
         config.disk.segment_bytes = 1 << 20;
@@ -34,17 +34,17 @@ fn post(server: &Server<OnDisk<Ledger>>, amount: i64) -> i64 {
     server.call(Command::Post(posting)).unwrap()
 }
 
-/// Waits until `is_so`, since a status is as of the last tick.
-fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+/// Polls until `condition` holds. Needed because a server's status is updated only once per tick.
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < TIMEOUT, "waited in vain until {what}");
+    while !condition() {
+        assert!(begin.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(10));
     }
 }
 
 #[test]
-fn the_ledger_survives_restarts_and_loses_nothing_that_was_not_committed() {
+fn ledger_survives_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let mut balance = 0;
     for _ in 0..3 {
@@ -54,12 +54,12 @@ fn the_ledger_survives_restarts_and_loses_nothing_that_was_not_committed() {
             balance += amount;
             assert_eq!(post(&server, amount), balance);
         }
-        wait_until("the log is cut", || server.status().unwrap().counters.snapshots_created > 0);
+        wait_until("the log is compacted", || server.status().unwrap().counters.snapshots_created > 0);
     }
 }
 
 #[test]
-fn a_server_that_joins_gets_the_ledger() {
+fn joining_server_receives_snapshot() {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [one, two] = directories.each_ref().map(|directory| builder(directory.path()).listen("127.0.0.1:0"));
     let initial_member = start(one).unwrap();
@@ -72,7 +72,7 @@ fn a_server_that_joins_gets_the_ledger() {
     assert_eq!(joined.query(Query::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);
     // The log was compacted, so the new server needs a snapshot of the ledger.
-    wait_until("the state has come from the leader", || {
+    wait_until("the leader's snapshot is restored", || {
         joined.status().unwrap().counters.snapshots_restored > 0
     });
 }
@@ -92,7 +92,7 @@ fn start_fails_if_the_ledger_file_was_lost() {
 
 /// The snapshot is read only after the database has overwritten much of its file.
 #[test]
-fn a_copy_of_the_file_is_the_ledger_as_it_was_when_the_copy_began() {
+fn snapshot_is_unaffected_by_later_writes() {
     let directory = tempfile::tempdir().unwrap();
     let mut ledger = Ledger::open(directory.path()).unwrap();
     let write = |ledger: &mut Ledger| {
@@ -106,8 +106,10 @@ fn a_copy_of_the_file_is_the_ledger_as_it_was_when_the_copy_began() {
     write(&mut ledger);
     let path = directory.path().join("ledger.redb");
     let before = std::fs::read(&path).unwrap();
-    let DatabaseSnapshot::Files(files) = ledger.snapshot().unwrap() else { panic!("it has files") };
-    (0..3).for_each(|_| write(&mut ledger));
+    let DatabaseSnapshot::Files(files) = ledger.snapshot().unwrap() else { panic!("expected files") };
+    for _ in 0..3 {
+        write(&mut ledger);
+    }
     assert!(std::fs::read(&path).unwrap()[..before.len()] != before);
     let mut copy = vec![0; before.len()];
     for (number, piece) in copy.chunks_mut(10_000).enumerate() {
@@ -117,11 +119,11 @@ fn a_copy_of_the_file_is_the_ledger_as_it_was_when_the_copy_began() {
     let path = directory.path().join("copy");
     std::fs::write(&path, copy).unwrap();
     let opened = redb::Database::builder().set_repair_callback(redb::RepairSession::abort).open(path);
-    assert!(opened.is_ok(), "the copy can be opened without reading all of it: {opened:?}");
+    assert!(opened.is_ok(), "the copy should open without a full repair: {opened:?}");
 }
 
 #[test]
-fn a_backup_of_the_ledger_is_restored() {
+fn ledger_is_restored_from_backup() {
     let directory = tempfile::tempdir().unwrap();
     let [old, file, new] = ["old", "backup", "new"].map(|name| directory.path().join(name));
     let server = start(builder(&old)).unwrap();

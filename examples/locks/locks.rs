@@ -1,22 +1,22 @@
-//! A lock that only one process can hold at a time, and that is released when its holder crashes.
+//! A distributed lock that is released automatically if its holder crashes.
 //!
-//! **The hard part:** a process can be suspended for longer than its lease, for example by a garbage
-//! collector, or while its virtual machine is migrated. When it continues, it still believes that it holds
-//! the lock, although another process has it now. No lock can prevent that, because the process may be
-//! suspended right after it has checked the lock. So every process in the queue gets a fencing token that is
-//! greater than all earlier ones, and the protected resource has a [`Fence`], which refuses earlier holders.
+//! **The hard part:** a process can be suspended for longer than its lease, for example by a GC pause or a VM
+//! migration. When it resumes, it still believes that it holds the lock, although another process has
+//! acquired it. No lock can prevent this, because the pause may come right after the process checks the lock.
+//! Each process in the queue therefore gets a strictly increasing fencing token, and the protected resource
+//! uses a [`Fence`] to reject previous holders.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
-/// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a
-/// greater token than the one before. It is the epoch and a counter, because the counter alone goes back when
-/// a backup is restored.
+/// A fencing token, which is also a position in a lock's queue. The head of the queue holds the lock, so each
+/// holder has a higher token than the previous one. A token is `(epoch, counter)`, because restoring a backup
+/// rolls back the counter.
 pub(crate) type Token = (u64, u64);
 
-/// All locks, by their names. A lock without holder takes no memory.
+/// The state machine for all named locks. A lock that nobody holds uses no memory.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Locks {
     now: Duration,
@@ -30,13 +30,12 @@ struct Place {
     ends: Duration,
 }
 
-/// The commands of processes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Enters the queue for a lock. The reply is the token.
+    /// Joins the queue for a lock. Replies with the token.
     Queue { lock: String, lease: Duration },
-    /// Extends the lease of a place in the queue, or of the lock itself. The reply is `None` if the lease has
-    /// already expired.
+    /// Renews the lease of a waiter or of the lock holder. Replies with `None` if the lease has already
+    /// expired.
     Renew { lock: String, token: Token },
     /// Releases the lock, or leaves the queue.
     Leave { lock: String, token: Token },
@@ -48,7 +47,7 @@ pub(crate) enum Query {
     Holds { lock: String, token: Token },
 }
 
-/// [`Locks`], or a variant with a planted bug in the tests.
+/// [`Locks`], or a test variant with an injected bug.
 pub(crate) trait AnyLocks:
     Replicated<Command = Command, Reply = Option<Token>, Query = Query, Answer = bool>
 {
@@ -59,8 +58,8 @@ impl AnyLocks for Locks {}
 impl Locks {
     /// Returns the token of the process that holds the lock.
     pub(crate) fn holder(&self, lock: &str) -> Option<Token> {
-        let line = (lock.to_owned(), (0, 0))..=(lock.to_owned(), (u64::MAX, u64::MAX));
-        self.places.range(line).next().map(|((_, token), _)| *token)
+        let queue = (lock.to_owned(), (0, 0))..=(lock.to_owned(), (u64::MAX, u64::MAX));
+        self.places.range(queue).next().map(|((_, token), _)| *token)
     }
 }
 
@@ -101,33 +100,33 @@ impl Replicated for Locks {
         self.places.retain(|_, place| place.ends > self.now);
     }
 
-    /// With this, a lease ends on time even if nobody sends a command.
+    /// Makes leases expire on time even if no commands arrive.
     fn time_until_deadline(&self) -> Option<Duration> {
         let next = self.places.values().map(|place| place.ends).min()?;
         Some(next.saturating_sub(self.now))
     }
 }
 
-/// Part of the resource that a lock protects, for example a column in its database. Without it, the lock is
-/// not safe.
+/// The highest token that a protected resource has seen. Store it with the resource, for example in a
+/// database column. The lock is not safe without it.
 #[derive(Default)]
 pub(crate) struct Fence(Token);
 
 impl Fence {
-    /// Returns whether this holder may use the resource. Check this before each access, **including reads**.
-    /// Otherwise an earlier holder could write between the read and the write of a new one, and its change
-    /// would be lost.
+    /// Returns whether the holder of `token` may access the resource. Call this before every access,
+    /// **including reads**. Otherwise a previous holder could write between the new holder's read and write,
+    /// causing a lost update.
     pub(crate) fn admits(&mut self, token: Token) -> bool {
         self.0 = self.0.max(token);
         self.0 == token
     }
 }
 
-/// Waits until this process has the lock. From then on, [renew](Command::Renew) the lease several times
-/// before it ends.
+/// Blocks until the lock is acquired. The caller must then [renew](Command::Renew) the lease several times
+/// per lease period.
 ///
 /// # Errors
-/// If the cluster does not answer. The place in the queue is then released when its lease ends.
+/// Fails if the cluster does not respond. The caller's place in the queue is released when its lease expires.
 pub(crate) fn acquire<S: AnyLocks>(
     locks: &impl GroupApi<S>,
     lock: &str,
@@ -135,13 +134,13 @@ pub(crate) fn acquire<S: AnyLocks>(
 ) -> Result<Token, CallError> {
     loop {
         let mut place = locks.call(Command::Queue { lock: lock.to_owned(), lease })?;
-        // If this process is suspended while it waits, it may lose its place. It then enters the queue again.
+        // A process that is suspended while waiting may lose its place, in which case it rejoins the queue.
         while let Some(token) = place {
             let holds = Query::Holds { lock: lock.to_owned(), token };
             if locks.with_timeout(lease / 3).watch(holds, &false) == Ok(true) {
                 return Ok(token);
             }
-            // This also returns an error if the cluster does not answer.
+            // `watch` errors are ignored above: if the cluster is unresponsive, this call fails too.
             place = locks.call(Command::Renew { lock: lock.to_owned(), token })?;
         }
     }

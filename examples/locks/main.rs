@@ -1,8 +1,8 @@
 //! Two workers write to the same report, and one of them is suspended for longer than its lease. Then a
 //! server fails.
 //!
-//! Run it with `cargo run --example locks`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --example locks`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod locks;
 #[cfg(test)]
@@ -31,7 +31,7 @@ impl Report {
             println!("  {line} (written with token {token:?})");
             self.lines.push(line.to_owned());
         } else {
-            println!("  refused, because token {token:?} is that of an earlier holder: {line}");
+            println!("  {line} (rejected: token {token:?} is stale)");
         }
     }
 }
@@ -43,15 +43,15 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let ada = acquire(&client, "report", LEASE)?;
     println!("Ada has the lock:");
-    report.write(ada, "Ada begins.");
+    report.write(ada, "Ada's introduction");
 
-    println!("Ada is suspended, and does not renew her lease of {LEASE:?}. Bob waits for the lock.");
+    println!("Ada is suspended and does not renew her {LEASE:?} lease. Bob waits for the lock.");
     let bob = acquire(&client, "report", LEASE)?;
     println!("Bob has the lock:");
-    report.write(bob, "Bob goes on.");
+    report.write(bob, "Bob's analysis");
 
-    println!("Ada continues, and still believes that she has the lock:");
-    report.write(ada, "Ada ends.");
+    println!("Ada resumes and still believes that she has the lock:");
+    report.write(ada, "Ada's conclusion");
 
     println!("The leader is killed. Eve waits for the lock, and Bob releases it.");
     cluster.stop(cluster.leader()?)?;
@@ -59,10 +59,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         let waiting = scope.spawn(|| acquire(&client, "report", LEASE));
         let leave = Command::Leave { lock: "report".to_owned(), token: bob };
         let left = client.call(leave);
-        let token = waiting.join().map_err(|_| "the thread has panicked")??;
+        let token = waiting.join().map_err(|_| "thread panicked")??;
         left.map(|_| token).map_err(Box::<dyn Error>::from)
     })?;
     println!("Eve has the lock:");
-    report.write(eve, "Eve ends.");
+    report.write(eve, "Eve's conclusion");
     Ok(())
 }

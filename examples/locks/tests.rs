@@ -1,5 +1,5 @@
-//! Tests that no change of the protected file is lost, even if holders of the lock are suspended, crash and
-//! restart, or outlive their cluster.
+//! Tests that no update to the protected file is lost, even if lock holders are suspended, crash and restart,
+//! or keep running across a cluster restore.
 
 use std::{
     cell::RefCell,
@@ -22,10 +22,10 @@ use crate::locks::{AnyLocks, Command, Fence, Locks, Query, Token, acquire};
 
 const LEASE: Duration = Duration::from_millis(400);
 
-/// How many of a thousand steps are followed by a crash, or by a pause that may be longer than a lease.
+/// Crashes and long pauses per 1,000 steps. A long pause may outlast a lease.
 const CRASHES: u32 = 20;
 const PAUSES: u32 = 30;
-/// The same for pauses between a read of the file and the write, where they are most dangerous.
+/// Long pauses per 1,000 reads. A pause is most dangerous between reading and writing the file.
 const PAUSES_AFTER_READ: u32 = 400;
 
 /// When the file checks the fencing token.
@@ -61,22 +61,22 @@ impl File {
     }
 }
 
-/// What has happened in all simulations.
+/// Counters accumulated across all simulations.
 #[derive(Default)]
 struct Totals {
     writes: AtomicU64,
     rejected: AtomicU64,
 }
 
-/// Processes that acquire the lock again and again.
+/// Processes that repeatedly acquire the lock.
 struct Processes<S> {
     file: RefCell<File>,
     totals: Arc<Totals>,
     state: S,
-    /// The token of each process that has read the file, and the number that it will write. They outlive a
-    /// restore, because the process need not notice that.
+    /// The pending write (token and value) of each process that has read the file. Kept across a restore,
+    /// which the process may not notice.
     unwritten: RefCell<BTreeMap<usize, (Token, u64)>>,
-    /// The same for the token of each process that believes that it holds the lock.
+    /// The token of each process that believes it holds the lock. Also kept across a restore.
     holders: RefCell<BTreeMap<usize, Token>>,
 }
 
@@ -93,8 +93,8 @@ impl<S: AnyLocks> Processes<S> {
         Ok(token)
     }
 
-    /// The holder reads the file, and writes the next number to it. It does not contact the cluster for that.
-    /// Returns whether the file has admitted it.
+    /// Increments the number in the file without contacting the cluster. Returns whether the file accepted
+    /// the token.
     fn increment(&self, client: &SimulatedClient<S>, token: Token, random: &mut Random) -> bool {
         let Some(number) = self.file.borrow_mut().read(token) else {
             self.totals.rejected.fetch_add(1, Ordering::Relaxed);
@@ -105,7 +105,7 @@ impl<S: AnyLocks> Processes<S> {
         self.write(client.number())
     }
 
-    /// Returns false if the process had something to write, and the file has refused it.
+    /// Performs the process's pending write, if any. Returns `false` if the file rejects it.
     fn write(&self, process: usize) -> bool {
         let Some((token, number)) = self.unwritten.borrow_mut().remove(&process) else { return true };
         let is_admitted = self.file.borrow_mut().write(token, number);
@@ -115,10 +115,10 @@ impl<S: AnyLocks> Processes<S> {
     }
 }
 
-/// Sleeps for a moment, or with these chances in a thousand for about as long as a lease or longer.
-fn pause<S: Replicated>(client: &SimulatedClient<S>, chances: u32, random: &mut Random) {
+/// Sleeps briefly or, with probability `per_mille` / 1,000, for 0.5 to 3 lease periods.
+fn pause<S: Replicated>(client: &SimulatedClient<S>, per_mille: u32, random: &mut Random) {
     let (least, most) =
-        if random.per_mille(chances) { (LEASE / 2, 3 * LEASE) } else { (LEASE / 100, LEASE / 10) };
+        if random.per_mille(per_mille) { (LEASE / 2, 3 * LEASE) } else { (LEASE / 100, LEASE / 10) };
     client.sleep(random.duration(least, most));
 }
 
@@ -139,8 +139,9 @@ impl<S: AnyLocks> TypedWorkload for Processes<S> {
         };
         while !random.per_mille(CRASHES) {
             pause(client, PAUSES, random);
-            // What the process believes can be outdated, and an error does not change it.
-            let goes_on = match random.below(8) {
+            // The process may have lost the lock without knowing. If renewal fails with an error, it keeps
+            // going.
+            let keep_going = match random.below(8) {
                 0 => client.call(Command::Renew { lock: lock(), token }) != Ok(None),
                 1 => {
                     self.holders.borrow_mut().remove(&process);
@@ -149,7 +150,7 @@ impl<S: AnyLocks> TypedWorkload for Processes<S> {
                 }
                 _ => self.increment(client, token, random),
             };
-            if !goes_on {
+            if !keep_going {
                 break;
             }
         }
@@ -159,7 +160,7 @@ impl<S: AnyLocks> TypedWorkload for Processes<S> {
 
     fn check(&self, _state: &S) -> Result<(), String> {
         let File { number, writes, .. } = *self.file.borrow();
-        if number == writes { Ok(()) } else { Err(format!("{writes} writes have counted to {number}")) }
+        if number == writes { Ok(()) } else { Err(format!("lost update: {number} after {writes} writes")) }
     }
 }
 
@@ -179,27 +180,27 @@ fn short(simulation: Simulation) -> Simulation {
 }
 
 #[test]
-fn no_change_is_lost_although_holders_pause_and_crash() {
+fn no_lost_updates_when_holders_pause_or_crash() {
     let totals = Arc::default();
     let checked = Simulation::check(
         1..=6,
         |simulation| short(simulation).restores().extreme_arguments(),
         || typed(processes(Locks::default(), Fencing::Always, &totals)),
     );
-    // The simulations must have caused enough faults and requests.
+    // Make sure that the simulations exercised enough faults and requests.
     let [writes, rejected] = [&totals.writes, &totals.rejected].map(|total| total.load(Ordering::Relaxed));
-    println!("{writes} writes, {rejected} refused accesses\n{checked}");
+    println!("{writes} writes, {rejected} rejected accesses\n{checked}");
     assert!(checked.counts.faults() > 3 && writes > 10 && rejected > 0, "{checked}");
 }
 
-/// A bug of the state.
+/// A bug to inject into the state machine.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 enum Bug {
-    /// It deletes a lock without holder, and forgets which tokens were used.
+    /// Deleting a lock that nobody holds also resets the token counter.
     Forgets,
-    /// Its tokens do not contain the epoch.
+    /// Tokens do not include the epoch.
     IgnoresEpochs,
-    /// It adds the lease to the time without a check.
+    /// The lease deadline is computed without guarding against overflow.
     Overflows,
 }
 
@@ -247,12 +248,12 @@ fn incomplete_fencing_is_detected() {
     for fencing in [Fencing::Never, Fencing::OnlyForWrites] {
         let workload = || typed(processes(Locks::default(), fencing, &Arc::default()));
         let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
-        assert!(violation.message.contains("writes have counted to"), "seed {seed}: {violation}");
+        assert!(violation.message.contains("lost update: "), "seed {seed}: {violation}");
     }
 }
 
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_found() {
     let find = |bug, settings: fn(Simulation) -> Simulation, message| {
         let workload = || typed(processes(Flawed(Locks::default(), bug), Fencing::Always, &Arc::default()));
         let (seed, violation) =

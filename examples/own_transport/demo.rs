@@ -26,7 +26,7 @@ use crate::{
     service,
 };
 
-/// The environment variable that makes this program a node, with this id.
+/// If this environment variable is set, the process runs as the node with that ID.
 const NODE: &str = "OWN_TRANSPORT_NODE";
 
 pub(crate) fn run() -> Result {
@@ -48,11 +48,11 @@ pub(crate) fn run() -> Result {
     cluster.start(4)?;
     retry(&founders, &Request::Join(fourth.clone()))?;
     let number = retry(&[fourth], &Request::Next { client: 7, sequence: 2 })?;
-    println!("Node 4 has joined after a compaction, and gives out the number {number}.");
+    println!("Node 4 joins after log compaction and issues the number {number}.");
     Ok(())
 }
 
-/// The client: sends the same request to one member after another, until it succeeds.
+/// Acts as the client: retries a request on each member in turn until it succeeds.
 fn retry(members: &[Member], request: &Request) -> Result<u64> {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
@@ -66,7 +66,7 @@ fn retry(members: &[Member], request: &Request) -> Result<u64> {
     }
 }
 
-/// Runs a node in the current directory, until the parent process ends and thereby closes its input.
+/// Runs a node in the current directory until stdin closes, which happens when the parent process exits.
 fn run_node(id: u64) -> Result {
     let founders: Vec<Member> = decode(&fs::read("founders")?)?;
     let (log, own) = open(&env::current_dir()?, id)?;
@@ -75,7 +75,7 @@ fn run_node(id: u64) -> Result {
     Ok(node.stop()?)
 }
 
-/// Opens or creates the log of a node, which determines its incarnation.
+/// Opens or creates a node's log, which determines the node's incarnation.
 fn open(directory: &Path, id: u64) -> Result<(DiskLog, Member)> {
     let log = service::open_log(&directory.join(id.to_string()))?;
     let address = directory.canonicalize()?.join(format!("{id}.socket"));
@@ -83,7 +83,7 @@ fn open(directory: &Path, id: u64) -> Result<(DiskLog, Member)> {
     Ok((log, member))
 }
 
-/// Does the work of an operator.
+/// Manages the node processes, as an operator would.
 struct Cluster {
     directory: TempDir,
     founders: Vec<Member>,
@@ -120,7 +120,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has the founders compact their logs. They catch up first, because a leader keeps what followers lack.
+    /// Compacts the initial members' logs. They must catch up first, because a leader retains entries that
+    /// followers still need.
     fn compact(&self) -> Result {
         for founder in self.founders.chunks(1) {
             retry(founder, &Request::Last)?;

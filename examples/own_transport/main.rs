@@ -1,7 +1,7 @@
-//! A service that gives out consecutive numbers, with a transport of its own over Unix sockets.
+//! A service that issues consecutive numbers, using a custom transport over Unix domain sockets.
 //!
-//! It needs `quorate-log`, and `quorate-node` with its feature `prost`. It trusts every
-//! process that may open its sockets. `docs/guide/nodes.md` builds it step by step.
+//! The service needs `quorate-log`, and `quorate-node` with the `prost` feature. It trusts any process that
+//! can open its sockets. `docs/guide/nodes.md` builds it step by step.
 //!
 //! Run it with `cargo run --example own_transport`.
 

@@ -1,4 +1,5 @@
-//! What clients and peers send. A connection begins with one request and its reply, each in a frame.
+//! The wire protocol for clients and peers. Each connection starts with one request frame and one reply
+//! frame.
 
 use std::{
     io::{Read, Write},
@@ -22,23 +23,23 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) address: PathBuf,
-    /// The random number of its log. It is another one after the node has lost its disk.
+    /// A random number that identifies the node's log. It changes if the node loses its disk.
     pub(crate) incarnation: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Asks for a number. A client counts its requests from 1, and repeats each until it has the reply.
+    /// Requests the next number. A client numbers its requests from 1 and retries each until it gets a reply.
     Next { client: u64, sequence: u64 },
-    /// Asks for the last number that was given out.
+    /// Requests the last number issued.
     Last,
-    /// Asks for the id of the leader.
+    /// Requests the leader's ID.
     Leader,
-    /// Has the node compact its log. The reply is the index of the snapshot.
+    /// Asks the node to compact its log. The reply is the snapshot index.
     Snapshot,
-    /// Asks the leader to make this node a voter.
+    /// Asks the leader to add the given node as a voter.
     Join(Member),
-    /// Introduces a peer. After the reply, it sends its Raft messages over this connection.
+    /// Peer handshake. After the reply, the peer sends its Raft messages over this connection.
     Hello(Member),
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn read_frame(mut stream: &UnixStream) -> Result<Bytes> {
     stream.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length) as usize;
     if length > MAX_FRAME_BYTES {
-        return Err("the frame is too large".into());
+        return Err("frame too large".into());
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes)?;

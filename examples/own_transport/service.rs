@@ -1,4 +1,4 @@
-//! One process of the service: it starts a node, and answers clients and peers on one socket.
+//! A service process, which runs a node and serves both clients and peers on one socket.
 
 use std::{
     collections::BTreeMap,
@@ -29,9 +29,9 @@ pub(crate) fn open_log(directory: &Path) -> Result<DiskLog> {
     Ok(DiskLog::open(directory, options, logging::to_stderr(logging::Level::Error))?)
 }
 
-/// Starts a new or an old node. `founders` are the members with which the cluster began.
+/// Starts or restarts a node. `founders` are the cluster's initial members.
 pub(crate) fn start(log: &DiskLog, own: &Member, founders: &[Member]) -> Result<Node<Numbers>> {
-    // A killed process leaves its socket behind. Nobody uses it, because we hold the log's lock.
+    // A killed process leaves a stale socket file. Removing it is safe because we hold the log's lock.
     drop(fs::remove_file(&own.address));
     let listener = UnixListener::bind(&own.address)?;
     let network = Arc::new(Network::new(own.clone(), founders));
@@ -42,7 +42,7 @@ pub(crate) fn start(log: &DiskLog, own: &Member, founders: &[Member]) -> Result<
     let voters = Membership::of_voters(founders.iter().map(|member| member.id));
     let storage = log.group(GroupId::DEFAULT, own.id, voters)?;
     let mut config = Config::with_random_seed(own.id);
-    config.max_log_bytes_in_memory = 0; // only for the demonstration, so that a new node needs a snapshot
+    config.max_log_bytes_in_memory = 0; // demo only: forces new nodes to catch up from a snapshot
     let node = Node::start(config, Options::default(), numbers, storage, transport, logger)?;
     network.inbox.get_or_init(|| Box::new(node.handle()));
 
@@ -65,15 +65,15 @@ fn serve(stream: &UnixStream, handle: &Handle<Numbers>, network: &Network) -> Re
     if is_peer && reply.is_ok() { network.receive(stream) } else { Ok(()) }
 }
 
-/// Every request is safe to repeat, so a client need not know whether one that failed has taken effect.
+/// Executes a request. All requests are safe to retry, even if a failed attempt took effect.
 fn execute(request: Request, handle: &Handle<Numbers>, network: &Network) -> Result<u64> {
     match request {
         Request::Next { client, sequence } => {
             let ticket = handle.propose(encode(&Command::Next { client, sequence })?);
-            Ok(ticket.wait(TIMEOUT)?.into_result()?.ok_or("the request is outdated")?)
+            Ok(ticket.wait(TIMEOUT)?.into_result()?.ok_or("stale request")?)
         }
         Request::Last => Ok(handle.query(()).wait(TIMEOUT)?.into_result()?),
-        Request::Leader => Ok(handle.status().core.leader.ok_or("no leader is known")?.0),
+        Request::Leader => Ok(handle.status().core.leader.ok_or("no known leader")?.0),
         Request::Snapshot => Ok(handle.snapshot().wait(TIMEOUT)?.into_result()?.0),
         Request::Join(member) => {
             network.admit(&member)?;

@@ -1,4 +1,4 @@
-//! The replicated state: the last number, the last request of each client, and the nodes that have joined.
+//! The state machine: the last number issued, each client's latest request, and the nodes that joined.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ pub(crate) enum Command {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct State {
     last_number: u64,
-    /// Sessions never expire here. With short-lived clients, they would have to.
+    /// Client sessions for deduplication. They never expire here, but would have to with short-lived clients.
     sessions: BTreeMap<u64, Session>,
     joined: Vec<Member>,
 }
@@ -37,12 +37,12 @@ struct Session {
 
 pub(crate) struct Numbers {
     pub(crate) state: State,
-    /// Is told about new members. The state never depends on it, because it differs between the nodes.
+    /// Notified of new members. It differs between nodes, so the replicated state must never depend on it.
     pub(crate) network: Arc<Network>,
 }
 
 impl StateMachine for Numbers {
-    /// `None` for a join, and for a late copy of a request whose client has already sent the next one.
+    /// `None` for a join, or for a delayed duplicate that arrives after the client's next request.
     type Response = Option<u64>;
     type Query = ();
     type Answer = u64;

@@ -1,4 +1,5 @@
-//! The transport. The main loop only fills queues, and a thread for each queue writes to a socket.
+//! The Unix socket transport. The main loop only enqueues messages, and one thread per queue writes them to a
+//! socket.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +28,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(crate) struct UnixTransport {
     pub(crate) network: Arc<Network>,
-    /// Each peer has a second queue for snapshots, so that no heartbeat waits behind one.
+    /// Each peer has a separate queue for snapshots, so that they do not delay heartbeats.
     pub(crate) queues: BTreeMap<(NodeId, bool), SyncSender<Envelope>>,
 }
 
@@ -37,7 +38,7 @@ impl Transport for UnixTransport {
             let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
             let queue = self.queues.entry((envelope.to, is_snapshot));
             let queue = queue.or_insert_with(|| spawn_sender(Arc::clone(&self.network)));
-            // If the queue is full, the message is lost.
+            // Drop the message if the queue is full.
             drop(queue.try_send(envelope));
         }
     }
@@ -68,11 +69,11 @@ fn spawn_sender(network: Arc<Network>) -> SyncSender<Envelope> {
     queue
 }
 
-/// What the threads of the transport share.
+/// State shared by the transport's threads.
 pub(crate) struct Network {
     own: Member,
     members: Mutex<BTreeMap<NodeId, Member>>,
-    /// The node's handle, which exists only after the node has been given its transport.
+    /// The node's handle. Set after startup, because the transport must be created before the node.
     pub(crate) inbox: OnceLock<Box<dyn Inbox>>,
 }
 
@@ -86,16 +87,16 @@ impl Network {
         self.members().insert(member.id, member.clone());
     }
 
-    /// Refuses a node that has lost its disk. An unknown node is remembered: it may have joined and become
-    /// the leader while this one was down, and this one cannot catch up without answering it.
+    /// Rejects a peer that lost its disk. Unknown peers are accepted and recorded: one may have joined and
+    /// become leader while this node was down, and this node must respond to it to catch up.
     pub(crate) fn admit(&self, peer: &Member) -> Result {
         if self.members().entry(peer.id).or_insert_with(|| peer.clone()) != peer {
-            return Err(format!("{} had another disk or address: join under a new id", peer.id).into());
+            return Err(format!("{} has a different disk or address; join with a new ID", peer.id).into());
         }
         Ok(())
     }
 
-    /// Delivers the messages of a peer, until its connection fails.
+    /// Delivers a peer's messages to the node until the connection fails.
     pub(crate) fn receive(&self, stream: &UnixStream) -> Result {
         loop {
             let mut envelope = wire::decode(read_frame(stream)?)?;
@@ -106,12 +107,12 @@ impl Network {
         }
     }
 
-    /// Sends a message, over a new connection if there is none. Returns the connection for the next one.
+    /// Sends a message, connecting first if necessary. Returns the connection for reuse.
     fn send(&self, connection: Option<UnixStream>, envelope: &Envelope) -> Result<UnixStream> {
         let stream = match connection {
             Some(stream) => stream,
             None => {
-                let peer = self.members().get(&envelope.to).cloned().ok_or("the address is unknown")?;
+                let peer = self.members().get(&envelope.to).cloned().ok_or("unknown peer address")?;
                 peer.call(&Request::Hello(self.own.clone()))?.1
             }
         };
@@ -121,7 +122,8 @@ impl Network {
         Ok(stream)
     }
 
-    /// A snapshot may be larger than a frame, so its data follows the message in chunks. The last is empty.
+    /// Sends a snapshot. It may not fit in a frame, so its data follows the message in chunks, terminated by
+    /// an empty chunk.
     fn send_snapshot(&self, envelope: &Envelope, data: &SnapshotData) -> Result<SnapshotStatus> {
         let stream = self.send(None, envelope)?;
         let mut reader = data.open()?;
@@ -130,7 +132,7 @@ impl Network {
             let length = reader.read(&mut chunk)?;
             write_frame(&stream, &chunk[..length])?;
             if length == 0 {
-                read_frame(&stream)?; // the receiver's acknowledgement
+                read_frame(&stream)?; // wait for the receiver's acknowledgment
                 return Ok(SnapshotStatus::Finish);
             }
             self.inbox.wait().report_snapshot(envelope.to, SnapshotStatus::InProgress);
@@ -142,7 +144,7 @@ impl Network {
     }
 }
 
-/// Collects the chunks in memory. A larger state needs a file, and `SnapshotData::from_source`.
+/// Buffers the snapshot chunks in memory. For a large state, use a file and `SnapshotData::from_source`.
 fn receive_snapshot(stream: &UnixStream) -> Result<SnapshotData> {
     let mut data = Vec::new();
     loop {

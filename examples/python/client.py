@@ -1,6 +1,6 @@
-"""A client for the main group of a cluster, with failover and exactly-once commands.
+"""A client for a cluster's main group, with failover and exactly-once commands.
 
-It follows the section "Writing a client" of `docs/wire-format.md`. Use each client from one thread only.
+Follows "Writing a client" in `docs/wire-format.md`. A client is not thread-safe.
 """
 
 import io
@@ -11,15 +11,15 @@ import cbor2
 
 from connection import Connection, Error
 
-# The first bytes of the library's values and of the user's values.
+# Format prefixes: postcard for the library's values, CBOR for the application's.
 POSTCARD, CBOR = b"\x01", b"\x02"
-# The variants of requests, and their fields.
+# Enum tags for requests and their fields.
 GROUP_REQUEST, MAIN_GROUP = 0, 1
 PROPOSE, READ, TOPOLOGY = 0, 1, 2
 QUERY, LINEARIZABLE, IN_FOREGROUND = 0, 0, 0
 OPEN_SESSION, SESSION_COMMAND, CLOSE_SESSION = 0x31, 0x32, 0x33
-# The variants of responses, and of their fields.
-APPLIED, READ_RESULT, TOPOLOGY_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
+# Enum tags for responses and their fields.
+APPLIED, READ_RESULT, TOPOLOGY_RESULT, REJECTED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
 PERMANENT_RESPONSES = {6: "not understood", 15: "group removed", 16: "forbidden"}
 SESSION_APPLIED, SESSION_OPENED, SESSION_REJECTED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
@@ -28,55 +28,55 @@ STATE_MACHINE_FAILED = 12
 UNKNOWN_QUERY, READ_FAILED = 2, 3
 
 SESSION_TIMEOUT_MS = 600_000
-# The client has only one command or read in flight, so its batches have one too.
+# The client has at most one command or read in flight, so the window and batch sizes are both 1.
 WINDOW = BATCH = 1
 
 
 class InDoubt(Error):
-    """The command has taken effect once or not at all, and the client cannot find out which."""
+    """The command's outcome is unknown: it was applied either once or not at all."""
 
 
 class Client:
     def __init__(self, addresses, secret, timeout=10):
-        """`addresses` must contain a running server. Each call gives up after `timeout` seconds."""
+        """`addresses` must include a running server. Each call times out after `timeout` seconds."""
         self.addresses, self.secret, self.timeout = list(addresses), secret, timeout
         for address in self.addresses:
             host, _, port = address.rpartition(":")
             if not (host and port.isdecimal() and int(port) < 65536):
-                raise Error(f"{address!r} is not an address: write it as host:port")
+                raise Error(f"invalid address {address!r}; expected host:port")
         self.connection = None
         self.cluster = 0
         self.session = None
-        # When the session was opened, or has last applied a command.
+        # When the session was opened or last applied a command.
         self.session_used_at = 0
         self.sequence = 0
-        # Whether an attempt of the current request may have taken effect without a response.
+        # Whether an attempt at the current request may have taken effect without being acknowledged.
         self.in_doubt = False
 
     def query(self, query):
-        """Returns the answer to a query. The read is linearizable."""
+        """Runs a linearizable query and returns its answer."""
         request = numbers(READ, BATCH, QUERY) + with_length(encode(query)) + numbers(LINEARIZABLE, IN_FOREGROUND)
         response = self._request(request, READ_RESULT, time.monotonic() + self.timeout)
         response.number()  # the number of results
         result = response.number()
         if result == UNKNOWN_QUERY:
-            raise Error("the server does not know this query")
+            raise Error("the server does not recognize this query")
         if result == READ_FAILED:
             raise Error(response.text())
         if result != READ_VALUE:
-            raise Error(f"the read has failed with result {result}")
+            raise Error(f"read failed with result code {result}")
         return decode(response.bytes())
 
     def call(self, command):
         """Applies a command exactly once, and returns its reply."""
         deadline = time.monotonic() + self.timeout
-        # If the session expires and a response is lost, the command is in doubt. So replace the session early.
+        # Replace the session well before it expires: expiry plus a lost response would leave the command in doubt.
         if time.time() - self.session_used_at >= SESSION_TIMEOUT_MS / 1000 / 2:
             self.session = None
         while True:
             self.session = self.session or self._open_session(deadline)
             self.sequence += 1
-            # The 0 says that the client waits for no earlier command, so the servers may forget those replies.
+            # The 0 means that no earlier commands are outstanding, so the servers may discard their cached replies.
             request = proposal(SESSION_COMMAND, numbers(*self.session, self.sequence, 0) + encode(command))
             try:
                 response = self._request(request, APPLIED, deadline)
@@ -89,14 +89,14 @@ class Client:
                 self.session_used_at = time.time()
                 return decode(response.bytes())
             if (result, variant) != (SESSION_REJECTED, SESSION_EXPIRED):
-                raise Error(f"the command has no reply: result {result}, variant {variant}")
+                raise Error(f"unexpected command response: result {result}, variant {variant}")
             self.session = None
-            # A new session would not recognize the command, so it could take effect twice.
+            # A new session cannot deduplicate the command, so a retry could apply it twice.
             if self.in_doubt:
-                raise InDoubt("the command may have taken effect before its session ended")
+                raise InDoubt("the command may have taken effect before its session expired")
 
     def close(self):
-        """Closes the session, which otherwise stays on the servers until its timeout."""
+        """Closes the session, which the servers would otherwise keep until it expires."""
         try:
             if self.session:
                 request = proposal(CLOSE_SESSION, numbers(*self.session))
@@ -115,9 +115,9 @@ class Client:
         return response.number(), response.number()
 
     def _request(self, request, expected, deadline):
-        """Sends the same bytes to one server after the other. Returns the fields of the `expected` response."""
+        """Retries the identical request on each server in turn. Returns the fields of the `expected` response."""
         self.in_doubt = False
-        pause, problem = 0.01, "no server was asked"
+        backoff, problem = 0.01, "no server was contacted"
         while time.monotonic() < deadline:
             leader = None
             try:
@@ -133,27 +133,27 @@ class Client:
             self.addresses.append(self.addresses.pop(0))
             if leader:
                 self.addresses = unique([leader, *self.addresses])
-            time.sleep(pause)
-            pause = min(2 * pause, 0.2)
-        raise Error(f"no server has served the request in time (the last was {problem})")
+            time.sleep(backoff)
+            backoff = min(2 * backoff, 0.2)
+        raise Error(f"request timed out (last error: {problem})")
 
     def _attempt(self, request, deadline):
-        # A command that is sent on a connection that has ended would be in doubt, although no server has seen it.
+        # Sending on a dead connection would leave the command in doubt, even though no server received it.
         if self.connection and self.connection.is_stale():
             self._disconnect()
         if not self.connection:
             self._connect(deadline)
         was_in_doubt, self.in_doubt = self.in_doubt, True
         variant, response = self._send(request, deadline)
-        # The list of results has no response for a command whose outcome is unknown.
+        # A command whose outcome is unknown has no response in the result list.
         if variant == APPLIED and (response.number(), response.number()) != (BATCH, 1):
             variant = UNKNOWN
-        # A response says nothing about earlier attempts, so it cannot remove an earlier doubt.
+        # A response covers only this attempt, so an earlier attempt that was in doubt stays in doubt.
         self.in_doubt = was_in_doubt or variant == UNKNOWN
         return variant, response
 
     def _connect(self, deadline):
-        """Connects to the first address, and learns the addresses of the other servers."""
+        """Connects to the first address and discovers the other servers."""
         self.connection = Connection(self.addresses[0], self.secret, self.cluster)
         self.cluster = self.connection.cluster or self.cluster
         variant, response = self._send(numbers(TOPOLOGY), deadline)
@@ -173,23 +173,23 @@ class Client:
 
 
 def check_retryable(variant, response):
-    """Raises an error if another attempt does not help. Returns the leader's address, if the response has it."""
+    """Raises `Error` if the response is not retryable. Otherwise returns the leader's address, if included."""
     if variant in (UNKNOWN, NO_MEMBER, NO_REPLICA):
         return None
     if variant == FAILED:
         raise Error(response.text())
-    if variant != REFUSED:
+    if variant != REJECTED:
         raise Error(f"the server cannot serve the request: {PERMANENT_RESPONSES.get(variant, variant)}")
     reason = response.number()
     if reason in PERMANENT_REASONS:
-        raise Error(f"the server has refused the request: {PERMANENT_REASONS[reason]}")
+        raise Error(f"the server rejected the request: {PERMANENT_REASONS[reason]}")
     if reason == STATE_MACHINE_FAILED:
         response.number()
     return response.text() if response.number() else None
 
 
 def proposal(kind, fields):
-    """Returns the request that proposes a session command. The leader fills in the 16 bytes of the timestamp."""
+    """Returns the request that proposes a session command. The leader fills in the 16-byte timestamp."""
     return numbers(PROPOSE, BATCH) + with_length(bytes([kind]) + bytes(16) + fields)
 
 
@@ -206,7 +206,7 @@ def unique(items):
 
 
 def numbers(*values):
-    """Encodes each number with seven bits in a byte, beginning with the lowest."""
+    """Encodes each number as a varint: seven bits per byte, least significant first."""
     encoded = bytearray()
     for value in values:
         while value >= 0x80:

@@ -1,4 +1,4 @@
-"""An encrypted connection to one server: the handshake, the hello, and frames. See `docs/wire-format.md`."""
+"""An encrypted connection to one server: handshake, hello exchange and framing. See `docs/wire-format.md`."""
 
 import selectors
 import socket
@@ -15,27 +15,27 @@ from noise.exceptions import NoiseInvalidMessage
 VERSION = 1
 CLIENT_ROLE, CLIENT_PURPOSE = 0, 4
 REQUEST_FRAME, RESPONSE_FRAME = 11, 12
-# Magic, version, purpose or refusal, cluster, three ids of nodes, maximum size, idle time, random number.
+# Magic, version, purpose or rejection code, cluster ID, three node IDs, maximum size, idle time, random number.
 HELLO = struct.Struct(">8sHBxQ24xI12x")
 MAX_RECORD_DATA = 65_535 - 16
-# A server that owes a response sends pongs. If it is silent for this many seconds, the connection is broken.
+# The server sends pongs while a response is pending, so this many seconds of silence mean the connection is broken.
 SILENCE_TIMEOUT = 3
-# A server closes a connection after ten idle minutes, and a router may forget it earlier.
+# The server closes connections after ten idle minutes, and a router may drop them sooner.
 IDLE_TIMEOUT = 60
-# Another attempt does not help against these refusals of a connection.
-PERMANENT_REFUSALS = {
-    6: "the server has another version of the protocol",
-    13: "the server has another secret",
+# Handshake rejection codes that are not retryable.
+PERMANENT_REJECTIONS = {
+    6: "the server uses a different protocol version",
+    13: "the server uses a different secret",
     14: "the server does not use a secret",
 }
 
 
 class Error(Exception):
-    """An error that another attempt does not cure."""
+    """A non-retryable error."""
 
 
 class Secret(NamedTuple):
-    """The secret of a client, as `quorate secret derive --role client` writes it."""
+    """A client secret, as written by `quorate secret derive --role client`."""
 
     pre_shared_key: bytes
     server_key: bytes
@@ -46,7 +46,7 @@ class Secret(NamedTuple):
         first = next((line for line in lines if line and not line.startswith("#")), "")
         text, _, checksum = first.rpartition("-")
         if not text.startswith("quorate-client-1-") or checksum != f"{zlib.crc32(text.encode()):08x}":
-            raise Error(f"{path} is not a client's secret: create one with `quorate secret derive --role client`")
+            raise Error(f"{path} is not a client secret; create one with `quorate secret derive --role client`")
         keys = bytes.fromhex(text.rpartition("-")[2])
         return cls(keys[:32], keys[32:])
 
@@ -60,7 +60,7 @@ class Connection:
         self.socket = socket.create_connection((host.strip("[]"), int(port)), SILENCE_TIMEOUT)
         self.decrypted = bytearray()
         self.request_id = 0
-        # Unlike the monotonic clock, this one also runs while the machine is suspended.
+        # Use the wall clock: unlike the monotonic clock, it keeps running while the machine is suspended.
         self.used_at = time.time()
         try:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -74,10 +74,10 @@ class Connection:
         self.socket.close()
 
     def is_stale(self):
-        """Returns whether the connection may have ended since the last response. Does not wait."""
+        """Returns whether the connection may have been closed since the last response. Does not block."""
         if time.time() - self.used_at >= IDLE_TIMEOUT:
             return True
-        # The end of the connection makes it readable. So does a late pong, which only costs a new connection.
+        # EOF makes the socket readable. So does a late pong, but that only costs a reconnect.
         with selectors.DefaultSelector() as selector:
             selector.register(self.socket, selectors.EVENT_READ)
             return bool(selector.select(timeout=0))
@@ -88,16 +88,16 @@ class Connection:
         request_id = struct.pack(">Q", self.request_id)
         body = request_id + request
         if len(body) > self.max_bytes:
-            raise Error(f"the request has {len(body)} bytes, and the server accepts {self.max_bytes}")
+            raise Error(f"request of {len(body)} bytes exceeds the server's limit of {self.max_bytes}")
         frame = struct.pack(">IB", len(body), REQUEST_FRAME) + body
         self._write(checksum_of(frame) + frame)
         while time.monotonic() < deadline:
             kind, body = self._read_frame()
-            # Skip pongs, and the lists of addresses that the server sends by itself.
+            # Skip pongs and unsolicited address lists.
             if kind == RESPONSE_FRAME and body[:8] == request_id:
                 self.used_at = time.time()
                 return body[8:]
-        raise TimeoutError("the server has not responded in time")
+        raise TimeoutError("timed out waiting for a response")
 
     def _handshake(self, secret):
         header = struct.pack(">8sHxB4x", b"quorate+", VERSION, CLIENT_ROLE)
@@ -108,30 +108,30 @@ class Connection:
         self.noise.set_keypair_from_public_bytes(Keypair.REMOTE_STATIC, secret.server_key)
         self.noise.start_handshake()
         self.socket.sendall(header + self.noise.write_message())
-        answer = self._receive(64)
-        check_refusal(answer[10])
+        response = self._receive(64)
+        check_rejection(response[10])
         try:
-            self.noise.read_message(answer[16:])
+            self.noise.read_message(response[16:])
         except (InvalidTag, ValueError):
-            raise ConnectionError("the other side cannot prove that it is a server of this cluster") from None
+            raise ConnectionError("peer failed to authenticate as a server in this cluster") from None
 
     def _exchange_hellos(self, cluster):
         hello = HELLO.pack(b"quorate\n", VERSION, CLIENT_PURPOSE, cluster, 0)
         self._write(hello + checksum_of(hello))
-        answer, checksum = self._read(HELLO.size), self._read(4)
-        _, _, refusal, self.cluster, self.max_bytes = HELLO.unpack(answer)
-        check_refusal(refusal)
-        if checksum != checksum_of(answer):
-            raise ConnectionError("the hello is damaged")
+        response, checksum = self._read(HELLO.size), self._read(4)
+        _, _, rejection, self.cluster, self.max_bytes = HELLO.unpack(response)
+        check_rejection(rejection)
+        if checksum != checksum_of(response):
+            raise ConnectionError("checksum mismatch in hello message")
 
     def _read_frame(self):
         checksum, header = self._read(4), self._read(5)
         length, kind = struct.unpack(">IB", header)
         if length > self.max_bytes:
-            raise ConnectionError("a frame is too large")
+            raise ConnectionError("frame too large")
         body = self._read(length)
         if checksum != checksum_of(header + body):
-            raise ConnectionError("a frame is damaged")
+            raise ConnectionError("checksum mismatch in frame")
         return kind, body
 
     def _write(self, data):
@@ -145,7 +145,7 @@ class Connection:
             try:
                 self.decrypted += self.noise.decrypt(self._receive(length))
             except NoiseInvalidMessage:
-                raise ConnectionError("a record was changed on the way") from None
+                raise ConnectionError("encrypted record was modified in transit") from None
         data = bytes(self.decrypted[:count])
         del self.decrypted[:count]
         return data
@@ -155,7 +155,7 @@ class Connection:
         while len(data) < count:
             more = self.socket.recv(count - len(data))
             if not more:
-                raise ConnectionError("the server has closed the connection")
+                raise ConnectionError("connection closed by the server")
             data += more
         return data
 
@@ -164,8 +164,8 @@ def checksum_of(data):
     return struct.pack(">I", zlib.crc32(data))
 
 
-def check_refusal(reason):
-    if reason in PERMANENT_REFUSALS:
-        raise Error(PERMANENT_REFUSALS[reason])
+def check_rejection(reason):
+    if reason in PERMANENT_REJECTIONS:
+        raise Error(PERMANENT_REJECTIONS[reason])
     if reason != 0:
-        raise ConnectionError(f"the server has refused the connection with reason {reason}")
+        raise ConnectionError(f"the server refused the connection (reason code {reason})")

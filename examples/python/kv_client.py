@@ -1,4 +1,4 @@
-"""A client for the example `kv_server`. `examples/README.md` shows how to run it."""
+"""A client for the `kv_server` example. `examples/README.md` shows how to run it."""
 
 import argparse
 import contextlib
@@ -9,7 +9,7 @@ from connection import Error, Secret
 
 
 class Store:
-    """The requests of `examples/kv_store.rs`. A variant of an enum is a map from its name to its fields."""
+    """Wraps the requests in `examples/kv_store.rs`. An enum variant is encoded as a map from its name to its fields."""
 
     def __init__(self, client):
         self.client = client
@@ -22,14 +22,14 @@ class Store:
         self.client.call({"Put": {"key": key, "value": value, "expires": None}})
 
     def swap(self, key, value, old):
-        """Sets a key if its value is `old`, and returns whether it was."""
+        """Sets a key if its value is `old`, and returns whether the swap succeeded."""
         return self.client.call({"Swap": {"key": key, "value": value, "old": old}}) == "Done"
 
 
 def main():
     parser = argparse.ArgumentParser(description="Shows the value of a key, or sets it.")
     parser.add_argument("--servers", required=True, metavar="HOST:PORT,...")
-    parser.add_argument("--secret-file", required=True, help="a file with the secret of a client")
+    parser.add_argument("--secret-file", required=True, help="file containing the client secret")
     parser.add_argument("key")
     parser.add_argument("value", nargs="?", help="the new value")
     arguments = parser.parse_args()

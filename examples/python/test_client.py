@@ -1,4 +1,4 @@
-"""Tests the client with three processes of `kv_server`. Run it with `.ci/python`."""
+"""Tests the client against three `kv_server` processes. Run it with `.ci/python`."""
 
 import contextlib
 import json
@@ -19,21 +19,21 @@ from kv_client import Store
 
 PROGRAMS = Path(os.environ["QUORATE_PROGRAMS"])
 LOGS = Path(os.environ["QUORATE_LOGS"])
-# Only a test that fails waits this long.
+# Only a failing test waits this long.
 TIMEOUT = 60
 
 
 def quorate(*arguments, check=True):
-    """Runs the command `quorate`, and returns what it prints."""
+    """Runs the `quorate` CLI and returns its stdout."""
     return subprocess.run([PROGRAMS / "quorate", *arguments], check=check, stdout=subprocess.PIPE).stdout
 
 
-def create_secrets(folder):
-    """Creates the files `cluster.secret` and `client.secret` of a new cluster, and returns the client's secret."""
-    folder.mkdir(exist_ok=True)
-    quorate("secret", "new", folder / "cluster.secret")
-    quorate("secret", "derive", folder / "client.secret", "--role", "client", "--from", folder / "cluster.secret")
-    return Secret.from_file(folder / "client.secret")
+def create_secrets(directory):
+    """Creates `cluster.secret` and `client.secret` for a new cluster, and returns the client secret."""
+    directory.mkdir(exist_ok=True)
+    quorate("secret", "new", directory / "cluster.secret")
+    quorate("secret", "derive", directory / "client.secret", "--role", "client", "--from", directory / "cluster.secret")
+    return Secret.from_file(directory / "client.secret")
 
 
 def free_addresses(count):
@@ -44,7 +44,7 @@ def free_addresses(count):
 
 @contextlib.contextmanager
 def lost_replies(reply, actions):
-    """For each action, breaks the connection in place of one response that contains `reply`, and runs the action."""
+    """For each action, drops one response that contains `reply`, runs the action, and resets the connection."""
     request, pending = Connection.request, list(actions)
 
     def lossy_request(connection, *arguments):
@@ -52,7 +52,7 @@ def lost_replies(reply, actions):
         if pending and reply in response:
             with mock.patch.object(Connection, "request", request):
                 pending.pop(0)()
-            raise ConnectionResetError("the test has dropped the response")
+            raise ConnectionResetError("response dropped by the test")
         return response
 
     with mock.patch.object(Connection, "request", lossy_request):
@@ -63,8 +63,8 @@ def lost_replies(reply, actions):
 class ClientTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.folder = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        cls.secret = create_secrets(cls.folder)
+        cls.directory = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        cls.secret = create_secrets(cls.directory)
         cls.addresses = free_addresses(3)
         cls.servers = {}
         for address in cls.addresses:
@@ -74,7 +74,7 @@ class ClientTest(unittest.TestCase):
     def start_server(cls, address):
         name = address.replace(":", "-")
         options = ["--listen", address, "--cluster", ",".join(cls.addresses)]
-        options += ["--data", cls.folder / name, "--secret-file", cls.folder / "cluster.secret"]
+        options += ["--data", cls.directory / name, "--secret-file", cls.directory / "cluster.secret"]
         with open(LOGS / f"{name}.log", "a") as log:
             cls.servers[address] = subprocess.Popen([PROGRAMS / "examples/kv_server", *options], stderr=log)
         cls.addClassCleanup(cls.servers[address].wait)
@@ -90,9 +90,9 @@ class ClientTest(unittest.TestCase):
         return Store(client)
 
     def leader(self):
-        options = ["--server", ",".join(self.addresses), "--secret-file", self.folder / "cluster.secret"]
+        options = ["--server", ",".join(self.addresses), "--secret-file", self.directory / "cluster.secret"]
         for _ in range(10 * TIMEOUT):
-            # The command also exits with an error if it has found a problem, such as a server that is still starting.
+            # Ignore the exit status, which is nonzero for any problem, such as a server that is still starting.
             status = json.loads(quorate("status", "--json", *options, check=False) or "{}")
             if leader := status.get("leader"):
                 return status["addresses"][str(leader)]
@@ -100,12 +100,12 @@ class ClientTest(unittest.TestCase):
         self.fail("the cluster has no leader")
 
     def test_wrong_secret_is_rejected(self):
-        stranger = self.connect(self.addresses, create_secrets(self.folder / "other"))
-        with self.assertRaisesRegex(Error, "another secret"):
-            stranger.put("lock", "stolen")
+        intruder = self.connect(self.addresses, create_secrets(self.directory / "other"))
+        with self.assertRaisesRegex(Error, "different secret"):
+            intruder.put("lock", "stolen")
         self.assertEqual(self.store.get("lock"), "free")
 
-    def test_every_server_reads_what_was_put(self):
+    def test_put_is_visible_on_every_server(self):
         # The long value needs several encrypted records in both directions.
         for value in ["", "grün", "long " * 40_000]:
             self.store.put("color", value)
@@ -118,17 +118,17 @@ class ClientTest(unittest.TestCase):
 
     def test_command_line_puts_and_gets(self):
         program = [sys.executable, Path(__file__).with_name("kv_client.py")]
-        program += ["--servers", ",".join(self.addresses), "--secret-file", self.folder / "client.secret"]
+        program += ["--servers", ",".join(self.addresses), "--secret-file", self.directory / "client.secret"]
         self.assertEqual(subprocess.check_output([*program, "color", "red"]), b"done\n")
         self.assertEqual(subprocess.check_output([*program, "color"]), b"red\n")
 
-    def test_command_takes_effect_once_although_replies_are_lost_and_the_leader_is_killed(self):
+    def test_exactly_once_with_lost_replies_and_leader_crash(self):
         leader = self.leader()
         # This client has to learn the addresses of the other servers.
         caller = self.connect([leader])
         seen = []
 
-        # The lock is released after each attempt, so a command that takes effect again would take it again.
+        # Release the lock after each attempt, so that a command applied twice would visibly reacquire it.
         def release():
             seen.append(self.store.get("lock"))
             self.store.put("lock", "free")
@@ -144,7 +144,7 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(seen + [caller.get("lock")], ["taken", "free", "free", "free"])
 
     def end_session(self, client):
-        """Ends the session of a client on the servers, as its timeout would."""
+        """Closes a client's session on the servers, as if it had expired."""
         other = self.connect(self.addresses).client
         other.session = client.session
         other.close()
@@ -153,17 +153,17 @@ class ClientTest(unittest.TestCase):
         with self.assertRaisesRegex(Error, "host:port"):
             Client(["localhost"], self.store.client.secret)
 
-    def test_ended_session_is_replaced_unless_a_reply_was_lost(self):
+    def test_expired_session_is_replaced_unless_reply_was_lost(self):
         self.end_session(self.store.client)
         self.assertTrue(self.store.swap("lock", "taken", old="free"))
         with lost_replies(b"Done", [lambda: self.end_session(self.store.client)]), self.assertRaises(InDoubt):
             self.store.swap("lock", "free", old="taken")
         self.assertEqual(self.store.get("lock"), "free")
 
-    def test_command_is_not_in_doubt_if_the_connection_and_the_session_have_ended_before_it(self):
+    def test_command_succeeds_after_disconnect_and_session_expiry(self):
         client = self.store.client
         self.end_session(client)
-        # The server closes its end when it notices this, as it does after ten idle minutes or in a restart.
+        # This makes the server close the connection, as it does after ten idle minutes or on restart.
         client.connection.socket.shutdown(socket.SHUT_WR)
         select.select([client.connection.socket], [], [], TIMEOUT)
         self.assertTrue(self.store.swap("lock", "taken", old="free"))
@@ -171,7 +171,7 @@ class ClientTest(unittest.TestCase):
     def test_connection_and_session_are_renewed_after_eleven_idle_minutes(self):
         client = self.store.client
         connection, session = client.connection, client.session
-        # A router that has forgotten the connection tells neither side, so only the time shows it.
+        # A router drops idle connections silently, so the client must rely on elapsed time.
         with mock.patch("time.time", return_value=time.time() + 11 * 60):
             self.assertTrue(self.store.swap("lock", "taken", old="free"))
         self.assertIsNot(client.connection, connection)

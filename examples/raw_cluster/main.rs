@@ -1,10 +1,12 @@
 //! A cluster of `RawNode`s that needs only the core, `quorate-log` and `crossbeam-channel`. Each node has a
 //! thread, a channel and a log.
 //!
-//! `node.rs` has the loop, and this file the log, the network and a client. The tests run the same loop with
-//! a storage of their own (`storage.rs`), and over TCP (`tcp.rs`). `docs/guide/raw_node.md` explains all of
-//! them. Run the program with `cargo run --example raw_cluster`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! `node.rs` contains the driver loop, and this file provides the log, the network and a client. The tests
+//! run the same loop with custom storage (`storage.rs`) and over TCP (`tcp.rs`). See `docs/guide/raw_node.md`
+//! for a walkthrough.
+//!
+//! Run it with `cargo run --example raw_cluster`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod node;
 
@@ -27,7 +29,7 @@ use quorate_log::{DiskLog, DiskOptions, DiskStorage, GroupId};
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 type Network = Arc<RwLock<BTreeMap<NodeId, Sender<Input>>>>;
-/// The inbox and the thread of a node.
+/// A running node's inbox and thread.
 type Running = (Sender<Input>, thread::JoinHandle<Result<u64>>);
 
 fn main() -> Result<()> {
@@ -37,7 +39,7 @@ fn main() -> Result<()> {
     Ok(fs::remove_dir_all(data)?)
 }
 
-/// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial` members.
+/// Opens the log in `directory`, or creates one with the `initial` membership.
 fn open_log(directory: &Path, id: NodeId, initial: &Membership) -> Result<DiskStorage> {
     let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
     let log = DiskLog::open(directory, options, discard_logger())?;
@@ -57,7 +59,7 @@ fn run_with_channels<W: StorageWriter + Send + 'static>(
     })
 }
 
-/// Messages for a node that is stopped or overloaded are lost, as on a real network.
+/// Delivers messages. As on a real network, those for a stopped or overloaded node are dropped.
 fn send(network: &Network, messages: &mut Vec<Envelope>) {
     let inboxes = network.read().unwrap_or_else(PoisonError::into_inner);
     let deliver = |to, input| inboxes.get(&to).is_some_and(|inbox| inbox.try_send(input).is_ok());
@@ -75,7 +77,7 @@ fn send(network: &Network, messages: &mut Vec<Envelope>) {
     }
 }
 
-/// `start` starts a node from its files. If there are none, it creates them with the given members.
+/// Runs the demo. `start` starts a node from its storage, creating that with the given membership if needed.
 fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -> Result<()> {
     let [n1, n2, n3, n4] = [1, 2, 3, 4].map(NodeId);
     let mut cluster = Cluster(BTreeMap::new());
@@ -93,8 +95,8 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
     }
     cluster.0.insert(follower, start(follower, &first)?);
     assert_eq!(cluster.get(follower, 0)?, Some(0));
-    assert!(cluster.stop(follower)? > 0, "{follower} has not received a snapshot");
-    println!("{follower} was stopped, missed {keys} writes, and caught up with a snapshot after its restart");
+    assert!(cluster.stop(follower)? > 0, "{follower} did not receive a snapshot");
+    println!("{follower} was stopped, missed {keys} writes, and caught up from a snapshot after restarting");
 
     cluster.stop(n1)?;
     cluster.stop(other)?;
@@ -102,11 +104,11 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
     for key in 0..keys {
         assert_eq!(cluster.get(follower, key)?, Some(key * key));
     }
-    println!("all nodes were stopped, and came back from their files with all {keys} keys");
+    println!("all nodes were restarted and recovered all {keys} keys from disk");
 
     cluster.0.insert(n4, start(n4, &Membership::default())?);
     cluster.execute(Request::Change(ChangeStep::AddLearner(n4)))?;
-    // The read is answered only when the learner has caught up.
+    // This read completes only once the learner has caught up.
     assert_eq!(cluster.get(n4, 5)?, Some(25));
     cluster.execute(Request::Change(ChangeStep::AddVoter(n4)))?;
     cluster.execute(Request::Change(ChangeStep::Remove(n1)))?;
@@ -116,19 +118,18 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
     cluster.stop(n2)?;
     cluster.execute(Request::Put(5, 500))?;
     assert_eq!((cluster.get(n3, 5)?, cluster.get(n4, 5)?), (Some(500), Some(500)));
-    println!("{n2} was stopped too, and {n3} and {n4} still wrote and read: they are a majority now");
+    println!("{n2} was stopped too, but {n3} and {n4} now form a quorum and kept serving requests");
     cluster.stop(n3)?;
     cluster.stop(n4)?;
     Ok(())
 }
 
-/// The nodes that are running, and their client.
+/// The running nodes. Also acts as their client.
 struct Cluster(BTreeMap<NodeId, Running>);
 
 impl Cluster {
-    /// Asks the nodes in turn until the request is done, and returns the node that was the leader. This also
-    /// repeats a request after `Reply::Unknown`, which is harmless only because this client is alone and its
-    /// requests are idempotent.
+    /// Tries each node in turn until the request succeeds, and returns the leader that served it. Retrying
+    /// after `Reply::Unknown` is safe only because there is a single client and its requests are idempotent.
     fn execute(&mut self, request: Request) -> Result<NodeId> {
         loop {
             for id in self.0.keys().copied().collect::<Vec<_>>() {
@@ -152,15 +153,15 @@ impl Cluster {
     fn ask(&mut self, id: NodeId, request: Request) -> Result<Reply> {
         let (client, reply) = bounded(1);
         drop(self.0[&id].0.send(Input::Request(request, client)));
-        // A node drops a request only if its thread has ended. `stop` returns the reason.
+        // A request is dropped only if the node's thread exited. `stop` returns the cause.
         reply.recv().or_else(|error| self.stop(id).and(Err(error.into())))
     }
 
-    /// Returns the number of snapshots that the node has received since its start.
+    /// Stops a node and returns the number of snapshots it received since it started.
     fn stop(&mut self, id: NodeId) -> Result<u64> {
         let (inbox, thread) = self.0.remove(&id).ok_or("the node is not running")?;
         drop(inbox.send(Input::Stop));
-        thread.join().map_err(|_| "the node has panicked")?
+        thread.join().map_err(|_| "the node panicked")?
     }
 }
 

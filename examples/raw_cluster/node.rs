@@ -1,5 +1,4 @@
-//! The loop around a `RawNode`, with a key-value store as its state machine. It works with any storage and
-//! any network.
+//! A `RawNode` driver loop with a key-value store as its state machine. Works with any storage and network.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,8 +12,8 @@ use quorate_consensus::{
 use crate::Result;
 
 const TICK: Duration = Duration::from_millis(50);
-/// These are tiny, so that a short run has snapshots. A real program compacts after many thousands of
-/// entries.
+/// Tiny limits, so that even a short run takes snapshots. A real application would compact after many
+/// thousands of entries.
 pub(crate) const COMPACT_AFTER_ENTRIES: u64 = 10;
 const KEEP_ENTRIES: u64 = 2;
 
@@ -35,12 +34,12 @@ pub(crate) enum Request {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Reply {
-    /// The command is applied, or the change of members is settled.
+    /// The command was applied, or the membership change is settled.
     Done,
     Value(Option<u64>),
-    /// The request was refused or lost. It has had no effect, and never will.
+    /// The request was rejected or lost, and will never take effect.
     Failed,
-    /// This node cannot find out whether the request takes effect.
+    /// The request may or may not take effect; this node cannot tell.
     Unknown,
 }
 
@@ -51,16 +50,16 @@ pub(crate) struct Node<W, S> {
     store: BTreeMap<u64, u64>,
     uncompacted_entries: u64,
     snapshots_received: u64,
-    // The clients that wait for a reply.
+    // Clients waiting for a reply.
     puts: BTreeMap<EntryId, Sender<Reply>>,
     gets: BTreeMap<ReadId, (u64, Sender<Reply>)>,
     changes: BTreeMap<EntryId, Sender<Reply>>,
 }
 
 impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
-    /// `send` must not block. It may lose messages.
+    /// Creates a node. `send` may drop messages, but must not block.
     pub(crate) fn new(id: NodeId, storage: W, send: S) -> Result<Self> {
-        // The client looks for the leader itself, so followers refuse its commands.
+        // The client finds the leader itself, so followers reject proposals instead of forwarding them.
         let config = Config { forward_proposals: false, ..Config::with_random_seed(id) };
         let raw = RawNode::new(config, storage.reader(), discard_logger())?;
         Ok(Self {
@@ -76,14 +75,14 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
         })
     }
 
-    /// Runs until it is stopped. Returns the number of snapshots that leaders have sent to this node.
+    /// Runs the node until it is stopped. Returns the number of snapshots received from leaders.
     pub(crate) fn run(mut self, inbox: &Receiver<Input>) -> Result<u64> {
         let mut next_tick = Instant::now() + TICK;
         loop {
             match inbox.recv_deadline(next_tick) {
                 Ok(Input::Message(envelope)) => {
                     if let Err(error) = self.raw.step(envelope) {
-                        eprintln!("{} refused a message: {error}", self.raw.id());
+                        eprintln!("{} rejected a message: {error}", self.raw.id());
                     }
                 }
                 Ok(Input::Unreachable(node)) => self.raw.report_unreachable(node),
@@ -92,7 +91,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
                 Ok(Input::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(self.snapshots_received),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            // Look at the clock in every turn. Under steady input, `recv_deadline` never times out.
+            // Check the clock on every iteration: under steady input, `recv_deadline` never times out.
             if Instant::now() >= next_tick {
                 self.raw.tick();
                 next_tick = Instant::now() + TICK;
@@ -138,7 +137,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
         if let Some(snapshot) = ready.restore.take() {
             self.store = decode(&snapshot.data.to_bytes()?).collect();
             self.uncompacted_entries = 0;
-            // A snapshot does not say which proposals it contains.
+            // There is no way to tell which pending proposals the snapshot includes.
             while let Some((_, client)) = self.puts.pop_first() {
                 reply(&client, Reply::Unknown);
             }
@@ -152,7 +151,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
                 self.store.extend(decode(entry.data()));
             }
             self.uncompacted_entries += 1;
-            // Ids are ordered by term, then by index. A smaller id than this one can no longer be committed.
+            // Entry IDs are ordered by term, then index, so a proposal with a lower ID can no longer commit.
             while let Some(put) = self.puts.first_entry().filter(|put| *put.key() <= entry.id) {
                 let (id, client) = put.remove_entry();
                 reply(&client, if id == entry.id { Reply::Done } else { Reply::Failed });
@@ -172,7 +171,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
 
     fn answer_changes(&mut self) {
         self.changes.retain(|id, client| {
-            // In a later term, another entry may have taken this index.
+            // If the term changed, another entry may have overwritten this index.
             let is_same_term = self.raw.hard_state().term == id.term;
             let is_settled = is_same_term && self.raw.settled() >= id.index;
             let is_pending = is_same_term && !is_settled && self.raw.role() == StateRole::Leader;
@@ -201,7 +200,7 @@ fn reply(client: &Sender<Reply>, reply: Reply) {
     let _ = client.try_send(reply);
 }
 
-/// Encodes keys with their values. A command has one such pair, and a snapshot has all of them.
+/// Encodes key-value pairs: a single pair for a command, or all of them for a snapshot.
 fn encode<'a>(pairs: impl IntoIterator<Item = (&'a u64, &'a u64)>) -> Vec<u8> {
     pairs.into_iter().flat_map(|(key, value)| [key, value]).flat_map(|number| number.to_le_bytes()).collect()
 }

@@ -1,11 +1,11 @@
-//! A node's storage in one plain file, with a `MemStorage` as the copy from which the core reads.
+//! Single-file log storage, mirrored in a `MemStorage` that the core reads from.
 //!
-//! The file is a sequence of records. Each has a length and a checksum, and contains the write of one
-//! `Ready`. So after a crash, a `Ready` is either there as a whole, or not at all.
+//! The file is a sequence of length-prefixed, checksummed records, one per `Ready`. This makes writing a
+//! `Ready` atomic across crashes.
 //!
-//! This is safe against crashes and power failures, but not against a disk that damages synced data: the log
-//! is cut off at the first bad record, wherever that is. `quorate_log::DiskStorage` tells the two cases
-//! apart.
+//! The storage tolerates crashes and power failures, but not corruption of fsynced data: it truncates the log
+//! at the first bad record, wherever that is. `quorate_log::DiskStorage` distinguishes torn writes from
+//! corruption.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use quorate_consensus::{
 
 use crate::Result;
 
-// A record consists of parts. Each part begins with one of these tags.
+// A record consists of parts, each starting with one of these tags.
 const INITIAL_MEMBERS: u64 = 1;
 const SNAPSHOT_REPLACING_LOG: u64 = 2;
 const SNAPSHOT_WITHIN_LOG: u64 = 3;
@@ -34,8 +34,7 @@ pub(crate) struct FileStorage {
 }
 
 impl FileStorage {
-    /// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial`
-    /// members.
+    /// Opens the log in `directory`, or creates one with the `initial` membership.
     pub(crate) fn open(directory: &Path, initial: &Membership) -> Result<Self> {
         let path = directory.join("log");
         let empty_log = record(&frame(INITIAL_MEMBERS, &wire::encode_membership(initial)));
@@ -48,18 +47,19 @@ impl FileStorage {
             replay(parts, &mut memory)?;
             rest = after;
         }
+        // The first record is written atomically, so a crash cannot tear it.
         if rest.len() == contents.len() {
-            return Err(format!("{} is damaged: no crash can tear its first record", path.display()).into());
+            return Err(format!("{} is corrupt: invalid first record", path.display()).into());
         }
         fs::create_dir_all(directory)?;
         sync_directory(&directory.join(".."))?;
-        // This cuts off a torn tail. It also syncs records that a killed process has left in the page cache,
-        // which the node would otherwise acknowledge although they are not durable.
+        // Rewriting the file truncates a torn tail. It also fsyncs records that a killed process left in the
+        // page cache, which the node would otherwise acknowledge before they are durable.
         let file = replace_log(directory, &contents[..contents.len() - rest.len()])?;
         Ok(Self { memory, file, directory: directory.to_owned() })
     }
 
-    /// Encodes everything that is in memory. `snapshot` is the latest one.
+    /// Encodes the entire in-memory log and hard state. `snapshot` must be the latest snapshot.
     fn encode_all(&self, snapshot: &Snapshot) -> Result<Vec<u8>, StorageError> {
         let mut next = self.memory.first_index()?;
         let last = self.memory.last_index()?;
@@ -74,8 +74,7 @@ impl FileStorage {
         if base == snapshot.last {
             return encode(&Ready { snapshot: Some(Box::new(snapshot.clone())), ..all });
         }
-        // The log has kept entries that the snapshot contains too. A snapshot without data marks where they
-        // begin.
+        // The log retains entries that the snapshot also covers. An empty snapshot marks where they start.
         let marker = Snapshot { last: base, data: SnapshotData::default(), ..snapshot.clone() };
         all.snapshot = (base != EntryId::ZERO).then(|| Box::new(marker));
         Ok([encode(&all)?, frame(SNAPSHOT_WITHIN_LOG, &wire::encode_snapshot(snapshot)?)].concat())
@@ -90,7 +89,7 @@ impl StorageWriter for FileStorage {
     }
 
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
-        // Memory comes first, because it refuses entries that would leave a gap.
+        // Update `MemStorage` first, because it rejects entries that would leave a gap.
         self.memory.stage(ready)?;
         let parts = encode(ready)?;
         if !parts.is_empty() {
@@ -110,9 +109,10 @@ impl StorageWriter for FileStorage {
     }
 }
 
-/// Replaces the file, and returns it for appending. A crash leaves either the old contents or the new ones.
+/// Atomically replaces the log file and returns it for appending. A crash leaves either the old or the new
+/// contents.
 fn replace_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
-    // A crash may have left the file behind. Unlike `create`, `create_new` never follows a link.
+    // A crash may have left the temporary file behind. Unlike `create`, `create_new` never follows a symlink.
     let _absent = fs::remove_file(directory.join("log.new"));
     let mut file = File::create_new(directory.join("log.new"))?;
     file.write_all(contents)?;
@@ -122,7 +122,7 @@ fn replace_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Makes the names in a directory durable. The standard library can only do this on Unix.
+/// Fsyncs a directory to make its entries durable. The standard library supports this only on Unix.
 fn sync_directory(directory: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
 }
@@ -153,7 +153,7 @@ fn replay(mut parts: &[u8], memory: &mut MemStorage) -> Result<()> {
             SNAPSHOT_WITHIN_LOG => memory.compact(wire::decode_snapshot(bytes)?, u64::MAX)?,
             ENTRY => memory.append(&vec![wire::decode_entry(bytes)?].try_into()?)?,
             HARD_STATE => memory.set_hard_state(wire::decode_hard_state(bytes)?),
-            _ => return Err(format!("the log contains the unknown tag {tag}").into()),
+            _ => return Err(format!("unknown tag {tag} in the log").into()),
         }
         parts = after;
     }
@@ -164,14 +164,13 @@ fn record(parts: &[u8]) -> Vec<u8> {
     frame(checksum(parts), parts)
 }
 
-/// Puts a header and the length before `body`. The header of a record is its checksum, and that of a part is
-/// its tag.
+/// Prefixes `body` with a header and its length. The header is the checksum for a record, or the tag for a
+/// part.
 fn frame(header: u64, body: &[u8]) -> Vec<u8> {
     [&header.to_le_bytes(), &(body.len() as u64).to_le_bytes(), body].concat()
 }
 
-/// Returns the header and the body of the first frame, and the bytes after it, unless the frame is
-/// incomplete.
+/// Splits off the first frame as `(header, body, rest)`. Returns `None` if the frame is incomplete.
 fn split_frame(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (header, bytes) = bytes.split_first_chunk()?;
     let (length, bytes) = bytes.split_first_chunk()?;
@@ -179,7 +178,7 @@ fn split_frame(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     Some((u64::from_le_bytes(*header), body, after))
 }
 
-/// FNV-1a. It is not 0 for an empty body, so a tail of zeros is not a record.
+/// Computes FNV-1a. The hash of an empty body is nonzero, so a zero-filled tail is not a valid record.
 fn checksum(bytes: &[u8]) -> u64 {
     let add = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, add)

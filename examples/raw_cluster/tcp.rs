@@ -1,4 +1,4 @@
-//! Runs the same loop with `TcpTransport`, in place of the example's channels.
+//! Runs the driver loop over `TcpTransport` instead of channels.
 
 use std::{collections::BTreeMap, fs, path::Path, thread};
 
@@ -32,7 +32,7 @@ impl Inbox for ChannelInbox {
 fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
     let storage = open_log(&data.join("log"), id, initial)?;
     fs::create_dir_all(data.join("incoming"))?;
-    // Port 0 means any free port. A real node needs a port that its peers know.
+    // Port 0 picks any free port. In production, use a port that the peers know.
     let address = "127.0.0.1:0";
     let options = TcpOptions {
         address: Some(address.into()),
@@ -57,9 +57,9 @@ fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Resul
     Ok(((sender, thread), transport))
 }
 
-/// The scenario includes the transfer of a snapshot, restarts, and a change of members.
+/// The scenario covers snapshot transfer, restarts and membership changes.
 #[test]
-fn the_scenario_runs_with_disk_storage_and_tcp() {
+fn scenario_with_disk_storage_and_tcp() {
     let data = tempfile::tempdir().unwrap();
     let secret = Secret::generate().unwrap();
     let mut transports = BTreeMap::<NodeId, TcpTransport>::new();
@@ -68,8 +68,7 @@ fn the_scenario_runs_with_disk_storage_and_tcp() {
         let (running, transport) = start(id, initial, &directory, secret.clone())?;
         transports.remove(&id);
         for (peer, other) in &transports {
-            // This drops the appends that are still queued for the node. With them, it might not need a
-            // snapshot.
+            // Drop the appends still queued for the node, which could let it catch up without a snapshot.
             other.remove_peer(id);
             other.set_peer(id, transport.local_address().to_string());
             transport.set_peer(*peer, other.local_address().to_string());
@@ -82,7 +81,7 @@ fn the_scenario_runs_with_disk_storage_and_tcp() {
 
 /// A node that was down during a join does not know the address of the new member.
 #[test]
-fn a_node_answers_a_peer_whose_address_it_was_not_given() {
+fn node_responds_to_peer_without_configured_address() {
     let data = tempfile::tempdir().unwrap();
     let secret = Secret::generate().unwrap();
     let [n1, n2] = [1, 2].map(NodeId);

@@ -1,4 +1,4 @@
-//! Tests the storage with torn files, and the replies to clients when a leader is replaced.
+//! Tests recovery from torn writes, and the replies that clients get after a leader change.
 
 use std::{cell::RefCell, collections::VecDeque, fs, path::Path, rc::Rc};
 
@@ -15,19 +15,19 @@ use crate::{
 };
 
 #[test]
-fn the_scenario_runs_with_the_log_and_channels() {
+fn scenario_with_disk_storage_and_channels() {
     super::main().unwrap();
 }
 
 #[test]
-fn the_scenario_runs_with_a_storage_of_its_own() {
+fn scenario_with_custom_storage() {
     let data = tempfile::tempdir().unwrap();
     super::run_with_channels(|id, initial| FileStorage::open(&data.path().join(id.to_string()), initial))
         .unwrap();
 }
 
 #[test]
-fn the_storage_keeps_the_contract() {
+fn file_storage_passes_conformance_suite() {
     let data = tempfile::tempdir().unwrap();
     let open = |name: &str, initial| FileStorage::open(&data.path().join(name), &initial).unwrap();
     conformance::check_durable(open).unwrap();
@@ -37,7 +37,7 @@ fn open(directory: &Path) -> FileStorage {
     FileStorage::open(directory, &Membership::of_voters([NodeId(1)])).unwrap()
 }
 
-/// Writes two entries and the hard state of `term`, after those of the earlier terms.
+/// Appends two entries in `term` and writes the matching hard state. All earlier terms must be written first.
 fn write_term(storage: &mut FileStorage, term: u64) {
     let entries = [2 * term - 1, 2 * term].map(|index| Entry::command(EntryId::new(term, index), "command"));
     let hard_state = Some(HardState { term: Term(term), ..HardState::default() });
@@ -50,7 +50,7 @@ fn term_and_last_index(storage: &FileStorage) -> (Term, LogIndex) {
 }
 
 #[test]
-fn a_torn_write_is_dropped_as_a_whole_and_later_writes_are_kept() {
+fn torn_write_is_truncated_on_open() {
     let data = tempfile::tempdir().unwrap();
     let (mut storage, path) = (open(data.path()), data.path().join("log"));
     write_term(&mut storage, 1);
@@ -71,7 +71,7 @@ fn a_torn_write_is_dropped_as_a_whole_and_later_writes_are_kept() {
 }
 
 #[test]
-fn a_file_from_an_interrupted_compaction_is_ignored() {
+fn file_from_interrupted_compaction_is_ignored() {
     let data = tempfile::tempdir().unwrap();
     write_term(&mut open(data.path()), 1);
     fs::write(data.path().join("log.new"), [7; 1000]).unwrap();
@@ -80,7 +80,7 @@ fn a_file_from_an_interrupted_compaction_is_ignored() {
 }
 
 #[test]
-fn a_corrupt_first_record_is_an_error_and_not_an_empty_log() {
+fn open_fails_on_corrupt_first_record() {
     let data = tempfile::tempdir().unwrap();
     fs::write(data.path().join("log"), [0; 100]).unwrap();
     assert!(FileStorage::open(data.path(), &Membership::default()).is_err());
@@ -88,11 +88,11 @@ fn a_corrupt_first_record_is_an_error_and_not_an_empty_log() {
 
 type SendMessages = Box<dyn FnMut(&mut Vec<Envelope>)>;
 
-/// Three nodes without threads or clocks. The first one leads at the start.
+/// Three manually driven nodes, without threads or clocks. The first is the initial leader.
 struct Manual {
     nodes: [Node<MemStorage, SendMessages>; 3],
     in_flight: Rc<RefCell<VecDeque<Envelope>>>,
-    is_first_cut_off: bool,
+    is_first_isolated: bool,
 }
 
 impl Manual {
@@ -103,13 +103,15 @@ impl Manual {
             let send: SendMessages = Box::new(move |messages| queue.borrow_mut().extend(messages.drain(..)));
             Node::new(id, MemStorage::with_voters(ids), send).unwrap()
         });
-        let mut cluster = Self { nodes, in_flight, is_first_cut_off: false };
+        let mut cluster = Self { nodes, in_flight, is_first_isolated: false };
         cluster.elect(0);
         cluster
     }
 
     fn elect(&mut self, node: usize) {
-        self.nodes.iter_mut().for_each(|node| node.raw.forget_leader());
+        for node in &mut self.nodes {
+            node.raw.forget_leader();
+        }
         self.nodes[node].raw.campaign().unwrap();
         self.deliver_all();
         assert_eq!(self.nodes[node].raw.role(), StateRole::Leader);
@@ -117,9 +119,11 @@ impl Manual {
 
     fn deliver_all(&mut self) {
         loop {
-            self.nodes.iter_mut().for_each(|node| node.handle_readys().unwrap());
+            for node in &mut self.nodes {
+                node.handle_readys().unwrap();
+            }
             let Some(envelope) = self.in_flight.borrow_mut().pop_front() else { return };
-            let is_lost = self.is_first_cut_off && [envelope.from, envelope.to].contains(&NodeId(1));
+            let is_lost = self.is_first_isolated && [envelope.from, envelope.to].contains(&NodeId(1));
             let receiver = self.nodes.iter_mut().find(|node| node.raw.id() == envelope.to);
             if let Some(receiver) = receiver.filter(|_| !is_lost) {
                 receiver.raw.step(envelope).unwrap();
@@ -135,18 +139,18 @@ impl Manual {
     }
 }
 
-/// Sends `requests` to a leader that is cut off. It comes back when its successor has applied so many
-/// `writes`.
-fn replies_of_a_replaced_leader(requests: &[Request], writes: u64) -> Vec<Reply> {
+/// Sends `requests` to an isolated leader and returns its replies. The partition heals after a new leader has
+/// applied `writes` commands.
+fn replies_from_deposed_leader(requests: &[Request], writes: u64) -> Vec<Reply> {
     let mut cluster = Manual::new();
-    cluster.is_first_cut_off = true;
+    cluster.is_first_isolated = true;
     let replies: Vec<_> = requests.iter().map(|request| cluster.request(0, *request)).collect();
     cluster.elect(1);
     for key in 0..writes {
         assert_eq!(cluster.request(1, Request::Put(key, 0)).try_recv(), Ok(Reply::Done));
     }
     assert!(replies.iter().all(Receiver::is_empty));
-    cluster.is_first_cut_off = false;
+    cluster.is_first_isolated = false;
     for _ in 0..3 {
         cluster.nodes[1].raw.tick();
         cluster.deliver_all();
@@ -156,25 +160,25 @@ fn replies_of_a_replaced_leader(requests: &[Request], writes: u64) -> Vec<Reply>
 
 /// The new leader commits only its no-op, so nothing is committed at the index of the second command.
 #[test]
-fn commands_and_reads_of_a_replaced_leader_fail() {
+fn commands_and_reads_fail_on_deposed_leader() {
     let requests = [Request::Put(1, 1), Request::Put(2, 2), Request::Get(1)];
-    assert_eq!(replies_of_a_replaced_leader(&requests, 0), [Reply::Failed; 3]);
+    assert_eq!(replies_from_deposed_leader(&requests, 0), [Reply::Failed; 3]);
 }
 
 #[test]
-fn a_snapshot_leaves_the_outcome_of_a_command_unknown() {
-    let replies = replies_of_a_replaced_leader(&[Request::Put(1, 1)], 2 * COMPACT_AFTER_ENTRIES);
+fn command_outcome_is_unknown_after_snapshot() {
+    let replies = replies_from_deposed_leader(&[Request::Put(1, 1)], 2 * COMPACT_AFTER_ENTRIES);
     assert_eq!(replies, [Reply::Unknown]);
 }
 
 #[test]
-fn a_change_of_a_replaced_leader_is_not_reported_as_done() {
+fn membership_change_is_unknown_on_deposed_leader() {
     let change = Request::Change(ChangeStep::AddLearner(NodeId(4)));
-    assert_eq!(replies_of_a_replaced_leader(&[change], 3), [Reply::Unknown]);
+    assert_eq!(replies_from_deposed_leader(&[change], 3), [Reply::Unknown]);
 }
 
 #[test]
-fn a_leader_that_removes_itself_reports_the_change_as_done() {
+fn leader_self_removal_is_reported_as_done() {
     let reply = Manual::new().request(0, Request::Change(ChangeStep::Remove(NodeId(1))));
     assert_eq!(reply.try_recv(), Ok(Reply::Done));
 }

@@ -1,6 +1,7 @@
-//! A store on three servers is split into four groups while clients use it, and a server is killed. Run it
-//! with `cargo run --example shards`.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Splits a three-server store into four groups under client load, then kills a server.
+//!
+//! Run it with `cargo run --example shards`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod shards;
 #[cfg(test)]
@@ -22,19 +23,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     let groups = [(*first).clone(), first.group("one"), first.group("two"), first.group("three")];
     let ask = |group: usize, request| groups[group].call(request);
     let read = |group: usize, query| groups[group].query(query);
-    let router = || Router { ask, read, patience: Duration::from_millis(20), groups: [0; SLOTS] };
+    let router = || Router { ask, read, backoff: Duration::from_millis(20), groups: [0; SLOTS] };
     let connect = || {
         let mut router = router();
         move |key: &str, command: &_| router.call(key, command)
     };
     Load::run(12, connect, |load| {
-        load.watch("All keys are in the servers' own state.", 3);
+        load.watch("All keys are in the main group.", 3);
         for slot in 0..SLOTS {
             router().move_to(slot, slot % 4)?;
         }
-        load.watch("Meanwhile, three of four slots have moved to other groups.", 0);
+        load.watch("Three quarters of the slots moved to other groups under load.", 0);
         cluster.server(0).admin().balance_leaders().wait(Duration::from_secs(10))?;
-        load.watch("The servers share the work:", 3);
+        load.watch("Leaders are balanced across the servers:", 3);
         for group in cluster.server(0).admin().groups()? {
             println!(
                 "  {} is led by {}.",
@@ -43,10 +44,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             );
         }
         cluster.stop(1)?;
-        load.watch("One of them is killed.", 3);
+        load.watch("One server is killed.", 3);
         let key = "client 0";
         println!(
-            "The first client has counted to {}.",
+            "The first client's counter reached {}.",
             router().query(key, &Query::Get { key: key.to_owned() })?
         );
         Ok(())

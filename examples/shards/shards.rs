@@ -1,13 +1,12 @@
-//! A sharded state: the key-value store of `kv_server`, split into many groups on the same servers.
+//! The `kv_server` key-value store, sharded across many groups on the same servers.
 //!
-//! The difficult part is to move keys to another group while clients use them. A common mistake is that a
-//! client can still write to the old group after the keys were copied, so the write is lost. Another one is
-//! that the program that moves the keys crashes halfway, and no group has them. Here, a group refuses
-//! requests for keys that have moved, and a client that needs such a key finishes the move. Clients of other
-//! keys are not affected.
+//! The hard part is moving keys to another group while clients use them. One common bug lets a client write
+//! to the old group after the keys were copied, which loses the write. Another leaves the keys without an
+//! owner if the process moving them crashes halfway. Here, a group rejects requests for keys that have moved,
+//! and any client that needs such a key completes the move. Requests for other keys are not affected.
 //!
-//! A move must not continue in a restored cluster, which may lack its earlier steps. So connect with
-//! `follow_restores(false)`.
+//! Connect with `follow_restores(false)`: a move must not continue in a restored cluster, which may have lost
+//! its earlier steps.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -15,28 +14,28 @@ use quorate::{Replicated, client::CallError};
 use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 use serde::{Deserialize, Serialize};
 
-/// Keys belong to slots. A slot moves in one command, so it must be smaller than `max_entry_bytes`. Choose
-/// enough slots: their number cannot change.
+/// Number of hash slots. A slot moves in a single command, so its data must be smaller than
+/// `max_entry_bytes`. Choose generously, because the number cannot change later.
 pub(crate) const SLOTS: usize = 60;
 
-/// What a group knows about a slot. At first, group 0 has all slots. Later, it learns where they have moved.
+/// A group's view of a slot. Group 0 initially owns all slots, and later tracks where they moved.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Slot {
-    /// The number of the slot's last move, and whether that move is complete. Of two steps, the greater one
-    /// is newer.
+    /// The sequence number of the slot's latest move, and whether that move is complete. Newer steps compare
+    /// greater.
     pub(crate) step: (u64, bool),
-    /// The group that has the slot, or to which it is moving.
+    /// The group that owns the slot, or the destination if the slot is moving.
     pub(crate) group: usize,
-    /// The keys and their values. During a move, they stay in the old group, but clients cannot use them.
+    /// The slot's keys and values. During a move they stay in the old group, inaccessible to clients.
     pub(crate) data: Option<Store>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Executes a command, if the group has the slot.
+    /// Executes a command if the group owns the slot.
     Use(usize, Command),
-    /// Tells the group about a step of a move. The reply contains the latest step that the group knows. Old
-    /// steps have no effect, so every step can be repeated.
+    /// Records a step of a move, and replies with the latest step known to the group. Stale steps are
+    /// ignored, so retries are safe.
     Update(usize, Slot),
 }
 
@@ -47,7 +46,7 @@ pub(crate) struct SlotQuery {
     pub(crate) query: Query,
 }
 
-/// The state of a group: slots by their numbers.
+/// A group's state machine: its slots, keyed by slot number.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Slots(pub(crate) BTreeMap<usize, Slot>);
 
@@ -55,7 +54,7 @@ impl Replicated for Slots {
     type Command = Request;
     type Reply = (Option<Reply>, Slot);
     type Query = SlotQuery;
-    /// `None` if the group does not have the slot.
+    /// `None` if the group does not own the slot.
     type Answer = Option<Answer>;
 
     fn apply(&mut self, request: Request) -> (Option<Reply>, Slot) {
@@ -81,15 +80,15 @@ impl Replicated for Slots {
     }
 }
 
-/// Finds the group that has a key.
+/// Routes each request to the group that owns its key.
 pub(crate) struct Router<A, R> {
-    /// Sends a request to the group with this number.
+    /// Sends a request to the given group.
     pub(crate) ask: A,
-    /// Sends a query to the group with this number.
+    /// Sends a query to the given group.
     pub(crate) read: R,
-    /// How long a client waits for the end of a move before it finishes the move itself.
-    pub(crate) patience: Duration,
-    /// The group in which each slot was found last.
+    /// How long a client waits for a move to finish before completing the move itself.
+    pub(crate) backoff: Duration,
+    /// The last known owner of each slot.
     pub(crate) groups: [usize; SLOTS],
 }
 
@@ -98,31 +97,31 @@ where
     A: Fn(usize, Request) -> Result<(Option<Reply>, Slot), CallError>,
     R: Fn(usize, SlotQuery) -> Result<Option<Answer>, CallError>,
 {
-    /// Executes a command for this key.
+    /// Executes a command on the group that owns `key`.
     pub(crate) fn call(&mut self, key: &str, command: &Command) -> Result<Reply, CallError> {
         let slot = slot_of(key);
         loop {
             if let (Some(reply), _) = (self.ask)(self.groups[slot], Request::Use(slot, command.clone()))? {
                 return Ok(reply);
             }
-            thread::sleep(self.patience);
+            thread::sleep(self.backoff);
             self.groups[slot] = self.find(slot)?.group;
         }
     }
 
-    /// Answers a query for this key.
+    /// Runs a query on the group that owns `key`.
     pub(crate) fn query(&mut self, key: &str, query: &Query) -> Result<Answer, CallError> {
         let slot = slot_of(key);
         loop {
             if let Some(answer) = (self.read)(self.groups[slot], SlotQuery { slot, query: query.clone() })? {
                 return Ok(answer);
             }
-            thread::sleep(self.patience);
+            thread::sleep(self.backoff);
             self.groups[slot] = self.find(slot)?.group;
         }
     }
 
-    /// Moves a slot to another group. If others move it at the same time, only one move succeeds.
+    /// Moves a slot to another group. If several clients move it concurrently, only one move succeeds.
     pub(crate) fn move_to(&self, slot: usize, group: usize) -> Result<Slot, CallError> {
         let Slot { step: (last, _), group: old, .. } = self.find(slot)?;
         (self.ask)(
@@ -132,11 +131,11 @@ where
         self.find(slot)
     }
 
-    /// Finds the group that has a slot. If the slot is moving, this finishes the move.
+    /// Finds the group that owns a slot, completing any move in progress.
     fn find(&self, slot: usize) -> Result<Slot, CallError> {
         let mut group = 0;
         loop {
-            // The default is older than every step, so this only reads what the group knows.
+            // `Slot::default()` is older than every step, so this update acts as a read.
             let (_, known) = (self.ask)(group, Request::Update(slot, Slot::default()))?;
             if !known.step.1 {
                 let ended = |data| Request::Update(slot, Slot { step: (known.step.0, true), data, ..known });

@@ -1,7 +1,7 @@
-//! Tests the store in simulated clusters. Programs use keys and move slots, each with a possibly outdated map
-//! of the slots, and crash between any two steps.
+//! Tests the sharded store in simulated clusters. Client programs access keys and move slots, using possibly
+//! stale routing tables, and may crash between any two steps.
 //!
-//! They run the `Router` of the example itself.
+//! The programs use the example's own `Router`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,13 +25,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::shards::{Request, Router, SLOTS, Slot, SlotQuery, Slots};
 
-/// The number of groups in addition to the first one.
+/// Number of groups besides the main group.
 const SHARDS: usize = 2;
 const KEYS: [&str; 2] = ["a", "b"];
-/// How many of a thousand calls are the last one before the program crashes. Half of these calls are still
-/// sent.
+/// Client crashes per 1,000 calls. In half of them, the call is still sent.
 const CRASHES: u32 = 40;
-/// No program needs more calls than this, even if many others move its slot.
+/// Upper bound on the calls that one program needs, even if many others move its slot.
 const CALLS_MAX: usize = 200;
 
 type SlotReply = (Option<Reply>, Slot);
@@ -51,7 +50,7 @@ impl Action {
     }
 }
 
-/// One key.
+/// The linearizability model of a single key.
 struct Register;
 
 impl Model for Register {
@@ -74,28 +73,28 @@ impl Model for Register {
     }
 }
 
-/// What the programs of a simulation have seen.
+/// Observations shared by all client programs in a simulation.
 #[derive(Default)]
 struct Seen {
     /// The number of programs that were started.
     started: usize,
-    /// The maps of programs that have ended. New programs start with one of them.
+    /// Routing tables left by finished programs. Each new program starts with one of them.
     maps: Vec<[usize; SLOTS]>,
-    /// The operations by the numbers of their programs. A write is pending until it is answered.
+    /// Operation history, keyed by program number. A write is pending until it is acknowledged.
     history: BTreeMap<usize, Operation<Action>>,
 }
 
-/// The programs. Each client runs one after another, and uses all groups.
+/// The workload. Each client runs a series of short-lived programs that use all groups.
 #[derive(Clone)]
 struct Programs {
     seen: Rc<RefCell<Seen>>,
     bug: Option<Bug>,
-    /// How often a group has refused a key that it does not have.
+    /// Number of requests rejected because the group did not own the key.
     rejections: Arc<AtomicU64>,
 }
 
 impl Programs {
-    /// Sends a request of a program, which may crash instead or meanwhile.
+    /// Sends a request, or randomly simulates a client crash before or after sending it.
     fn ask(
         &self,
         group: &SimulatedClient<Planted>,
@@ -115,7 +114,7 @@ impl Programs {
         Ok(answer)
     }
 
-    /// Reads or writes a key, and adds that to the history.
+    /// Reads or writes a key and records the operation in the history.
     fn use_key(
         &self,
         client: &SimulatedClient<Planted>,
@@ -153,7 +152,7 @@ impl TypedWorkload for Programs {
         let groups = random.pick(&self.seen.borrow().maps).copied().unwrap_or([0; SLOTS]);
         let (calls, crashes) = (Cell::new(0), RefCell::new(Random::new(random.number(), "crashes")));
         let ask = |group, request| {
-            assert!(calls.replace(calls.get() + 1) < CALLS_MAX, "a program gets nowhere");
+            assert!(calls.replace(calls.get() + 1) < CALLS_MAX, "client is not making progress");
             self.ask(&client.group(group), &request, &mut crashes.borrow_mut())
         };
         let read = |group, query| {
@@ -163,8 +162,8 @@ impl TypedWorkload for Programs {
             }
             Ok(answer)
         };
-        // Without patience, the router does not call the sleep of `std` for any time.
-        let mut router = Router { ask, read, patience: Duration::ZERO, groups };
+        // Use a zero backoff, because the router sleeps in real time rather than simulated time.
+        let mut router = Router { ask, read, backoff: Duration::ZERO, groups };
         let key = KEYS[random.index(KEYS.len())];
         let result = match random.below(5) {
             0 => router.move_to(usize::from(key.as_bytes()[0]) % SLOTS, random.index(SHARDS + 1)).map(drop),
@@ -190,7 +189,7 @@ impl TypedWorkload for Programs {
         Ok(result?)
     }
 
-    /// The backup may lack the writes that had not ended when it was taken.
+    /// Writes that had not completed when the backup was taken may be lost.
     fn on_restore(&self, taken: Duration) {
         self.seen.borrow_mut().history.retain(|_, operation| {
             operation.answer = operation.answer.filter(|answered| *answered < taken);
@@ -206,16 +205,16 @@ impl TypedWorkload for Programs {
     }
 }
 
-/// A common mistake.
+/// A common sharding bug to inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Bug {
-    /// A group still answers reads for a slot that has moved.
-    OldReads,
-    /// An old step of a move takes effect if it arrives late.
+    /// A group keeps serving reads for a slot that has moved.
+    StaleReads,
+    /// A stale move step is applied if it arrives late.
     LateSteps,
 }
 
-/// The state of the example, with or without a bug.
+/// The example's state machine, optionally with an injected bug.
 #[derive(Clone, Serialize, Deserialize)]
 struct Planted {
     slots: Slots,
@@ -247,7 +246,7 @@ impl Replicated for Planted {
 
     fn query(&self, request: SlotQuery) -> Option<Answer> {
         let answer = self.slots.query(request.clone());
-        if answer.is_none() && self.bug == Some(Bug::OldReads) {
+        if answer.is_none() && self.bug == Some(Bug::StaleReads) {
             return Some(self.old.get(&request.slot)?.query(request.query));
         }
         answer
@@ -258,7 +257,7 @@ fn short(simulation: Simulation) -> Simulation {
     simulation.nodes(3).groups(SHARDS).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
-/// Programs that use all shards. `refusals` counts how often a program looked for a key in the wrong group.
+/// Returns a workload that uses all shards. `rejections` counts requests sent to the wrong group.
 fn programs(bug: Option<Bug>, rejections: &Arc<AtomicU64>) -> Typed {
     typed(Programs { seen: Rc::default(), bug, rejections: Arc::clone(rejections) })
 }
@@ -272,17 +271,17 @@ fn no_write_is_lost_while_slots_move() {
         || programs(None, &rejections),
     );
     let rejections = rejections.load(Ordering::Relaxed);
-    println!("{checked}; {rejections} requests came to a group that did not have the key");
-    // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 3 && rejections > 30, "{checked}, {rejections} refusals");
+    println!("{checked}; {rejections} requests were sent to the wrong group");
+    // Make sure that the simulations exercised enough faults and requests.
+    assert!(checked.counts.faults() > 3 && rejections > 30, "{checked}, {rejections} rejections");
 }
 
 #[test]
-fn a_bug_in_moving_is_found() {
-    for bug in [Bug::LateSteps, Bug::OldReads] {
+fn injected_bugs_are_found() {
+    for bug in [Bug::LateSteps, Bug::StaleReads] {
         let workload = || programs(Some(bug), &Arc::default());
         let found = Simulation::first_violation(1..=200, short, workload);
-        let (seed, violation) = found.expect("a bug was planted");
+        let (seed, violation) = found.expect("the bug should be detected");
         assert!(violation.message.contains("not linearizable"), "{bug:?}: seed {seed}: {violation}");
     }
 }

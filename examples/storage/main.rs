@@ -1,7 +1,7 @@
-//! A node with its log in the database redb. It is stopped and started again, and still has its data.
+//! A node that stores its log in redb and keeps its data across restarts.
 //!
-//! Run it with `cargo run --example storage`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --example storage`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod storage;
 #[cfg(test)]

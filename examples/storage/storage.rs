@@ -1,9 +1,8 @@
-//! The log of a node in your own database, here [redb](https://docs.rs/redb).
+//! Custom log storage backed by a database, in this case [redb](https://docs.rs/redb).
 //!
-//! The difficult part: if a node loses a vote or an acknowledged entry in a crash, the cluster can lose
-//! acknowledged data. So changes that belong together are in one transaction, and
-//! [`sync`](StorageWriter::sync) only returns when they are on disk. `tests.rs` checks the storage with the
-//! conformance suite.
+//! The hard part is durability: if a node loses a vote or an acknowledged entry in a crash, the cluster can
+//! lose acknowledged data. Related changes therefore share one transaction, and [`sync`](StorageWriter::sync)
+//! returns only once they are durable. `tests.rs` runs the conformance suite against this storage.
 
 use std::{error::Error, io, path::Path, sync::Arc};
 
@@ -17,24 +16,24 @@ use redb::{
     WriteTransaction,
 };
 
-/// The entries by their indexes. The first row represents all entries that were compacted, and only its id is
-/// used.
+/// Log entries, keyed by index. The first row is a sentinel for the compacted prefix, and only its entry ID
+/// is used.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-/// All other data, by these names.
+/// All other data, stored under the keys below.
 const REST: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("rest");
 const HARD_STATE: &str = "hard state";
-/// The membership and the last index of the snapshot have their own rows, so that they can be read without
-/// its data.
+/// The snapshot's membership and last index have their own rows, so they can be read without loading the
+/// snapshot.
 const MEMBERSHIP: &str = "membership";
 const SNAPSHOT_INDEX: &str = "snapshot index";
 const SNAPSHOT: &str = "snapshot";
 
 type Attempt<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Writes the log of one node.
+/// The write half of a node's log storage.
 pub(crate) struct RedbLog {
-    /// The changes since the last sync. This field is declared before the database so that it is dropped
-    /// first, because dropping a database waits for its transactions.
+    /// Changes since the last `sync`. Declared before `database` so that it is dropped first: dropping a
+    /// database blocks until its transactions finish.
     staged: Option<WriteTransaction>,
     database: Arc<Database>,
 }
@@ -57,13 +56,13 @@ impl RedbLog {
         log.sync().map(|()| log)
     }
 
-    /// Makes a change in the transaction that the next sync commits.
+    /// Runs `change` in the staged transaction, which the next `sync` commits.
     fn change(&mut self, change: impl FnOnce(&WriteTransaction) -> Attempt) -> Result<(), StorageError> {
         let transaction = match self.staged.take() {
             Some(transaction) => transaction,
             None => self.database.begin_write().map_err(io::Error::other)?,
         };
-        // If this fails, the transaction is dropped with all changes since the last sync, and the node stops.
+        // On failure, the transaction is dropped along with all staged changes, and the node stops.
         change(&transaction)?;
         self.staged = Some(transaction);
         Ok(())
@@ -88,7 +87,7 @@ impl StorageWriter for RedbLog {
             for run in &ready.entries {
                 let Some(first) = run.first_id() else { continue };
                 log.get(first.index.previous().0)?.ok_or("the entries would leave a gap in the log")?;
-                // They replace all entries of the log from the first new one on.
+                // Truncate the conflicting suffix, starting at the first new entry.
                 log.retain_in(first.index.0.., |_, _| false)?;
                 for entry in run {
                     log.insert(entry.id.index.0, &*wire::encode_entry(entry))?;
@@ -104,8 +103,8 @@ impl StorageWriter for RedbLog {
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
-        // Sync first, so that the reader sees a staged snapshot from the leader. Check outside of `change`,
-        // because the node goes on after `Compacted`.
+        // Sync first, so that the reader sees any staged snapshot from the leader. Validate outside `change`,
+        // whose errors discard staged changes, because the node keeps running after `Compacted`.
         self.sync()?;
         let reader = self.reader();
         let EntryId { term, index } = snapshot.last;
@@ -119,7 +118,7 @@ impl StorageWriter for RedbLog {
             put_snapshot(transaction, &snapshot)?;
             let mut log = transaction.open_table(LOG)?;
             let last = index.0.saturating_sub(keep);
-            // If there is no such row, the log already begins after it.
+            // If the row is missing, the log is already compacted past it.
             let is_there = log.get(last)?.is_some();
             Ok(log.retain_in(..last, |_, _| !is_there)?)
         })?;
@@ -127,7 +126,7 @@ impl StorageWriter for RedbLog {
     }
 }
 
-/// Reads the log as it was last synced.
+/// The read half of the log storage. Sees the log as of the last `sync`.
 pub(crate) struct RedbReader(Arc<Database>);
 
 impl RedbReader {
@@ -141,7 +140,7 @@ impl Storage for RedbReader {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.read(|transaction| {
             let required =
-                |name| -> Attempt<Bytes> { Ok(get(transaction, name)?.ok_or("the database is not a log")?) };
+                |name| -> Attempt<Bytes> { Ok(get(transaction, name)?.ok_or("log metadata is missing")?) };
             let hard_state = wire::decode_hard_state(required(HARD_STATE)?)?;
             let membership = wire::decode_membership(required(MEMBERSHIP)?)?;
             let snapshot_index = LogIndex(u64::from_le_bytes(required(SNAPSHOT_INDEX)?[..].try_into()?));
@@ -211,7 +210,7 @@ fn put(transaction: &WriteTransaction, name: &str, bytes: &[u8]) -> Attempt {
     Ok(())
 }
 
-/// After a restart, the state machine and the membership are restored from this snapshot.
+/// Stores the snapshot from which the state machine and membership are restored on restart.
 fn put_snapshot(transaction: &WriteTransaction, snapshot: &Snapshot) -> Attempt {
     put(transaction, SNAPSHOT, &wire::encode_snapshot(snapshot)?)?;
     put(transaction, SNAPSHOT_INDEX, &snapshot.last.index.0.to_le_bytes())?;

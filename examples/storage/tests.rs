@@ -15,7 +15,7 @@ use slog::{Discard, Logger, o};
 use super::{GuestBook, storage::RedbLog};
 
 #[test]
-fn the_log_keeps_the_contract() {
+fn redb_log_passes_conformance_suite() {
     let directory = tempfile::tempdir().unwrap();
     let open = |place: &str, initial_members| {
         RedbLog::open(&directory.path().join(place), &initial_members).unwrap()
@@ -31,10 +31,10 @@ fn node_resumes_from_its_storage_after_a_restart() {
     for run in 1..=20 {
         let storage = RedbLog::open(&directory.path().join("log"), &Membership::of_voters([id])).unwrap();
         let (transport, logger) = (MemNetwork::new().transport(id), Logger::root(Discard, o!()));
-        // A node elects itself after an election timeout. Short ticks make this wait short, too. Since the
-        // node is alone, they cannot cause further elections.
+        // Short ticks shorten the wait for the first election timeout. With a single node, they cannot cause
+        // spurious elections.
         let tick = Duration::from_millis(1);
-        // By default, a call would give up after a hundred such ticks, which a busy disk can take.
+        // The default request timeout of 100 ticks would be too short on a busy disk.
         let request_timeout = Some(Duration::from_secs(60));
         let options = Options { tick, request_timeout, compact_after_bytes: 200, ..Options::default() };
         let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
@@ -46,5 +46,5 @@ fn node_resumes_from_its_storage_after_a_restart() {
         snapshots += node.handle().status().counters.snapshots_created;
         node.stop().unwrap();
     }
-    assert!(snapshots > 0, "the log was never cut");
+    assert!(snapshots > 0, "the log was never compacted");
 }

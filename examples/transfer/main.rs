@@ -1,6 +1,5 @@
-//! Money moves between two groups. A program crashes in the middle of a transfer, and another one finishes
-//! the transfer.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Transfers money between two groups. A client crashes mid-transfer, and another one completes the transfer.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 #[cfg(test)]
 #[cfg(feature = "simulation")]
@@ -27,19 +26,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let call = |group: usize, command| groups[0][group].call(command).map_err(Box::<dyn Error>::from);
     transfer(&call, "ada", "bob", 30)?;
-    show("Ada has paid 30 to Bob:")?;
+    show("Ada pays Bob 30:")?;
 
     let die = |group, command| {
         if matches!(command, Command::Finish { .. }) { Err("killed".into()) } else { call(group, command) }
     };
     let result = transfer(&die, "ada", "bob", 20);
-    println!(
-        "She pays another 20, but the program and its server crash in the middle of the transfer: {result:?}"
-    );
+    println!("She pays another 20, but the client and its server crash mid-transfer: {result:?}");
     cluster.stop(0)?;
-    show("The transfer was committed, but the money is on neither account:")?;
+    show("The transfer is committed, but the money is in neither account:")?;
     let earlier = sweep(&groups[2], &[])?;
     sleep(Duration::from_secs(2));
     sweep(&groups[2], &earlier)?;
-    show("After 2 s, another server has done what was decided:")
+    show("After 2 s, another server completes the transfer:")
 }

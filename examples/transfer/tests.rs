@@ -1,5 +1,5 @@
-//! Tests that no money is lost and that every transfer ends, even if programs crash at any point. One test
-//! tries all orders of the steps, and another one runs simulated clusters.
+//! Tests that no money is lost and every transfer is resolved, even if clients crash at any point. One test
+//! explores all interleavings, and another runs simulated clusters.
 
 use std::{
     cell::RefCell,
@@ -25,14 +25,14 @@ use super::{
     transfer::{settle, transfer},
 };
 
-/// The numbers of the groups.
+/// Group numbers.
 const PAYER: usize = 0;
 const PAYEE: usize = 1;
 
 /// The initial balance of each account.
 const BALANCE: u64 = 1_000_000;
 
-/// How many of a thousand calls are not sent, because the program crashes.
+/// Client crashes per 1,000 calls. A crash happens before the call is sent.
 const CRASHES: u32 = 80;
 
 /// A bug that the tests must find.
@@ -40,13 +40,13 @@ const CRASHES: u32 = 80;
 enum Bug {
     /// The payer's group forgets the decision before the payee's group has finished.
     ForgetsEarly,
-    /// A transfer that the group does not know counts as committed.
+    /// An unknown transfer is presumed committed.
     AssumesCommitted,
-    /// Programs continue their transfers in a restored cluster.
+    /// Clients continue their transfers in a restored cluster.
     OutlivesRestore,
 }
 
-/// One of the two groups, perhaps with a bug.
+/// One group's state machine, optionally with an injected bug.
 #[derive(Clone, Serialize, Deserialize)]
 struct Tested {
     bank: Bank,
@@ -73,7 +73,7 @@ impl Replicated for Tested {
     fn query(&self, (): ()) {}
 }
 
-/// The group of Ada, who pays, and that of Bob, who is paid.
+/// Returns the initial states of the payer's group (Ada) and the payee's group (Bob).
 fn banks(bug: Option<Bug>) -> [Tested; 2] {
     ["ada", "bob"].map(|name| {
         let accounts = [(name.to_owned(), BALANCE)].into();
@@ -81,37 +81,37 @@ fn banks(bug: Option<Bug>) -> [Tested; 2] {
     })
 }
 
-fn under_way(side: usize, bank: &Bank) -> Vec<u64> {
+fn in_flight(side: usize, bank: &Bank) -> Vec<u64> {
     if side == PAYEE {
         return bank.incoming.keys().copied().collect();
     }
     bank.outgoing.keys().chain(&bank.committed).copied().collect()
 }
 
-/// Ends all transfers like `sweep`. Returns the amount that Ada has paid.
+/// Resolves all pending transfers, as `sweep` does. Returns the total that Ada paid.
 fn end(banks: [Tested; 2]) -> Result<u64, String> {
     let banks = RefCell::new(banks);
     let numbers = || -> Vec<u64> {
         let banks = banks.borrow();
-        [PAYER, PAYEE].into_iter().flat_map(|side| under_way(side, &banks[side].bank)).collect()
+        [PAYER, PAYEE].into_iter().flat_map(|side| in_flight(side, &banks[side].bank)).collect()
     };
     for number in numbers() {
         let call = |side: usize, command| Ok::<_, Infallible>(banks.borrow_mut()[side].apply(command));
         let Ok(_) = settle(&call, number, false);
     }
     if !numbers().is_empty() {
-        return Err(format!("transfers {:?} never end", numbers()));
+        return Err(format!("transfers {:?} are never resolved", numbers()));
     }
     let banks = banks.into_inner();
     let (ada, bob) = (banks[PAYER].bank.accounts["ada"], banks[PAYEE].bank.accounts["bob"]);
     if ada + bob != 2 * BALANCE {
-        return Err(format!("Ada has paid {}, and Bob has received {}", BALANCE - ada, bob - BALANCE));
+        return Err(format!("Ada paid {}, but Bob received {}", BALANCE - ada, bob - BALANCE));
     }
     Ok(BALANCE - ada)
 }
 
-/// A program. Its only state are the replies that it has received. To continue, it runs again from its
-/// beginning with these replies.
+/// A resumable client program. Its only state is the replies received so far, and it resumes by replaying
+/// them from the start.
 #[derive(Clone)]
 struct Program {
     task: Task,
@@ -122,7 +122,7 @@ struct Program {
 enum Task {
     /// Ada pays Bob this amount.
     Transfer(u32),
-    /// Ends a transfer of another program.
+    /// Resolves another client's transfer.
     Settle(u64),
 }
 
@@ -132,7 +132,7 @@ impl Program {
     }
 
     /// Returns the result of the program, or the next command that it sends.
-    fn go_on(&self) -> Result<bool, (usize, Command)> {
+    fn resume(&self) -> Result<bool, (usize, Command)> {
         let replies = RefCell::new(self.replies.iter());
         let call = |side, command| replies.borrow_mut().next().copied().ok_or((side, command));
         self.task.run(&call)
@@ -147,28 +147,28 @@ impl Task {
         }
     }
 
-    /// The maximum amount that it pays.
+    /// Returns the maximum amount that the task can pay.
     fn amount(self) -> u64 {
         if let Self::Transfer(amount) = self { amount.into() } else { 0 }
     }
 }
 
-/// Tries every order in which the programs can continue, and lets all of them crash at every point. Returns
-/// the number of these points.
+/// Explores every interleaving of the programs, crashing all of them at each point. Returns the number of
+/// crash points checked.
 fn explore(banks: &[Tested; 2], programs: &[Program]) -> Result<u64, String> {
     let paid = end(banks.clone())?;
-    if let Ok(is_paid) = programs[0].go_on()
+    if let Ok(is_paid) = programs[0].resume()
         && is_paid != (paid > 0)
     {
-        return Err(format!("the program was told {is_paid}, and {paid} were paid"));
+        return Err(format!("transfer returned {is_paid}, but the amount paid is {paid}"));
     }
     let mut points = 1;
     for (number, program) in programs.iter().enumerate() {
-        let Err((side, command)) = program.go_on() else { continue };
-        // Other programs only know a transfer after it has begun.
+        let Err((side, command)) = program.resume() else { continue };
+        // Other clients cannot know about a transfer before it starts.
         if let Task::Settle(transfer) = program.task
             && program.replies.is_empty()
-            && ![PAYER, PAYEE].into_iter().any(|side| under_way(side, &banks[side].bank).contains(&transfer))
+            && ![PAYER, PAYEE].into_iter().any(|side| in_flight(side, &banks[side].bank).contains(&transfer))
         {
             continue;
         }
@@ -190,40 +190,41 @@ fn transfer_survives_crashes_at_every_step_in_every_interleaving() {
     }
 }
 
-/// The data that the workloads of both groups share.
+/// State shared by both groups' workloads.
 #[derive(Default)]
 struct Shared {
     /// The program that each client runs.
     programs: BTreeMap<usize, Program>,
-    /// The unfinished transfers of each group, as read from one of its servers, which may be behind.
-    under_way: [Vec<u64>; 2],
-    /// The amounts that were certainly paid, each with the time since which that is known.
+    /// Each group's pending transfers, read from a possibly stale replica.
+    in_flight: [Vec<u64>; 2],
+    /// Confirmed payments, as (confirmation time, amount).
     paid: Vec<(Duration, u64)>,
-    /// The amount that may have been paid in addition.
+    /// Total amount of payments whose outcome is unknown.
     in_doubt: u64,
     /// The final state of the payer's group.
     payer: Option<Tested>,
 }
 
-/// The workload of one of the two groups. The clients of the payer's group use both.
+/// The workload for one group. Clients of the payer's group send commands to both groups.
 #[derive(Clone)]
 struct Clients {
     side: usize,
     bug: Option<Bug>,
     shared: Rc<RefCell<Shared>>,
-    /// The number of committed transfers that were ended by other programs.
+    /// Number of committed transfers completed by another client.
     rescued: Arc<AtomicU64>,
 }
 
 impl Clients {
-    /// Returns a new program for a client, or the one that has outlived a restore.
+    /// Returns a new program for a client or, with `Bug::OutlivesRestore`, the one it was running before the
+    /// restore.
     fn program_of(&self, client: usize, random: &mut Random) -> Program {
         let shared = &mut *self.shared.borrow_mut();
         if let Some(program) = shared.programs.get(&client).filter(|_| self.bug == Some(Bug::OutlivesRestore))
         {
             return program.clone();
         }
-        let task = match random.pick(&shared.under_way.concat()) {
+        let task = match random.pick(&shared.in_flight.concat()) {
             Some(number) if random.per_mille(300) => Task::Settle(*number),
             Some(_) | None => Task::Transfer(1 << random.below(6)),
         };
@@ -274,11 +275,11 @@ impl TypedWorkload for Clients {
         let shared = &mut *self.shared.borrow_mut();
         shared.in_doubt +=
             shared.paid.extract_if(.., |(known, _)| *known >= taken).map(|(_, amount)| amount).sum::<u64>();
-        shared.under_way = Default::default();
+        shared.in_flight = Default::default();
     }
 
     fn check(&self, state: &Tested) -> Result<(), String> {
-        self.shared.borrow_mut().under_way[self.side] = under_way(self.side, &state.bank);
+        self.shared.borrow_mut().in_flight[self.side] = in_flight(self.side, &state.bank);
         Ok(())
     }
 
@@ -292,7 +293,7 @@ impl TypedWorkload for Clients {
         let paid = end([payer, state.clone()])?;
         let least: u64 = shared.paid.iter().map(|(_, amount)| amount).sum();
         let possible = least..=least + shared.in_doubt;
-        if possible.contains(&paid) { Ok(()) } else { Err(format!("{paid} were paid, and not {possible:?}")) }
+        if possible.contains(&paid) { Ok(()) } else { Err(format!("paid {paid}, expected {possible:?}")) }
     }
 
     fn for_another_group(&self, number: usize) -> Option<Typed> {
@@ -300,7 +301,7 @@ impl TypedWorkload for Clients {
     }
 }
 
-/// Two groups of three servers, with programs that move money between them.
+/// Configures two groups on three servers, with clients that move money between them.
 fn two_groups(simulation: Simulation) -> Simulation {
     simulation
         .nodes(3)
@@ -320,17 +321,17 @@ fn no_money_is_lost_between_two_groups() {
     };
     let checked = Simulation::check(1..=4, two_groups, workload);
     let rescued = rescued.load(Ordering::Relaxed);
-    println!("{checked}; {rescued} committed transfers were ended by other programs");
+    println!("{checked}; {rescued} committed transfers were completed by other clients");
     assert!(checked.counts.faults() > 3 && rescued > 0, "{checked}, {rescued}");
 }
 
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_found() {
     for bug in [Bug::ForgetsEarly, Bug::AssumesCommitted, Bug::OutlivesRestore] {
         let workload =
             || typed(Clients { side: PAYER, bug: Some(bug), shared: Rc::default(), rescued: Arc::default() });
         let found = Simulation::first_violation(1..=200, two_groups, workload);
-        let (seed, violation) = found.expect("it loses money");
+        let (seed, violation) = found.expect("the bug should be detected");
         println!("{bug:?}: seed {seed}: {violation}");
         assert_eq!(violation.guarantee, "the workload's end", "{violation}");
     }

@@ -1,52 +1,51 @@
-//! Moves money between accounts in two groups: either both accounts change, or neither does.
+//! Atomically transfers money between accounts in two groups, using two-phase commit.
 //!
-//! **The hard part:** a command only changes one group, and a program can crash between two commands. If it
-//! first takes the money from one account and then adds it to the other, a crash in between loses the money.
-//! Here, both groups first promise to do their part, and then one command decides (two-phase commit). The
-//! decision is replicated, so any other program can read it, and finish the transfer of a program that has
-//! crashed. The payer's group stores the decision, because a third group would need one more command for each
-//! transfer.
+//! **The hard part:** a command changes only one group, and a client can crash between two commands. If it
+//! debits one account and then credits the other, a crash in between loses the money. Here, both groups first
+//! prepare, and then a single command decides the outcome. The decision is replicated, so any other client
+//! can read it and complete a crashed client's transfer. The payer's group stores the decision, because a
+//! separate coordinator group would cost an extra command per transfer.
 //!
-//! A backup shows both groups at one instant, so [`sweep`] also ends the transfers in a restored cluster. But
-//! a program must not continue its transfer there, because the decision that it knows may be lost. So use the
-//! handles of a server, or a client with `follow_restores(false)`.
+//! A backup captures both groups at the same point in time, so [`sweep`] also resolves transfers in a
+//! restored cluster. However, a client must not continue its own transfer after a restore, because the
+//! decision it saw may have been lost. Use a server's own handles, or a client with `follow_restores(false)`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::{GroupApi, Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
-/// The accounts of one group, and its part in unfinished transfers.
+/// One group's accounts and its side of each pending transfer.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Bank {
     pub(crate) accounts: BTreeMap<String, u64>,
-    /// Money that was taken from an account. It is returned if the transfer is aborted.
+    /// Money debited from an account, which is refunded if the transfer aborts.
     pub(crate) outgoing: BTreeMap<u64, (String, u32)>,
-    /// The transfers that were committed.
+    /// Committed transfers, kept until the payee's group has finished them.
     pub(crate) committed: BTreeSet<u64>,
-    /// Money that this group has promised to accept, by the transfer's number in the payer's group. With more
-    /// than two groups, the key must name the payer's group, too.
+    /// Prepared credits, keyed by the transfer number from the payer's group. With more than two groups, the
+    /// key must also identify the payer's group.
     pub(crate) incoming: BTreeMap<u64, (String, u32)>,
     pub(crate) last_number: u64,
 }
 
-/// The steps of a transfer, in order. The reply is the number of the transfer for yes, and `None` for no.
+/// The steps of a transfer, in order. A positive reply is the transfer number, and a negative one is `None`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// To the payer's group: takes the money from the account, and gives the transfer a number.
+    /// Sent to the payer's group. Debits the account and assigns a transfer number.
     Begin { from: String, amount: u32 },
-    /// To the payee's group: promises to accept the money.
+    /// Sent to the payee's group, which promises to accept the money.
     Prepare { number: u64, to: String, amount: u32 },
-    /// To the payer's group: commits the transfer, or aborts it and returns the money. Only the first
-    /// decision has an effect. The reply says whether that was to commit.
+    /// Sent to the payer's group. Commits the transfer, or aborts and refunds it. The first decision wins,
+    /// and the reply indicates whether the transfer committed.
     Decide { number: u64, commit: bool },
-    /// To the payee's group: carries out the decision.
+    /// Sent to the payee's group. Applies the decision.
     Finish { number: u64, commit: bool },
-    /// To the payer's group: the payee's group has finished, so the decision can be deleted.
+    /// Sent to the payer's group after `Finish`. Deletes the decision record.
     Forget { number: u64 },
 }
 
-/// Lists the numbers of a group's unfinished transfers.
+/// Lists a group's pending transfers by number.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Query {
     Outgoing,
@@ -79,7 +78,7 @@ impl Replicated for Bank {
                         self.committed.insert(number);
                     }
                     Some((from, amount)) => *self.accounts.entry(from).or_default() += u64::from(amount),
-                    None => {} // It was decided earlier.
+                    None => {} // Already decided.
                 }
                 self.committed.get(&number).copied()
             }
@@ -103,20 +102,20 @@ impl Replicated for Bank {
     }
 }
 
-/// Sends a command to the payer's group (0) or the payee's (1). It must take effect only once, as with
-/// [`GroupApi::call`].
+/// Sends a command to the payer's group (0) or the payee's (1). Must never apply a command twice, which
+/// [`GroupApi::call`] guarantees.
 type Call<'a, E> = &'a dyn Fn(usize, Command) -> Result<Option<u64>, E>;
 
-/// Moves money, and returns whether the transfer was committed. After an error, the result is not known yet,
-/// and [`sweep`] ends the transfer.
+/// Transfers money and returns whether the transfer committed. On error, the outcome is unknown until
+/// [`sweep`] resolves the transfer.
 pub(crate) fn transfer<E>(call: Call<'_, E>, from: &str, to: &str, amount: u32) -> Result<bool, E> {
     let Some(number) = call(0, Command::Begin { from: from.into(), amount })? else { return Ok(false) };
-    let is_promised = call(1, Command::Prepare { number, to: to.into(), amount })?.is_some();
-    settle(call, number, is_promised)
+    let is_prepared = call(1, Command::Prepare { number, to: to.into(), amount })?.is_some();
+    settle(call, number, is_prepared)
 }
 
-/// Ends a transfer. Only the program that has begun it may `commit`. Others abort it, unless it is already
-/// committed.
+/// Resolves a transfer. Only the client that started it may set `commit`. Others abort it, unless it is
+/// already committed.
 pub(crate) fn settle<E>(call: Call<'_, E>, number: u64, commit: bool) -> Result<bool, E> {
     let commit = call(0, Command::Decide { number, commit })?.is_some();
     call(1, Command::Finish { number, commit })?;
@@ -124,15 +123,15 @@ pub(crate) fn settle<E>(call: Call<'_, E>, number: u64, commit: bool) -> Result<
     Ok(commit)
 }
 
-/// Ends the transfers that were already unfinished in the last call (`earlier`), because the programs that
-/// began them have probably crashed. Call this every few seconds on every server, for both directions, each
-/// time with the last result. If a program is only slow, its transfer may be aborted.
+/// Resolves transfers that have been pending since the previous sweep, because their clients probably
+/// crashed. Call this every few seconds on every server, for both directions, passing the previous result as
+/// `earlier`. A client that is merely slow may have its transfer aborted.
 pub(crate) fn sweep(groups: &[impl GroupApi<Bank>; 2], earlier: &[u64]) -> Result<Vec<u64>, CallError> {
     let paid = groups[0].query(Query::Outgoing)?;
     let received = groups[1].query(Query::Incoming)?;
-    let under_way = [paid, received].concat();
-    for number in under_way.iter().filter(|number| earlier.contains(number)) {
+    let in_flight = [paid, received].concat();
+    for number in in_flight.iter().filter(|number| earlier.contains(number)) {
         settle(&|group, command| groups[group].call(command), *number, false)?;
     }
-    Ok(under_way)
+    Ok(in_flight)
 }

@@ -1,5 +1,7 @@
-//! Watches a thermometer, while the leader is killed: `cargo run --example watch`
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Watches temperature readings while the leader is killed.
+//!
+//! Run it with `cargo run --example watch`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 #[cfg(test)]
 #[cfg(feature = "simulation")]
@@ -11,7 +13,7 @@ use std::{error::Error, thread, time::Duration};
 use quorate::{CallError, TestCluster};
 use quorate_examples::without_leadership_transfer;
 
-use watch::{Command, News, Store, next_news};
+use watch::{Command, Store, Updates, next_updates};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = TestCluster::start_with(3, Store::keeping(1_000), without_leadership_transfer)?;
@@ -20,9 +22,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut known = None;
     let watching = thread::spawn(move || -> Result<(), CallError> {
         loop {
-            match next_news(&watcher, "temperature/", &mut known)? {
-                News::All(values) => println!("The initial values are {values:?}."),
-                News::Changes(changes) => {
+            match next_updates(&watcher, "temperature/", &mut known)? {
+                Updates::All(values) => println!("The initial values are {values:?}."),
+                Updates::Changes(changes) => {
                     for change in &changes {
                         println!("{change:?}");
                     }
@@ -42,5 +44,5 @@ fn main() -> Result<(), Box<dyn Error>> {
         let value = degrees.map(|degrees| degrees.to_string());
         client.call(Command::Put("temperature/kitchen".into(), value))?;
     }
-    Ok(watching.join().map_err(|_| "the watcher has panicked")??)
+    Ok(watching.join().map_err(|_| "the watcher panicked")??)
 }

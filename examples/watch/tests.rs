@@ -1,4 +1,4 @@
-//! Tests watchers in simulated clusters, and three stores with the usual mistakes.
+//! Tests watchers in simulated clusters, and checks that three common bugs are detected.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,8 +18,7 @@ use super::{
     *,
 };
 
-/// The number of stored changes. It is so small that watchers sometimes miss some, and have to read all
-/// values again.
+/// Number of retained changes. Small enough that watchers sometimes fall behind and must reload all values.
 const KEPT: usize = 20;
 const CLIENTS: usize = 4;
 
@@ -28,14 +27,14 @@ trait Variant: Replicated<Command: From<Command>, Query = Query, Answer = Answer
     fn of(store: Store) -> Self;
     fn store(&self) -> &Store;
 
-    /// Gets the news after `known`, by default with the example's client code.
+    /// Fetches the updates after `known`. The default implementation uses the example's client code.
     fn fetch(
         client: &SimulatedClient<Self>,
         prefix: &str,
         mut known: Option<Position>,
     ) -> Result<Answer, CallError> {
-        let news = next_news(client, prefix, &mut known)?;
-        Ok(Some((known.expect("`next_news` sets the position"), news)))
+        let updates = next_updates(client, prefix, &mut known)?;
+        Ok(Some((known.expect("`next_updates` sets the position"), updates)))
     }
 }
 
@@ -49,21 +48,21 @@ impl Variant for Store {
     }
 }
 
-/// A store with a bug: it remembers which changes it has sent to each watcher. If an answer is lost, it never
-/// sends these changes again.
+/// A buggy store that tracks each watcher's position on the server. If a response is lost, its changes are
+/// never retransmitted.
 #[derive(Clone, Serialize, Deserialize)]
-struct Remembers {
+struct TracksWatchers {
     store: Store,
     told: BTreeMap<String, Position>,
 }
 
-impl Variant for Remembers {
+impl Variant for TracksWatchers {
     fn fetch(
         client: &SimulatedClient<Self>,
         prefix: &str,
         _known: Option<Position>,
     ) -> Result<Answer, CallError> {
-        client.call(RemembersCommand::TakeNews(prefix.to_owned()))
+        client.call(TrackingCommand::TakeUpdates(prefix.to_owned()))
     }
 
     fn of(store: Store) -> Self {
@@ -76,36 +75,36 @@ impl Variant for Remembers {
 }
 
 #[derive(Serialize, Deserialize)]
-enum RemembersCommand {
+enum TrackingCommand {
     Write(Command),
-    TakeNews(String),
+    TakeUpdates(String),
 }
 
-impl From<Command> for RemembersCommand {
+impl From<Command> for TrackingCommand {
     fn from(command: Command) -> Self {
         Self::Write(command)
     }
 }
 
-impl Replicated for Remembers {
-    type Command = RemembersCommand;
+impl Replicated for TracksWatchers {
+    type Command = TrackingCommand;
     type Reply = Answer;
     type Query = Query;
     type Answer = Answer;
 
-    fn apply(&mut self, command: RemembersCommand) -> Answer {
+    fn apply(&mut self, command: TrackingCommand) -> Answer {
         let prefix = match command {
-            RemembersCommand::Write(command) => {
+            TrackingCommand::Write(command) => {
                 self.store.apply(command);
                 return None;
             }
-            RemembersCommand::TakeNews(prefix) => prefix,
+            TrackingCommand::TakeUpdates(prefix) => prefix,
         };
-        let news = self.store.news(&prefix, self.told.get(&prefix).copied());
-        if let Some((last, _)) = &news {
+        let updates = self.store.updates(&prefix, self.told.get(&prefix).copied());
+        if let Some((last, _)) = &updates {
             self.told.insert(prefix, *last);
         }
-        news
+        updates
     }
 
     fn query(&self, query: Query) -> Answer {
@@ -113,11 +112,11 @@ impl Replicated for Remembers {
     }
 }
 
-/// A store with a bug: it returns the changes that it still has, even if the watcher lacks earlier ones.
+/// A buggy store that returns the retained changes even if the watcher missed earlier ones.
 #[derive(Clone, Serialize, Deserialize)]
-struct Conceals(Store);
+struct HidesGaps(Store);
 
-impl Variant for Conceals {
+impl Variant for HidesGaps {
     fn of(store: Store) -> Self {
         Self(store)
     }
@@ -127,7 +126,7 @@ impl Variant for Conceals {
     }
 }
 
-impl Replicated for Conceals {
+impl Replicated for HidesGaps {
     type Command = Command;
     type Reply = ();
     type Query = Query;
@@ -137,13 +136,13 @@ impl Replicated for Conceals {
         self.0.apply(command);
     }
 
-    fn query(&self, Query::News { prefix, after }: Query) -> Answer {
+    fn query(&self, Query::Updates { prefix, after }: Query) -> Answer {
         let kept = self.0.changes.front().map_or(0, |first| first.number - 1);
-        self.0.news(&prefix, after.map(|(epoch, last)| (epoch, last.max(kept))))
+        self.0.updates(&prefix, after.map(|(epoch, last)| (epoch, last.max(kept))))
     }
 }
 
-/// A store with a bug: its positions do not contain the epoch.
+/// A buggy store whose positions do not include the epoch.
 #[derive(Clone, Serialize, Deserialize)]
 struct IgnoresEpochs(Store);
 
@@ -174,12 +173,12 @@ impl Replicated for IgnoresEpochs {
 
 /// The simulated clients. The first two write, and the others watch.
 struct Watching<V> {
-    /// Every change that any server has ever made, by its number.
+    /// Every change applied by any server, keyed by sequence number.
     changes: RefCell<BTreeMap<u64, Change>>,
-    /// For each watcher, its position, and the values of its keys.
+    /// Each watcher's position and its copy of the watched values.
     watchers: RefCell<BTreeMap<usize, Known>>,
-    /// The watchers that have not read all values since the restore.
-    outdated: RefCell<BTreeSet<usize>>,
+    /// Watchers that have not reloaded all values since the restore.
+    stale: RefCell<BTreeSet<usize>>,
     written: Cell<u64>,
     variant: PhantomData<V>,
 }
@@ -188,35 +187,43 @@ type Known = (Option<Position>, BTreeMap<String, String>);
 
 impl<V> Watching<V> {
     fn new() -> Self {
-        let (changes, watchers, outdated, written, variant) = Default::default();
-        Self { changes, watchers, outdated, written, variant }
+        Self {
+            changes: RefCell::default(),
+            watchers: RefCell::default(),
+            stale: RefCell::default(),
+            written: Cell::new(0),
+            variant: PhantomData,
+        }
     }
 
     fn position(&self, client: usize) -> Option<Position> {
         self.watchers.borrow_mut().entry(client).or_default().0
     }
 
-    /// The keys that a watcher watches.
+    /// Returns the key prefix that a client watches.
     fn prefix(client: usize) -> &'static str {
         if client == 2 { "" } else { "a/" }
     }
 
-    fn hear(&self, client: usize, (last, news): (Position, News)) {
+    fn receive(&self, client: usize, (last, updates): (Position, Updates)) {
         let mut watchers = self.watchers.borrow_mut();
         let (after, values) = watchers.entry(client).or_default();
-        match news {
-            News::All(all) => {
+        match updates {
+            Updates::All(all) => {
                 *values = all;
-                self.outdated.borrow_mut().remove(&client);
+                self.stale.borrow_mut().remove(&client);
             }
-            News::Changes(changes) => {
-                let is_outdated = self.outdated.borrow().contains(&client);
-                assert!(!is_outdated, "client {client} is told of changes of another history");
+            Updates::Changes(changes) => {
+                let is_stale = self.stale.borrow().contains(&client);
+                assert!(!is_stale, "client {client} received changes from a different history");
                 let all = self.changes.borrow();
                 let range = after.unwrap_or_default().1 + 1..=last.1;
                 let expected = all.range(range).map(|(_, change)| change);
                 let expected = expected.filter(|change| change.key.starts_with(Self::prefix(client)));
-                assert!(expected.eq(&changes), "after {after:?}, client {client} is told of {changes:?}");
+                assert!(
+                    expected.eq(&changes),
+                    "client {client} received changes {changes:?} after {after:?}"
+                );
                 for change in changes {
                     match change.value {
                         Some(value) => values.insert(change.key, value),
@@ -245,21 +252,21 @@ impl<V: Variant> TypedWorkload for Watching<V> {
             client.call(V::Command::from(Command::Put(key, value)))?;
             return Ok(());
         }
-        // A server that is behind returns no changes, which does no harm.
+        // Stale reads are harmless: a lagging server just returns no changes.
         let consistency = if random.per_mille(500) { Consistency::Local } else { Consistency::Linearizable };
         let client = client.with_consistency(consistency);
-        if let Some(news) = V::fetch(&client, Self::prefix(number), self.position(number))? {
-            self.hear(number, news);
+        if let Some(updates) = V::fetch(&client, Self::prefix(number), self.position(number))? {
+            self.receive(number, updates);
         }
         Ok(())
     }
 
-    /// The watchers keep their positions.
+    /// Watchers keep their positions across a restore.
     fn on_restore(&self, _taken: Duration) {
         self.changes.take();
         for (client, (position, _)) in self.watchers.borrow().iter() {
             if position.is_some_and(|(_, last)| last > 0) {
-                self.outdated.borrow_mut().insert(*client);
+                self.stale.borrow_mut().insert(*client);
             }
         }
     }
@@ -275,16 +282,18 @@ impl<V: Variant> TypedWorkload for Watching<V> {
         Ok(())
     }
 
-    /// At the end, a watcher that reads the remaining changes must have exactly the values in the store.
+    /// Checks that each watcher's values match the store after it reads the remaining changes.
     fn check_end(&self, state: &V) -> Result<(), String> {
         for client in 2..CLIENTS {
-            if let Some(news) = state.store().news(Self::prefix(client), self.position(client)) {
-                self.hear(client, news);
+            if let Some(updates) = state.store().updates(Self::prefix(client), self.position(client)) {
+                self.receive(client, updates);
             }
-            let Some((_, News::All(all))) = state.store().news(Self::prefix(client), None) else { continue };
+            let Some((_, Updates::All(all))) = state.store().updates(Self::prefix(client), None) else {
+                continue;
+            };
             let known = &self.watchers.borrow()[&client].1;
             if *known != all {
-                return Err(format!("client {client} knows {known:?}, and there is {all:?}"));
+                return Err(format!("client {client} has {known:?}, but the store has {all:?}"));
             }
         }
         Ok(())
@@ -296,36 +305,36 @@ fn short(simulation: Simulation) -> Simulation {
 }
 
 #[test]
-fn watchers_miss_nothing_and_see_nothing_twice() {
+fn watchers_see_each_change_exactly_once() {
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation).restores().extreme_arguments(),
         || typed(Watching::<Store>::new()),
     );
-    // The simulations must have caused enough faults and requests.
+    // Make sure that the simulations exercised enough faults and requests.
     assert!(checked.counts.faults() > 3 && checked.counts.of(Count::ReadsLocal) > 40, "{checked}");
 }
 
 fn find(workload: impl Fn() -> Typed + Sync) {
     let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
     println!("seed {seed}: {violation}");
-    assert!(violation.message.contains("is told of"), "{violation}");
+    assert!(violation.message.contains("received changes"), "{violation}");
 }
 
 #[test]
-fn planted_bug_of_servers_that_remember_watchers_is_found() {
-    find(|| typed(Watching::<Remembers>::new()));
+fn server_side_position_bug_is_found() {
+    find(|| typed(Watching::<TracksWatchers>::new()));
 }
 
 #[test]
-fn planted_bug_of_hiding_discarded_changes_is_found() {
-    find(|| typed(Watching::<Conceals>::new()));
+fn hidden_gap_bug_is_found() {
+    find(|| typed(Watching::<HidesGaps>::new()));
 }
 
 #[test]
-fn planted_bug_of_positions_without_an_epoch_is_found() {
+fn missing_epoch_bug_is_found() {
     let restoring = |simulation| short(simulation).restores();
     let found = Simulation::first_violation(1..=200, restoring, || typed(Watching::<IgnoresEpochs>::new()));
     let (seed, violation) = found.unwrap();
-    assert!(violation.message.contains("of another history"), "seed {seed}: {violation}");
+    assert!(violation.message.contains("from a different history"), "seed {seed}: {violation}");
 }

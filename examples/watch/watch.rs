@@ -1,28 +1,28 @@
-//! Reports each change of the watched keys exactly once and in order, even if servers fail.
+//! Delivers each change to the watched keys exactly once and in order, even if servers fail.
 //!
-//! **The hard part:** if a server pushes changes to its subscribers, some changes are lost or sent twice when
-//! a connection breaks or another server takes over. Here, the servers do not remember their subscribers. The
-//! replicated state numbers all changes, and stores the latest ones. A watcher requests the changes after the
-//! last one that it has seen, and every server can answer that. After a restore, the same numbers stand for
-//! other changes. So a position also contains the epoch.
+//! **The hard part:** if a server pushes changes to its subscribers, a broken connection or a failover can
+//! drop or duplicate some of them. Here, servers keep no subscriber state. The state machine gives each
+//! change a sequence number and retains the most recent changes. A watcher requests the changes after the
+//! last one it saw, which any server can provide. Sequence numbers are reused after a restore, so a position
+//! also includes the epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
-/// Keys with values, and their latest changes, the oldest first.
+/// A key-value store that also retains its most recent changes, oldest first.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Store {
     values: BTreeMap<String, String>,
     pub(crate) changes: VecDeque<Change>,
-    /// The number of the last change. They are counted from 1.
+    /// Sequence number of the last change. Numbering starts at 1.
     last: u64,
     epoch: u64,
     kept: usize,
 }
 
-/// How far a watcher is: the epoch, and the number of the last change that it has seen.
+/// A watcher's position: the epoch and the sequence number of the last change it saw.
 pub(crate) type Position = (u64, u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,30 +40,30 @@ pub(crate) enum Command {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Query {
-    /// Returns the changes of the keys with this prefix after this position.
-    News { prefix: String, after: Option<Position> },
+    /// Returns the changes after position `after` to keys that start with `prefix`.
+    Updates { prefix: String, after: Option<Position> },
 }
 
-/// The news and the position after them, or `None` if nothing has changed.
-pub(crate) type Answer = Option<(Position, News)>;
+/// The watcher's new position and the updates leading up to it, or `None` if nothing changed.
+pub(crate) type Answer = Option<(Position, Updates)>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum News {
+pub(crate) enum Updates {
     Changes(Vec<Change>),
-    /// All values. This is for a new watcher, for one that was disconnected for so long that the changes
-    /// which it has missed are no longer stored, and after a restore.
+    /// All current values. Sent to a new watcher, after a restore, or when the changes that a watcher missed
+    /// are no longer retained.
     All(BTreeMap<String, String>),
 }
 
 impl Store {
-    /// Creates a store that keeps this number of changes. With more changes, a watcher can be disconnected
+    /// Creates a store that retains the last `kept` changes. A higher value lets watchers stay disconnected
     /// for longer.
     pub(crate) fn keeping(kept: usize) -> Self {
         Self { values: BTreeMap::new(), changes: VecDeque::new(), last: 0, epoch: 0, kept }
     }
 
-    /// Returns the news after a position, and the position after them. `None` if there are none.
-    pub(crate) fn news(&self, prefix: &str, after: Option<Position>) -> Answer {
+    /// Returns the new position and the updates since `after`, or `None` if there are none.
+    pub(crate) fn updates(&self, prefix: &str, after: Option<Position>) -> Answer {
         let now = (self.epoch, self.last);
         let forgotten = self.last - self.changes.len() as u64;
         // Before the first change, the store is empty in every epoch.
@@ -71,12 +71,12 @@ impl Store {
         let Some(after) = after.filter(is_known).map(|(epoch, last)| (epoch.max(self.epoch), last)) else {
             let values = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
             let values = values.map(|(key, value)| (key.clone(), value.clone())).collect();
-            return Some((now, News::All(values)));
+            return Some((now, Updates::All(values)));
         };
-        let is_news =
+        let is_relevant =
             |change: &&Change| (self.epoch, change.number) > after && change.key.starts_with(prefix);
-        let changes: Vec<_> = self.changes.iter().filter(is_news).cloned().collect();
-        (!changes.is_empty()).then_some((now, News::Changes(changes)))
+        let changes: Vec<_> = self.changes.iter().filter(is_relevant).cloned().collect();
+        if changes.is_empty() { None } else { Some((now, Updates::Changes(changes))) }
     }
 }
 
@@ -102,24 +102,24 @@ impl Replicated for Store {
         self.epoch = epoch;
     }
 
-    fn query(&self, Query::News { prefix, after }: Query) -> Answer {
-        self.news(&prefix, after)
+    fn query(&self, Query::Updates { prefix, after }: Query) -> Answer {
+        self.updates(&prefix, after)
     }
 }
 
-/// Waits for news about the keys with this prefix. `known` says how far the caller is. If a program stores
-/// it, it can continue from there after a restart.
-pub(crate) fn next_news<S: Replicated<Query = Query, Answer = Answer>>(
+/// Waits for updates to keys that start with `prefix`, and advances the caller's position `known`. Persist
+/// the position to resume from it after a restart.
+pub(crate) fn next_updates<S: Replicated<Query = Query, Answer = Answer>>(
     client: &impl GroupApi<S>,
     prefix: &str,
     known: &mut Option<Position>,
-) -> Result<News, CallError> {
+) -> Result<Updates, CallError> {
     loop {
-        let query = Query::News { prefix: prefix.to_owned(), after: *known };
+        let query = Query::Updates { prefix: prefix.to_owned(), after: *known };
         match client.watch(query, &None) {
-            Ok(Some((last, news))) => {
+            Ok(Some((last, updates))) => {
                 *known = Some(last);
-                return Ok(news);
+                return Ok(updates);
             }
             Ok(None) | Err(CallError::WaitTimedOut) => {}
             Err(error) => return Err(error),

@@ -1,8 +1,8 @@
-//! Three workers print pages on the leader. When the leader is killed, they continue with the next page on
+//! Three workers print pages on the leader. When the leader is killed, they resume at the next page on
 //! another server.
 //!
-//! Run it with `cargo run --example workers`. It exits by itself.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --example workers`.
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 mod supervisor;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use quorate_examples::without_leadership_transfer;
 use supervisor::{Supervisor, Worker};
 use workers::{Command, Tasks, Turn};
 
-/// Prints one page after another. Its printer fails once on each server.
+/// A worker that prints pages in sequence. If `jams_at` is set, it fails once after that many pages.
 struct Printer {
     task: &'static str,
     server: String,
@@ -34,7 +34,7 @@ struct Printer {
 
 impl Worker for Printer {
     fn start(&mut self) {
-        println!("  {}: the worker for the {} is restarted", self.server, self.task);
+        println!("  {}: restarting the {} worker", self.server, self.task);
         self.turn = None;
     }
 
@@ -43,7 +43,7 @@ impl Worker for Printer {
         let command = match self.turn {
             None => Command::Start { task, token: self.token },
             Some(Turn { done, .. }) if self.jams_at.take_if(|page| *page == done).is_some() => {
-                return Err("the printer has jammed".to_owned());
+                return Err("printer jammed".to_owned());
             }
             Some(Turn { number, done }) => {
                 println!("  {}: {task}, page {}", self.server, done + 1);

@@ -18,20 +18,20 @@ pub(crate) trait Worker {
 /// A supervisor is also a worker, so supervisors can form a tree. If one fails, its parent restarts the whole
 /// branch.
 pub(crate) struct Supervisor {
-    /// The workers, each with the time of its next step.
+    /// The workers, each paired with the time its next step is due.
     workers: Vec<(Duration, Box<dyn Worker>)>,
     restarts_all: bool,
     failures: Vec<Duration>,
 }
 
 impl Supervisor {
-    /// For independent workers: each is restarted alone.
+    /// Creates a supervisor for independent workers, which restarts only the one that failed.
     pub(crate) fn one_by_one(workers: Vec<Box<dyn Worker>>) -> Self {
         let workers = workers.into_iter().map(|worker| (Duration::ZERO, worker)).collect();
         Self { workers, restarts_all: false, failures: Vec::new() }
     }
 
-    /// For workers that depend on each other: when one fails, all are restarted.
+    /// Creates a supervisor for interdependent workers, which restarts all of them when one fails.
     pub(crate) fn together(workers: Vec<Box<dyn Worker>>) -> Self {
         Self { restarts_all: true, ..Self::one_by_one(workers) }
     }
@@ -48,7 +48,10 @@ impl Worker for Supervisor {
     fn step(&mut self, now: Duration) -> Result<Duration, String> {
         for at in 0..self.workers.len() {
             let (due, worker) = &mut self.workers[at];
-            match if *due <= now { worker.step(now) } else { Ok(*due) } {
+            if *due > now {
+                continue;
+            }
+            match worker.step(now) {
                 Ok(next) => *due = next,
                 Err(reason) => {
                     self.failures.retain(|failure| now - *failure < Duration::from_secs(60));
@@ -56,7 +59,7 @@ impl Worker for Supervisor {
                     if self.failures.len() > FAILURES_MAX {
                         return Err(reason);
                     }
-                    // The delay doubles after each failure, so that an overloaded resource can recover.
+                    // Back off exponentially, so that an overloaded resource can recover.
                     let due = now + Duration::from_millis(100 << self.failures.len());
                     let failed = if self.restarts_all { 0..self.workers.len() } else { at..at + 1 };
                     for worker in &mut self.workers[failed] {

@@ -1,5 +1,5 @@
-//! Tests simulated servers, each with a tree of workers. Workers fail, or are suspended in the middle of a
-//! step until another server is the leader.
+//! Tests simulated servers that each run a supervision tree. Workers fail, or are suspended mid-step until
+//! another server becomes the leader.
 
 mod supervising;
 
@@ -29,15 +29,14 @@ use super::{
 
 const TASKS: [&str; 2] = ["letters", "invoices"];
 const SERVERS: usize = 3;
-/// A thread may be suspended before it sends its command, for up to this time.
+/// Maximum time that a worker thread is suspended before sending its command.
 const SUSPENDED: Duration = Duration::from_secs(1);
-/// A thread that is suspended when its server stops leading stays so for this time.
+/// How long a suspended worker thread stays suspended after its server loses leadership.
 const SUSPENDED_LONG: Duration = Duration::from_secs(2);
 
-/// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still
-/// send them.
+/// A worker's queued calls. They outlive the worker, because a suspended thread may still send them.
 #[derive(Default)]
-struct Line {
+struct Mailbox {
     /// The calls to send, and when to send them.
     calls: VecDeque<(Duration, Call)>,
     /// The reply for the latest worker.
@@ -47,16 +46,16 @@ struct Line {
 
 struct Call {
     command: Command,
-    /// The turn of the calling worker, and its position among the workers of this line.
+    /// The caller's turn. `worker` is its generation among the workers that used this mailbox.
     turn: Option<Turn>,
     worker: usize,
 }
 
-/// A worker that leaves its calls to a client, because `on_leadership` cannot block.
+/// A worker that delegates its calls to a simulated client, because `on_leadership` must not block.
 struct Simulated {
     task: &'static str,
     token: FencingToken,
-    line: Rc<RefCell<Line>>,
+    mailbox: Rc<RefCell<Mailbox>>,
     random: Random,
     turn: Option<Turn>,
     is_waiting: bool,
@@ -64,56 +63,56 @@ struct Simulated {
 
 impl Worker for Simulated {
     fn start(&mut self) {
-        let mut line = self.line.borrow_mut();
-        line.workers += 1;
-        line.reply = None;
+        let mut mailbox = self.mailbox.borrow_mut();
+        mailbox.workers += 1;
+        mailbox.reply = None;
         (self.turn, self.is_waiting) = (None, false);
     }
 
     fn step(&mut self, now: Duration) -> Result<Duration, String> {
-        let mut line = self.line.borrow_mut();
+        let mut mailbox = self.mailbox.borrow_mut();
         if self.is_waiting {
-            let Some(reply) = line.reply.take() else { return Ok(now) };
+            let Some(reply) = mailbox.reply.take() else { return Ok(now) };
             (self.turn, self.is_waiting) = (Some(reply?), false);
         }
         if self.random.per_mille(100) {
-            return Err("the printer has jammed".to_owned());
+            return Err("printer jammed".to_owned());
         }
         let task = self.task.to_owned();
         let command = match self.turn {
             None => Command::Start { task, token: self.token },
             Some(Turn { number, .. }) => Command::Finish { task, number },
         };
-        // Workers start rarely, so their starts are suspended more often.
-        let chances = if self.turn.is_none() { 900 } else { 600 };
-        let longest = if self.random.per_mille(chances) { SUSPENDED } else { Duration::ZERO };
-        let call = Call { command, turn: self.turn, worker: line.workers };
-        line.calls.push_back((now + self.random.duration(Duration::ZERO, longest), call));
+        // `Start` commands are rare, so delay them with a higher probability.
+        let per_mille = if self.turn.is_none() { 900 } else { 600 };
+        let longest = if self.random.per_mille(per_mille) { SUSPENDED } else { Duration::ZERO };
+        let call = Call { command, turn: self.turn, worker: mailbox.workers };
+        mailbox.calls.push_back((now + self.random.duration(Duration::ZERO, longest), call));
         self.is_waiting = true;
         Ok(now)
     }
 }
 
-/// Each leader has a tree of workers. Each worker is a client of the cluster.
-struct Office<S> {
+/// A workload in which each leader runs a supervision tree, and each worker is a cluster client.
+struct WorkerPool<S> {
     state: S,
     trees: RefCell<[Option<(NodeId, Supervisor)>; SERVERS]>,
-    lines: [[Rc<RefCell<Line>>; TASKS.len()]; SERVERS],
-    /// The leader that has started the worker with this number.
+    mailboxes: [[Rc<RefCell<Mailbox>>; TASKS.len()]; SERVERS],
+    /// The token of the leader that started each worker, keyed by task and worker number.
     started: RefCell<BTreeMap<(String, Number), FencingToken>>,
-    /// The number of calls that were refused, because their worker had been replaced.
+    /// Number of calls rejected because their worker had been replaced.
     rejected: Arc<AtomicU64>,
 }
 
-impl<S: Default> Office<S> {
+impl<S: Default> WorkerPool<S> {
     fn new(rejected: &Arc<AtomicU64>) -> Self {
-        let (state, trees, lines, started) = Default::default();
-        Self { state, trees, lines, started, rejected: Arc::clone(rejected) }
+        let (state, trees, mailboxes, started) = Default::default();
+        Self { state, trees, mailboxes, started, rejected: Arc::clone(rejected) }
     }
 }
 
-impl<S> Office<S> {
-    /// Checks the turn that the cluster has given for a call.
+impl<S> WorkerPool<S> {
+    /// Validates the `Turn` that the cluster returned for a call.
     fn check_turn(&self, call: &Call, turn: Turn) {
         match &call.command {
             Command::Start { task, token } => {
@@ -131,13 +130,13 @@ impl<S> Office<S> {
             }
             Command::Finish { task, .. } => {
                 let before = call.turn.map(|turn| turn.done + 1);
-                assert_eq!(Some(turn.done), before, "two workers do the same page of the {task}");
+                assert_eq!(Some(turn.done), before, "two workers printed the same page of the {task}");
             }
         }
     }
 }
 
-impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for Office<S> {
+impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for WorkerPool<S> {
     type State = S;
 
     fn state(&self) -> S {
@@ -149,18 +148,18 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         let mut trees = self.trees.borrow_mut();
         match leadership {
             Leadership::Started(token) => {
-                let worker = |(line, task): (&Rc<RefCell<Line>>, &&'static str)| {
-                    let (line, random) = (Rc::clone(line), Random::new(random.number(), task));
-                    Box::new(Simulated { task, token, line, random, turn: None, is_waiting: false }) as _
+                let worker = |(mailbox, task): (&Rc<RefCell<Mailbox>>, &&'static str)| {
+                    let (mailbox, random) = (Rc::clone(mailbox), Random::new(random.number(), task));
+                    Box::new(Simulated { task, token, mailbox, random, turn: None, is_waiting: false }) as _
                 };
-                let workers = self.lines[place].iter().zip(&TASKS).map(worker).collect();
+                let workers = self.mailboxes[place].iter().zip(&TASKS).map(worker).collect();
                 let mut tree = Supervisor::one_by_one(workers);
                 tree.start();
                 trees[place] = Some((node, tree));
             }
             Leadership::Held(_) => {
                 let tree = trees[place].as_mut().filter(|(owner, _)| *owner == node);
-                // If the tree gives up, the program begins again.
+                // If the root supervisor gives up, simulate an application restart.
                 if let Some((_, tree)) = tree
                     && tree.step(now).is_err()
                 {
@@ -169,19 +168,19 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
             }
             Leadership::Ended(_) => {
                 trees[place].take_if(|(owner, _)| *owner == node);
-                for line in &self.lines[place] {
-                    line.borrow_mut().calls.iter_mut().for_each(|(due, _)| *due = now + SUSPENDED_LONG);
+                for mailbox in &self.mailboxes[place] {
+                    mailbox.borrow_mut().calls.iter_mut().for_each(|(due, _)| *due = now + SUSPENDED_LONG);
                 }
             }
         }
     }
 
     fn run_client(&self, client: &SimulatedClient<S>, _random: &mut Random) -> TaskResult {
-        let line = &self.lines[client.number() / TASKS.len()][client.number() % TASKS.len()];
-        if line.borrow().calls.front().is_none_or(|(due, _)| *due > client.now()) {
+        let mailbox = &self.mailboxes[client.number() / TASKS.len()][client.number() % TASKS.len()];
+        if mailbox.borrow().calls.front().is_none_or(|(due, _)| *due > client.now()) {
             return Ok(());
         }
-        let Some((_, call)) = line.borrow_mut().calls.pop_front() else { return Ok(()) };
+        let Some((_, call)) = mailbox.borrow_mut().calls.pop_front() else { return Ok(()) };
         let reply = match client.call(&call.command) {
             Ok(Some(turn)) => {
                 self.check_turn(&call, turn);
@@ -193,23 +192,24 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
             }
             Err(error) => Err(error.to_string()),
         };
-        let mut line = line.borrow_mut();
-        if call.worker == line.workers {
-            line.reply = Some(reply);
+        let mut mailbox = mailbox.borrow_mut();
+        if call.worker == mailbox.workers {
+            mailbox.reply = Some(reply);
         }
         Ok(())
     }
 
-    /// The workers have ended with their servers.
+    /// Discards all workers, which stopped along with the old cluster's servers.
     fn on_restore(&self, _taken: Duration) {
         self.trees.take();
-        for line in self.lines.iter().flatten() {
-            line.take();
+        for mailbox in self.mailboxes.iter().flatten() {
+            mailbox.take();
         }
     }
 }
 
-/// Adds two changes of the leader to the faults of the seed, because a short plan often has none.
+/// Adds two leadership transfers to the generated fault plan, because short plans often have no leader
+/// change.
 fn short(simulation: Simulation) -> Simulation {
     let simulation = simulation.nodes(SERVERS as u64);
     let simulation = simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len());
@@ -227,14 +227,14 @@ fn no_two_workers_do_the_same_task() {
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation.restores().extreme_arguments()),
-        || typed(Office::<Tasks>::new(&rejected)),
+        || typed(WorkerPool::<Tasks>::new(&rejected)),
     );
     let rejected = rejected.load(Ordering::Relaxed);
-    println!("{checked}; {rejected} calls of workers that had been replaced");
-    assert!(rejected > 0, "only {rejected} calls of workers that had been replaced");
+    println!("{checked}; {rejected} calls from replaced workers");
+    assert!(rejected > 0, "only {rejected} calls from replaced workers");
 }
 
-/// A state with a bug: it accepts the steps of replaced workers.
+/// A buggy state machine that accepts steps from replaced workers.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct IgnoresNumbers(Tasks, BTreeMap<String, Number>);
 
@@ -259,7 +259,7 @@ impl Replicated for IgnoresNumbers {
     fn query(&self, (): ()) {}
 }
 
-/// A state with a bug: it lets a worker start on an earlier leader.
+/// A buggy state machine that lets a stale leader start a worker.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct IgnoresTokens(Tasks, Option<FencingToken>);
 
@@ -287,11 +287,11 @@ fn find(workload: impl Fn() -> Typed + Sync, message: &str) {
 }
 
 #[test]
-fn planted_bug_of_accepting_replaced_workers_is_found() {
-    find(|| typed(Office::<IgnoresNumbers>::new(&Arc::default())), "two workers do the same page");
+fn replaced_worker_bug_is_found() {
+    find(|| typed(WorkerPool::<IgnoresNumbers>::new(&Arc::default())), "two workers printed the same page");
 }
 
 #[test]
-fn planted_bug_of_ignoring_fencing_tokens_is_found() {
-    find(|| typed(Office::<IgnoresTokens>::new(&Arc::default())), "starts");
+fn ignored_fencing_token_bug_is_found() {
+    find(|| typed(WorkerPool::<IgnoresTokens>::new(&Arc::default())), "starts");
 }

@@ -1,10 +1,10 @@
-//! Background work that runs on one server at a time. When that server fails, another one starts the workers,
-//! and they continue where they stopped.
+//! Background workers that run on one server at a time. If that server fails, another one restarts them, and
+//! they resume where they left off.
 //!
-//! The difficult part: a server does not notice at once that it was replaced, and a worker can be suspended
-//! in the middle of a step. When it continues, another worker may have taken over. A check before the step
-//! cannot prevent that. So each worker gets a greater number from the cluster when it starts, and writes with
-//! an earlier number are refused.
+//! The hard part: a deposed leader does not notice immediately, and a worker can be suspended in the middle
+//! of a step. By the time it resumes, another worker may have taken over, and no check before the step can
+//! prevent that. The cluster therefore gives each new worker a higher number, which acts as a fencing token:
+//! writes with a lower number are rejected.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,20 @@ use serde::{Deserialize, Serialize};
 /// The progress of each task.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Tasks {
-    /// The latest leader that has started a worker.
+    /// Token of the most recent leader that started a worker.
     leader: Option<FencingToken>,
     turns: BTreeMap<String, Turn>,
 }
 
-/// The number of a worker. It is the epoch and a counter, because the counter alone goes back when a backup
-/// is restored.
+/// A worker's fencing number, `(epoch, counter)`. The epoch is needed because restoring a backup rolls back
+/// the counter.
 pub(crate) type Number = (u64, u64);
 
-/// The number of a task's latest worker, and the progress of the task.
+/// A task's current worker and progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Turn {
-    /// This number grows with each worker. Send it with every write to another resource, and let that
-    /// resource refuse smaller numbers than it has seen.
+    /// Increases with each new worker. Send it with every write to an external resource, which must reject
+    /// numbers lower than the highest it has seen.
     pub(crate) number: Number,
     /// The number of completed steps.
     pub(crate) done: u64,
@@ -35,9 +35,9 @@ pub(crate) struct Turn {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// A worker starts on the leader with this token.
+    /// Registers a new worker for `task` on the leader that holds `token`.
     Start { task: String, token: FencingToken },
-    /// The worker with this number has completed a step.
+    /// Records that worker `number` completed a step.
     Finish { task: String, number: Number },
 }
 

@@ -1,16 +1,15 @@
-//! Maelstrom's workload `broadcast`: a client gives a message to one node, and soon all nodes have it, even
-//! if the network was partitioned.
+//! Maelstrom's `broadcast` workload: a message sent to one node must eventually reach all nodes, despite
+//! network partitions.
 //!
-//! **Fast.** The node that receives a message from a client sends it to all others at once. Each node gets it
-//! once, after a single hop. No method can use fewer messages, because every node must get one, and none can
-//! be faster. The topology that Maelstrom suggests is a grid. Along its links, a message would take up to
-//! eight hops, and most nodes would get it twice.
+//! **Fast.** A node that receives a message from a client immediately sends it to all other nodes, so each
+//! gets one copy after one hop. This is optimal in both message count and latency. On the grid topology that
+//! Maelstrom suggests, a message would take up to eight hops, and most nodes would get it twice.
 //!
-//! **Reliable.** Messages can be lost, and an acknowledgement for each would double their number. Instead,
-//! twice a second each node asks another one for the messages that it lacks. For this, messages are numbered
-//! by the node that received them from a client. So a node only needs one number for each other node to
-//! describe what it has. It asks the nodes 1, 2, 4, 8, … places after itself, in turn. So after a partition,
-//! each round doubles the nodes that have a message.
+//! **Reliable.** Messages can be lost, but acknowledging each one would double the traffic. Instead, each
+//! node asks a peer for missing messages twice per second (anti-entropy). A message's origin node assigns it
+//! a sequence number, so one number per origin summarizes what a node has. A node cycles through the peers 1,
+//! 2, 4, 8, … positions after itself, so once a partition heals, each round doubles the number of nodes that
+//! have a message.
 //!
 //! `cargo workbench test -w broadcast --node-count 25 --rate 100 --latency 100 --time-limit 20`
 
@@ -29,16 +28,15 @@ enum Request {
         message: Value,
     },
     Read,
-    /// Between nodes: messages, each with the node that received it and its number there.
+    /// From a peer: messages, each with its origin and sequence number.
     News {
         news: Vec<(String, usize, Value)>,
     },
-    /// Between nodes: for each node, how many of its messages the sender has without a gap. It lacks the
-    /// later ones.
+    /// From a peer: requests missing messages, giving the number of contiguous messages it has per origin.
     Lack {
         complete: BTreeMap<String, usize>,
     },
-    /// From a node to itself: it is time to ask another node.
+    /// Timer: starts an anti-entropy round.
     Compare,
 }
 
@@ -46,8 +44,7 @@ enum Request {
 struct Known {
     messages: BTreeMap<(String, usize), Value>,
     complete: BTreeMap<String, usize>,
-    /// The name of this node in message numbers. It is new after each start, because the node counts from 0
-    /// again.
+    /// This node's origin ID. It changes on restart, because sequence numbers restart at 0.
     source: String,
     rounds: u32,
 }

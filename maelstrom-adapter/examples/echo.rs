@@ -1,8 +1,8 @@
-//! Maelstrom's workload `echo`: a client sends something, and gets it back.
+//! Maelstrom's `echo` workload: the node returns whatever a client sends.
 //!
-//! Nothing is distributed here. The example shows what a node is: a program that reads messages from stdin
-//! and writes messages to stdout. The library converts each request to a value of the enum below. The handler
-//! returns the fields of the answer. The library adds the type (`echo_ok`) and the number of the request
+//! This example involves no distribution. It only shows what a node is: a program that reads messages from
+//! stdin and writes messages to stdout. The library deserializes each request into the enum below, and the
+//! handler returns the response fields. The library adds the type (`echo_ok`) and the request ID
 //! (`in_reply_to`).
 //!
 //! `cargo workbench test -w echo --node-count 1 --time-limit 10`

@@ -1,15 +1,14 @@
-//! Maelstrom's workload `g-counter`: a counter that only grows, stored in the service `seq-kv`.
+//! Maelstrom's `g-counter` workload: a grow-only counter, stored in the `seq-kv` service.
 //!
-//! `seq-kv` is sequentially consistent: all nodes see the same changes in the same order, but **a read may
-//! return an old value**, of any age. A node that only reads the counter could return an old value forever. A
-//! successful compare-and-set is never based on an old value: each value of the key is replaced once, by one
-//! node. So the changes form a chain, and a new one can only be at its end. That is why this node also
-//! *writes* in order to read. The value contains a number that every change increases, so no value is ever
-//! repeated.
+//! `seq-kv` is sequentially consistent: all nodes see the same updates in the same order, but **reads may be
+//! arbitrarily stale**. A node that only reads the counter could return a stale value forever. A successful
+//! compare-and-set, however, is never based on a stale value: each value is replaced only once, so the
+//! updates form a chain that can only grow at its end. This node therefore *writes* in order to read. The
+//! value includes a version number that every update increments, so no value ever recurs.
 //!
-//! Two things save time. Each node adds up what it was told to add, and writes its total. And all requests
-//! that arrive during a change share the next one. If the answer to a change is lost, the node can write the
-//! same total again without any harm.
+//! There are two optimizations: each node accumulates its increments locally and writes only its total, and
+//! all requests that arrive during an update are batched into the next one. Writing a total is idempotent, so
+//! it is safe to retry after a lost response.
 //!
 //! `cargo workbench test -w g-counter --node-count 3 --rate 100 --time-limit 20 --nemesis partition`
 
@@ -29,7 +28,7 @@ enum Request {
     Read,
 }
 
-/// The value of the key.
+/// The value stored in `seq-kv`.
 #[derive(Default, Serialize, Deserialize)]
 struct Counter {
     changes: u64,
@@ -38,18 +37,18 @@ struct Counter {
 
 #[derive(Default)]
 struct State {
-    /// When this process began. If it is started again, it counts from 0, and has its own new total.
+    /// The process start time. A restarted process counts from 0, so it needs a separate total.
     start: Duration,
-    /// The sum of everything that this node was told to add.
+    /// The sum of all increments that this node has received.
     total: AtomicU64,
-    /// How many changes this node has begun.
+    /// The number of updates that this node has started.
     begun: AtomicU64,
-    /// The last change that succeeded, and the sum after it.
+    /// The sequence number of the last successful update, and the resulting sum.
     last: Mutex<(u64, u64)>,
 }
 
 impl State {
-    /// Returns the sum of everything that was added on any node before this call.
+    /// Returns the sum of all increments completed on any node before this call.
     fn sum(&self, node: &Node) -> Result<u64> {
         let begun = self.begun.load(SeqCst);
         let mut last = self.last.lock();
@@ -74,8 +73,9 @@ fn main() -> Result {
     maelstrom::run(move |node, request| match request {
         Request::Add { delta } => {
             state.total.fetch_add(delta, SeqCst);
-            // The total is not reduced again, and a later change will write it.
-            let unknown = |error: Error| Error::new(ErrorCode::Crash, format!("added later: {error}"));
+            // The error must be indefinite: the increment is not rolled back, so a later update will write
+            // it.
+            let unknown = |error: Error| Error::new(ErrorCode::Crash, format!("increment deferred: {error}"));
             state.sum(node).map_err(unknown)?;
             Ok(json!({}))
         }

@@ -1,13 +1,13 @@
-//! Maelstrom's workload `g-set`: a set that only grows. In the end, all nodes have all elements.
+//! Maelstrom's `g-set` workload: a grow-only set. Eventually, all nodes have all elements.
 //!
-//! Each node adds elements to its own set, and regularly sends this set to the others, which add the elements
-//! that they do not have. It does not matter if such a message is lost, arrives twice, or arrives late: the
-//! union of two sets is the same in any order, and a second copy changes nothing. So no message needs an
-//! answer. A node that is cut off keeps working, and catches up with the first message that arrives again.
-//! Data that can be merged like this is called a CRDT, a conflict-free replicated data type.
+//! Each node adds elements to its local set, and periodically sends the set to its peers, which merge it into
+//! theirs. Set union is commutative and idempotent, so lost, duplicated and delayed messages are harmless,
+//! and no acknowledgments are needed. A partitioned node keeps working, and catches up with the first message
+//! after the partition heals. A data type that can be merged like this is called a CRDT (conflict-free
+//! replicated data type).
 //!
-//! The whole set is sent each time, which is only suitable for small sets. The example `broadcast` only sends
-//! what the others lack.
+//! Sending the whole set each time only suits small sets. The `broadcast` example sends only what a peer is
+//! missing.
 //!
 //! `cargo workbench test -w g-set --rate 100 --time-limit 30 --availability total --nemesis partition`
 
@@ -26,11 +26,11 @@ enum Request {
         element: Value,
     },
     Read,
-    /// Between nodes: all elements that the sender has.
+    /// From a peer: its entire set.
     Merge {
         set: HashSet<Value>,
     },
-    /// From a node to itself: it is time to send the set.
+    /// Timer: sends the set to all peers.
     Share,
 }
 

@@ -1,13 +1,12 @@
-//! Maelstrom's workload `kafka`: logs to which clients append messages, as in Apache Kafka.
+//! Maelstrom's `kafka` workload: append-only message logs, as in Apache Kafka.
 //!
-//! Each message gets the next number in its log, which is called its offset. All clients must see the
-//! messages in the order of their offsets, so two nodes must never assign the same one. That is why the nodes
-//! agree on one order of all requests, with the consensus protocol Raft. Then each of them assigns the same
-//! offsets. An acknowledged message is stored on a majority of the nodes, so it survives the loss of the
-//! others.
+//! Each message is assigned the next offset in its log. All clients must see messages in offset order, so two
+//! messages must never share an offset. The nodes therefore use the Raft consensus protocol to agree on a
+//! total order of requests, from which they all derive the same offsets. An acknowledged message is stored on
+//! a majority of nodes, so it survives the loss of any minority.
 //!
-//! A poll changes nothing, so it needs no place in that order and is answered by `query`. This saves most of
-//! the messages between nodes, because clients read more often than they write.
+//! Polls are read-only, so they bypass the Raft log and are served by `query`. This eliminates most traffic
+//! between nodes, because clients read more often than they write.
 //!
 //! `cargo workbench test -w kafka --rate 100 --time-limit 30 --nemesis partition`
 
@@ -17,7 +16,7 @@ use maelstrom_adapter::{Replicated, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The maximum number of messages of a log in one answer. The client asks again for the others.
+/// The maximum number of messages per log in one response. The client polls again for the rest.
 const MESSAGES_MAX: usize = 100;
 
 #[derive(Serialize, Deserialize)]
@@ -36,14 +35,14 @@ enum Query {
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Logs {
-    /// The position of a message is its offset.
+    /// Each log's messages, indexed by offset.
     messages: HashMap<String, Vec<Value>>,
-    /// How far clients have read each log.
+    /// Each log's committed consumer offset.
     committed: HashMap<String, usize>,
 }
 
 impl Logs {
-    /// Returns the messages of a log from an offset on, each with its own offset.
+    /// Returns a log's `(offset, message)` pairs, starting at offset `from`.
     fn read(&self, key: &str, from: usize) -> Vec<(usize, &Value)> {
         let messages = self.messages.get(key).into_iter().flatten().enumerate();
         messages.skip(from).take(MESSAGES_MAX).collect()

@@ -1,15 +1,14 @@
-//! Maelstrom's workload `pn-counter`: a counter that can be increased and decreased. In the end, all nodes
-//! have the same value.
+//! Maelstrom's `pn-counter` workload: an eventually consistent counter that supports increments and
+//! decrements.
 //!
-//! As in the example `g_set`, nodes merge what they know, so that lost, duplicated and late messages do no
-//! harm. But two sums cannot be merged: if one node has 5 and another has 7, nobody knows which additions are
-//! in both. So each node keeps two totals of its own, one for everything that it has added and one for
-//! everything that it has subtracted, and a copy of the totals of the others. Totals only grow, and only
-//! their own node changes them. So if there are two copies, the larger one is newer. The value of the counter
-//! is the sum over all nodes.
+//! As in the `g_set` example, nodes merge their states, so lost, duplicated and delayed messages are
+//! harmless. Plain sums cannot be merged, though: if one node has 5 and another has 7, there is no way to
+//! tell which increments are in both. Each node therefore keeps separate totals of its own increments and
+//! decrements, plus a copy of every peer's totals. A total only grows and is only modified by its owner, so
+//! the larger of two copies is the newer one. The counter's value is the sum over all nodes.
 //!
-//! With only one total for each node, the total could also decrease. Then the larger copy would not always be
-//! the newer one.
+//! A single total per node would not work: it could decrease, so the larger copy would not always be the
+//! newer one.
 //!
 //! `cargo workbench test -w pn-counter --rate 100 --time-limit 30 --availability total --nemesis partition`
 
@@ -34,11 +33,11 @@ enum Request {
         delta: i64,
     },
     Read,
-    /// Between nodes: the totals of all nodes, as far as the sender knows them.
+    /// From a peer: its latest copy of every node's totals.
     Merge {
         totals: HashMap<String, Totals>,
     },
-    /// From a node to itself: it is time to send the totals.
+    /// Timer: sends the totals to all peers.
     Share,
 }
 

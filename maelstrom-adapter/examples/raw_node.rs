@@ -1,12 +1,12 @@
-//! The whole project in one file: a `RawNode`, a main loop over one channel, and Maelstrom's workload
-//! `lin-kv`.
+//! A complete Raft node in one file: a `RawNode` and a single-channel main loop that serve Maelstrom's
+//! `lin-kv` workload.
 //!
-//! One thread reads the standard input, and one is a timer. Both feed the channel. The loop calls `step`,
-//! `propose` and `tick`, and then does what each `Ready` says. Writes become proposals, and applied entries
-//! become replies. Reads need no entry: the node only asks whether its state is current.
+//! A stdin thread and a timer thread feed the channel. The loop calls `step`, `propose` and `tick`, and then
+//! processes each `Ready`. Writes are proposed, and the client gets a reply once the entry is applied. Reads
+//! bypass the log: the node only confirms that its state is up to date.
 //!
-//! It uses nothing of Quorate but the core. The log is in memory, so it survives partitions and pauses, but a
-//! node that was killed must not be started again. The program `lin-kv` has a log on disk.
+//! This example uses only Quorate's core. The log is in memory, so the cluster tolerates partitions and
+//! pauses, but a killed node must not be restarted. The `lin-kv` binary supports an on-disk log.
 //!
 //! ```sh
 //! cargo build -p maelstrom-adapter --example raw_node
@@ -34,7 +34,8 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 /// The election timeout is 10 to 20 ticks.
 const TICK: Duration = Duration::from_millis(70);
-/// The log is compacted after so many commands. As many stay in it, for followers that are a little behind.
+/// The number of commands between log compactions. The same number of entries is retained for slightly
+/// lagging followers.
 const COMPACT_AFTER: u64 = 200;
 
 // Maelstrom's error codes. Each tells the client that its request had no effect.
@@ -43,15 +44,15 @@ const MALFORMED_REQUEST: u32 = 12;
 const KEY_DOES_NOT_EXIST: u32 = 20;
 const PRECONDITION_FAILED: u32 = 22;
 
-/// Everything that the loop receives.
+/// An input to the main loop.
 enum Input {
     Message(Message),
     Tick,
     End,
 }
 
-/// One line of Maelstrom's protocol. A client's request is also what the log stores, so an entry says whom to
-/// answer.
+/// A Maelstrom message. Client requests are stored in the log in this form, so each entry identifies the
+/// client to reply to.
 #[derive(Serialize, Deserialize)]
 struct Message {
     src: String,
@@ -59,7 +60,7 @@ struct Message {
     body: Value,
 }
 
-/// The bodies that this node understands.
+/// The message bodies that this node supports.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum Body {
@@ -82,13 +83,12 @@ fn main() -> Result {
         for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
             match serde_json::from_slice(&line) {
                 Ok(message) => sender.send(Input::Message(message))?,
-                Err(error) => eprintln!("ignored a line that is not a message: {error}"),
+                Err(error) => eprintln!("ignoring malformed line: {error}"),
             }
         }
         sender.send(Input::End)
     });
-    // The first message of Maelstrom names the nodes. Messages of faster nodes may come before it, and are
-    // dropped.
+    // Wait for `init`, which lists the nodes. Drop any messages from faster peers that arrive before it.
     for input in &inputs {
         match input {
             Input::Message(message) => {
@@ -106,13 +106,13 @@ fn main() -> Result {
 struct Node {
     raw: RawNode,
     storage: MemStorage,
-    /// The state machine. Its keys are the JSON texts of the clients' keys.
+    /// The state machine, keyed by the JSON encoding of each client key.
     store: HashMap<String, Value>,
     commands_since_snapshot: u64,
     name: String,
-    /// Maelstrom's name of each node.
+    /// Each node's Maelstrom name.
     names: HashMap<NodeId, String>,
-    /// Requests that wait for the outcome of a read, or for the leader to accept them.
+    /// Requests waiting for a read index, or for the leader to accept a forwarded proposal.
     reads: HashMap<ReadId, Message>,
     forwards: HashMap<ForwardId, Message>,
 }
@@ -157,7 +157,7 @@ impl Node {
         match Body::deserialize(&message.body) {
             Ok(Body::Raft { envelope }) => {
                 if let Err(error) = self.raw.step(envelope) {
-                    eprintln!("refused a message: {error}");
+                    eprintln!("rejected Raft message: {error}");
                 }
             }
             Ok(Body::Write { .. } | Body::Cas { .. }) => {
@@ -175,12 +175,12 @@ impl Node {
             },
             Ok(Body::Init { .. }) => reply(&message, json!({ "type": "init_ok" }))?,
             Err(why) if message.body["msg_id"].is_u64() => reply(&message, error(MALFORMED_REQUEST, why))?,
-            Err(why) => eprintln!("ignored a message of {}: {why}", message.src),
+            Err(why) => eprintln!("ignoring message from {}: {why}", message.src),
         }
         Ok(())
     }
 
-    /// Does what one `Ready` says: send, write, apply, answer.
+    /// Processes one `Ready`: sends messages, writes to storage, applies entries and replies to clients.
     fn handle_ready(&mut self) -> Result {
         let mut ready = self.raw.ready()?;
         for envelope in &ready.messages {
@@ -196,7 +196,7 @@ impl Node {
             let request: Message = serde_json::from_slice(entry.data())?;
             let result = self.execute(&request)?;
             self.commands_since_snapshot += 1;
-            // Every node applies the command. Only the one that the client has asked answers.
+            // Every node applies the command, but only the node that received the request replies.
             if request.dest == self.name {
                 reply(&request, result)?;
             }
@@ -205,16 +205,18 @@ impl Node {
             let Some(request) = self.reads.remove(&read.id) else { continue };
             match read.outcome {
                 ReadOutcome::At(_) => reply(&request, self.execute(&request)?)?,
-                ReadOutcome::Lost => reply(&request, error(TEMPORARILY_UNAVAILABLE, "the leader is gone"))?,
+                ReadOutcome::Lost => {
+                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "lost contact with the leader"))?
+                }
             }
         }
         for forward in &ready.forwards {
             let Some(request) = self.forwards.remove(&forward.id) else { continue };
             match forward.outcome {
-                // The command may still be applied, so an error would be a lie.
+                // The command may still be applied, so a definite error would be incorrect.
                 ForwardOutcome::Appended(_) | ForwardOutcome::Unknown => {}
                 ForwardOutcome::Rejected | ForwardOutcome::StorageFull => {
-                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "the leader has refused it"))?;
+                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "rejected by the leader"))?;
                 }
             }
         }
@@ -224,7 +226,7 @@ impl Node {
 
     /// Executes a request on the state machine, and returns the body of its reply.
     fn execute(&mut self, request: &Message) -> Result<Value> {
-        let missing = |key| error(KEY_DOES_NOT_EXIST, format!("there is no key {key}"));
+        let missing = |key| error(KEY_DOES_NOT_EXIST, format!("key {key} does not exist"));
         Ok(match Body::deserialize(&request.body)? {
             Body::Read { key } => match self.store.get(&key.to_string()) {
                 Some(value) => json!({ "type": "read_ok", "value": value }),
@@ -239,14 +241,14 @@ impl Node {
                     *value = to;
                     json!({ "type": "cas_ok" })
                 }
-                Some(value) => error(PRECONDITION_FAILED, format!("the value is {value}, not {from}")),
+                Some(value) => error(PRECONDITION_FAILED, format!("expected {from}, found {value}")),
                 None => missing(key),
             },
-            Body::Init { .. } | Body::Raft { .. } => error(MALFORMED_REQUEST, "not a request of lin-kv"),
+            Body::Init { .. } | Body::Raft { .. } => error(MALFORMED_REQUEST, "not a lin-kv request"),
         })
     }
 
-    /// Replaces the beginning of the log by a snapshot, so that the log does not grow for ever.
+    /// Replaces a log prefix with a snapshot, so that the log does not grow without bound.
     fn compact_if_due(&mut self) -> Result {
         if self.commands_since_snapshot >= COMPACT_AFTER
             && let Some(snapshot) =

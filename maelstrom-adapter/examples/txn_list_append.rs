@@ -1,14 +1,12 @@
-//! Maelstrom's workload `txn-list-append`: transactions that read lists and append to them, with strict
-//! serializability.
+//! Maelstrom's `txn-list-append` workload: strictly serializable transactions that read and append to lists.
 //!
-//! Strictly serializable means that the transactions seem to run one after another, and that a transaction
-//! comes after all others that ended before it began. Databases that run transactions concurrently need locks
-//! or conflict checks for that. Here, the transactions really run one after another: the nodes agree on one
-//! order of all transactions, with the consensus protocol Raft, and each node executes them in this order. No
-//! transaction ever has to be aborted.
+//! Strict serializability means that transactions appear to run serially, each after all those that completed
+//! before it started. Databases that run transactions concurrently need locks or conflict detection to
+//! achieve this. Here, transactions really do run serially: the nodes use the Raft consensus protocol to
+//! agree on a total order, and each node executes them in that order. No transaction ever has to abort.
 //!
-//! Transactions that only read need no place in that order. They are answered by `query`, after a majority
-//! has confirmed that this node's state is current.
+//! Read-only transactions bypass the Raft log. They are served by `query` once a majority has confirmed that
+//! this node's state is up to date.
 //!
 //! `cargo workbench test -w txn-list-append --rate 100 --time-limit 30 --nemesis partition`
 
@@ -24,8 +22,8 @@ enum Command {
     Txn { txn: Vec<Step<Action>> },
 }
 
-/// The action, the list, and the element. For a read, the element is `null`, and the answer has the whole
-/// list instead.
+/// An `(action, key, element)` triple. For a read, the element is `null` in the request and the whole list in
+/// the response.
 #[derive(Serialize, Deserialize)]
 struct Step<A>(A, Value, Value);
 

@@ -1,13 +1,11 @@
-//! Maelstrom's workload `txn-rw-register`: transactions that read and write registers, with strict
-//! serializability.
+//! Maelstrom's `txn-rw-register` workload: strictly serializable transactions that read and write registers.
 //!
-//! As in the example `txn_list_append`, all nodes execute the same transactions one after another, in an
-//! order on which they have agreed. So each transaction sees the writes of all earlier ones, including those
-//! that were sent to other nodes.
+//! As in the `txn_list_append` example, all nodes execute the same transactions serially, in an agreed order.
+//! Each transaction therefore sees all earlier writes, including those submitted to other nodes.
 //!
-//! The price is that a node without a majority cannot answer. The example `txn_rw_register_available` always
-//! answers, and guarantees less: a transaction may see old values. The right choice depends on what a wrong
-//! answer costs.
+//! The trade-off is that a node cannot respond unless it can reach a majority. The
+//! `txn_rw_register_available` example always responds, but may return stale values. The right choice depends
+//! on the cost of a stale read.
 //!
 //! `cargo workbench test -w txn-rw-register --rate 100 --time-limit 30 --nemesis partition`
 
@@ -23,8 +21,8 @@ enum Command {
     Txn { txn: Vec<Step<Action>> },
 }
 
-/// The action, the register, and the value. For a read, the value is `null`, and the answer has the value of
-/// the register instead.
+/// An `(action, key, value)` triple. For a read, the value is `null` in the request and the register's value
+/// in the response.
 #[derive(Serialize, Deserialize)]
 struct Step<A>(A, Value, Value);
 

@@ -1,20 +1,17 @@
-//! Maelstrom's workload `txn-rw-register` with the isolation level read committed: every node executes
-//! transactions alone, even if it is cut off.
+//! Maelstrom's `txn-rw-register` workload with read committed isolation: every node executes transactions
+//! locally, even during a partition.
 //!
-//! *Read committed* means that a transaction does not see unfinished or aborted writes of others, and that
-//! the writes of two transactions are never mixed. It does not limit how old the values may be that a
-//! transaction reads. So a node does not have to ask the others:
+//! *Read committed* means that a transaction never sees another's uncommitted or aborted writes, and that two
+//! transactions' writes are never interleaved. Reads may be arbitrarily stale, so nodes need not coordinate:
 //!
-//! - A node executes one transaction at a time, on its own registers. Nobody sees half of a transaction.
-//! - Each transaction has a timestamp: a counter, and the node's name to distinguish transactions with the
-//!   same count. If there are two writes to a register, all nodes keep the one with the later timestamp, no
-//!   matter in which order they receive them.
-//! - A node's counter is always higher than all timestamps that it has seen (a Lamport clock). So a
-//!   transaction has a later timestamp than those whose writes it has read, and there can be no cycle in
-//!   which each of two transactions comes before the other.
+//! - A node executes one transaction at a time on its local registers, so partial results are never visible.
+//! - Each transaction has a timestamp: a counter, with the node name as a tiebreaker. Of two writes to a
+//!   register, all nodes keep the one with the later timestamp, regardless of arrival order.
+//! - A node's counter always exceeds all timestamps that it has seen (a Lamport clock). A transaction thus
+//!   has a later timestamp than any transaction that it read from, which rules out dependency cycles.
 //!
-//! Writes are sent to the others in small batches. Each batch is sent again until it is acknowledged. The
-//! example `txn_rw_register` guarantees strict serializability, and needs a majority for it.
+//! Writes are replicated in small batches, which are retransmitted until acknowledged. In contrast, the
+//! `txn_rw_register` example guarantees strict serializability, but requires a majority.
 //!
 //! `cargo workbench test -w txn-rw-register --bin target/release/examples/txn_rw_register_available --node-count 2 --concurrency 2n --rate 1000 --time-limit 20 --consistency-models read-committed --availability total --nemesis partition`
 
@@ -36,11 +33,11 @@ enum Request {
     Txn {
         txn: Vec<(String, Value, Value)>,
     },
-    /// Between nodes: registers, with their values and the timestamps of the transactions that wrote them.
+    /// From a peer: a batch of `(key, value, timestamp)` writes.
     Merge {
         writes: Vec<(Value, Value, Timestamp)>,
     },
-    /// From a node to itself: it is time to send the new writes.
+    /// Timer: sends new writes to all peers.
     Share,
 }
 
@@ -68,7 +65,7 @@ fn main() -> maelstrom::Result {
             Request::Init => node.every(Duration::from_millis(50), Request::Share),
             Request::Txn { mut txn } => {
                 if let Some((step, ..)) = txn.iter().find(|(step, ..)| step != "r" && step != "w") {
-                    return Err(Error::new(ErrorCode::NotSupported, format!("there is no step {step:?}")));
+                    return Err(Error::new(ErrorCode::NotSupported, format!("unsupported step {step:?}")));
                 }
                 let time = (store.clock + 1, node.name().to_owned());
                 for (step, key, value) in &mut txn {

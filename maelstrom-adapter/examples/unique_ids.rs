@@ -1,18 +1,16 @@
-//! Maelstrom's workload `unique-ids`: every node generates ids, and no two of them are ever equal.
+//! Maelstrom's `unique-ids` workload: every node generates globally unique IDs.
 //!
-//! A shared counter would work, but a node that is cut off from the others could not use it. In this example,
-//! a node does not ask any other node, so it can always answer. An id is a number with three parts, as in
-//! Twitter's Snowflake:
+//! A shared counter would work, but would be unavailable to a partitioned node. In this example, nodes never
+//! communicate, so they can always respond. An ID is an integer with three parts, as in Twitter's Snowflake:
 //!
 //! | bits | part | reason |
 //! |---|---|---|
-//! | 41 | milliseconds since 1970 | if the node is restarted, it has forgotten which ids it has used |
-//! | 12 | a sequence number | the node generates many ids in a millisecond |
-//! | 10 | the node's position among all nodes | other nodes generate ids at the same time |
+//! | 41 | milliseconds since 1970 | a restarted node does not remember which IDs it used |
+//! | 12 | a sequence number | a node generates many IDs per millisecond |
+//! | 10 | the node's index in the cluster | other nodes generate IDs concurrently |
 //!
-//! If there are more ids in a millisecond than sequence numbers, or if the clock goes back, the node
-//! continues to count from its last id. An id could only be repeated if the clock goes back while the node is
-//! down.
+//! If the sequence number overflows or the clock goes backward, the node keeps counting from its last ID. A
+//! duplicate is only possible if the clock goes backward while the node is down.
 //!
 //! `cargo workbench test -w unique-ids --node-count 3 --rate 1000 --time-limit 30 --availability total --nemesis partition`
 
@@ -29,7 +27,7 @@ enum Request {
 }
 
 fn main() -> maelstrom::Result {
-    // The milliseconds and the sequence number of the last id, as one number.
+    // The last ID's timestamp and sequence number, packed into one integer.
     let last = Mutex::new(0);
     maelstrom::run(move |node, request| match request {
         Request::Generate => {

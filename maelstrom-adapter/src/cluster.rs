@@ -1,11 +1,10 @@
-//! The members of the cluster, according to `init`.
+//! The cluster membership, as given by `init`.
 
 use quorate_node::consensus::NodeId;
 
-/// The names of all nodes, and the position of this one.
+/// The sorted names of all nodes, and this node's index among them.
 ///
-/// Raft identifies nodes by numbers. Node *i* of the sorted names is `NodeId(i + 1)`, which is the same on
-/// every node.
+/// Raft uses numeric node IDs. The name at index *i* maps to `NodeId(i + 1)`, so all nodes agree on the IDs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Cluster {
     names: Vec<String>,
@@ -13,7 +12,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the cluster with the nodes `names`, in which this node is called `own`.
+    /// Creates a cluster from the node `names`. `own` is this node's name.
     pub(crate) fn new(own: &str, names: &[String]) -> Self {
         let mut names = names.to_vec();
         names.sort_unstable();
@@ -21,43 +20,41 @@ impl Cluster {
         Self { names, own }
     }
 
-    /// Returns this node's name.
     pub(crate) fn own_name(&self) -> &str {
         &self.names[self.own]
     }
 
-    /// Returns this node's number.
     pub(crate) fn own_id(&self) -> NodeId {
         Self::number(self.own)
     }
 
-    /// Returns the number of the node `name`.
+    /// Returns the ID of the node called `name`.
     pub(crate) fn id_of(&self, name: &str) -> Option<NodeId> {
         self.position_of(name).map(Self::number)
     }
 
-    /// Returns the position of the node `name` among the names.
+    /// Returns the index of `name` in the sorted names.
     pub(crate) fn position_of(&self, name: &str) -> Option<usize> {
         self.names.binary_search_by(|candidate| candidate.as_str().cmp(name)).ok()
     }
 
-    /// Returns this node's position among the names.
+    /// Returns this node's index in the sorted names.
     pub(crate) fn own_position(&self) -> usize {
         self.own
     }
 
-    /// Returns the position of a node among the names, if there is such a node.
+    /// Returns a node's index in the sorted names, or `None` for an unknown ID.
     pub(crate) fn position(&self, id: NodeId) -> Option<usize> {
         let position = usize::try_from(id.0.checked_sub(1)?).ok()?;
         if position < self.names.len() { Some(position) } else { None }
     }
 
-    /// Returns all names, in the order of their numbers.
+    /// Returns all node names, in ID order.
     pub(crate) fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// Returns all numbers.
+    /// Returns all node IDs.
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
         (0..self.names.len()).map(Self::number)
     }
@@ -75,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_numbered_in_the_order_of_their_names_on_every_node() {
+    fn node_ids_follow_sorted_names() {
         let first = cluster("b", &["c", "a", "b"]);
         let second = cluster("c", &["b", "c", "a"]);
         assert_eq!(first.own_id(), NodeId(2));
@@ -88,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_may_be_large() {
+    fn ids_round_trip_in_large_cluster() {
         let names: Vec<String> = (0..25).map(|number| format!("n{number}")).collect();
         let cluster = Cluster::new("n3", &names);
         for name in &names {

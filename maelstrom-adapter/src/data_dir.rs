@@ -1,13 +1,13 @@
-//! The files of a node below `--data-dir`. With them, the node can continue under its name after its process
-//! was killed.
+//! A node's files under `--data-dir`, which let it restart under the same name after its process is killed.
 //!
 //! ```text
-//! DIR/n1/cluster.json    who it is, of which cluster, and how often it was started
-//! DIR/n1/log/            its log, votes and snapshots
+//! DIR/n1/cluster.json    node name, cluster members and boot count
+//! DIR/n1/log/            log, votes and snapshots
 //! ```
 //!
-//! Raft's numbers for nodes depend on the names in `init`. With other names, the same number would mean
-//! another node, which could then vote twice. So the names are stored, and other names are refused.
+//! Raft node IDs are derived from the names in `init`. If the names changed, an ID could refer to a different
+//! node, which could then vote twice. The names are therefore persisted, and an `init` with different names
+//! is rejected.
 
 use std::{
     fmt::Write as _,
@@ -23,17 +23,17 @@ use slog::Logger;
 
 use crate::cluster::Cluster;
 
-/// The stored state with which a node continues.
+/// A node's persistent state.
 pub(crate) struct DataDir {
     pub(crate) storage: DiskStorage,
-    /// How often the node was started on this directory, including this time.
+    /// The number of times the node has started on this directory, including this time.
     pub(crate) boot_count: u64,
 }
 
-/// Opens the log of this node, or creates a new one.
+/// Opens or creates this node's log.
 ///
 /// # Errors
-/// Returns a [`DataError`]. In this case, the node must not take part in the cluster.
+/// Returns a [`DataError`], in which case the node must not participate in the cluster.
 pub(crate) fn open(
     parent: &Path,
     cluster: &Cluster,
@@ -42,15 +42,15 @@ pub(crate) fn open(
 ) -> Result<DataDir, DataError> {
     let directory = parent.join(directory_name(cluster.own_name()));
     let initial_members = Membership::of_voters(cluster.ids());
-    // From here on the log is locked. Nothing is written to it before the names were checked.
+    // Opening the log locks it. Nothing is written to it until the node names are verified.
     let log = DiskLog::open(directory.join("log"), options, logger)?;
     let boot_count = next_boot(&directory, cluster)?;
     let storage = log.group(GroupId::DEFAULT, cluster.own_id(), initial_members)?;
     Ok(DataDir { storage, boot_count })
 }
 
-/// Converts the name of a node to that of a directory. Different names stay different, and no name leads out
-/// of the parent directory.
+/// Percent-encodes a node name as a directory name. Distinct names stay distinct, and none can escape the
+/// parent directory.
 fn directory_name(name: &str) -> String {
     let mut directory = String::new();
     for byte in name.bytes() {
@@ -64,17 +64,18 @@ fn directory_name(name: &str) -> String {
     directory
 }
 
-/// The identity of a node from `init`, and how often it was started.
+/// A node's identity from `init`, and its boot count.
 #[derive(Debug, Serialize, Deserialize)]
 struct Identity {
     node_id: String,
-    /// Sorted.
+    /// All node names, sorted.
     node_ids: Vec<String>,
     #[serde(rename = "life")]
     boot_count: u64,
 }
 
-/// Checks that the directory belongs to this node, or marks a new one. Counts the starts.
+/// Verifies that the directory belongs to this node, or claims it if it is new. Increments and returns the
+/// boot count.
 fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
     let path = directory.join("cluster.json");
     let failed = |source| DataError::Io { path: path.clone(), source };
@@ -82,7 +83,11 @@ fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
         Ok(bytes) => {
             let kept: Identity = serde_json::from_slice(&bytes).map_err(io::Error::from).map_err(failed)?;
             if kept.node_id != cluster.own_name() || kept.node_ids != cluster.names() {
-                return Err(DataError::Another { path, node: kept.node_id, names: kept.node_ids.join(", ") });
+                return Err(DataError::IdentityMismatch {
+                    path,
+                    node: kept.node_id,
+                    names: kept.node_ids.join(", "),
+                });
             }
             kept.boot_count
         }
@@ -108,17 +113,17 @@ fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     LocalFileSystem.sync_directory(directory)
 }
 
-/// Why a node cannot continue from its directory. It must not take part in the cluster without this data,
+/// An error opening a node's data directory. The node must not participate in the cluster without its data,
 /// because it may have voted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataError {
-    #[error("{}: {source}; give --data-dir a directory that this process can read and write", path.display())]
+    #[error("{}: {source}; set --data-dir to a readable and writable directory", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{} is that of node {node} in the cluster {names}: give --data-dir another directory, or init the same names",
+        "{} belongs to node {node} in cluster [{names}]; use a different --data-dir for each cluster",
         path.display()
     )]
-    Another { path: PathBuf, node: String, names: String },
+    IdentityMismatch { path: PathBuf, node: String, names: String },
     #[error(transparent)]
     Log(#[from] OpenError),
 }
@@ -132,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_is_a_directory_of_its_own_below_the_parent() {
+    fn directory_names_are_distinct_and_escaped() {
         let names = ["n1", "N1", "n/1", "n%2F1", "..", ".", "a b", "\u{e9}", "%", "%25", "-", "_"];
         let directories: Vec<String> = names.into_iter().map(directory_name).collect();
         for (place, directory) in directories.iter().enumerate() {
@@ -144,7 +149,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_symlink_at_the_temporary_name_is_replaced() {
+    fn symlink_at_temporary_path_is_replaced() {
         let directory = std::env::temp_dir().join(format!("quorate-symlink-{}", std::process::id()));
         fs::create_dir(&directory).unwrap();
         let victim = directory.join("victim");
@@ -164,7 +169,7 @@ mod tests {
         assert_eq!(next_boot(&directory, &cluster("a", &["c", "b", "a"])).unwrap(), 2);
         for other in [cluster("b", names), cluster("a", &["a", "b"]), cluster("a", &["a", "b", "d"])] {
             let error = next_boot(&directory, &other).unwrap_err();
-            assert!(error.to_string().contains("node a in the cluster a, b, c:"), "{error}");
+            assert!(error.to_string().contains("node a in cluster [a, b, c]"), "{error}");
         }
         assert_eq!(next_boot(&directory, &cluster("a", names)).unwrap(), 3);
         fs::write(directory.join("cluster.json"), "{").unwrap();

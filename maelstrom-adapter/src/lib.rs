@@ -1,13 +1,13 @@
-//! Replicated [Maelstrom](https://github.com/jepsen-io/maelstrom) nodes: they offer any [`Replicated`] state
-//! as a linearizable service.
+//! Replicated [Maelstrom](https://github.com/jepsen-io/maelstrom) nodes that expose any [`Replicated`] state
+//! machine as a linearizable service.
 //!
-//! **This is the adapter of the Raft library Quorate.** To replicate the state of your own program, begin with
-//! the crate `quorate`: `cargo doc --open -p quorate`. `RawNode` is in [`quorate_consensus`], and the main
-//! loop in [`quorate_node`].
+//! **This is the Maelstrom adapter for the Quorate Raft library.** To replicate your own application's state,
+//! start with the `quorate` crate: `cargo doc --open -p quorate`. `RawNode` is in [`quorate_consensus`], and
+//! the main loop is in [`quorate_node`].
 //!
-//! A node of the library [`maelstrom`] answers each request from its own state. With this crate,
-//! requests are applied to a state that is replicated on all nodes, with the consensus protocol Raft. So
-//! the nodes behave like a single one, and each request is a transaction.
+//! A node written with the [`maelstrom`] library serves requests from its local state. This crate instead
+//! applies requests to a state machine that is replicated to all nodes with the Raft consensus protocol. The
+//! cluster thus behaves like a single node, and each request is a transaction.
 //!
 //! ```no_run
 //! use maelstrom_adapter::serde::{Deserialize, Serialize};
@@ -51,42 +51,43 @@
 //! }
 //! ```
 //!
-//! If your package depends on `serde` itself, leave out `crate = …`.
+//! If your package depends on `serde` directly, omit `crate = …`.
 //!
 //! # Commands and queries
-//! A request that deserializes as [`Replicated::Query`] is a query. It is not written to the log: a majority only
-//! confirms that the state of this node is current. Any other request must deserialize as
-//! [`Replicated::Command`], and all nodes apply it.
+//! A request that deserializes as [`Replicated::Query`] is a query. It is not written to the log: a majority
+//! only confirms that this node's state is up to date. Any other request must deserialize as
+//! [`Replicated::Command`], and is applied on all nodes.
 //!
-//! Both enums may have a variant for the same request type. In the example `txn_list_append`, `Query` accepts only
-//! transactions without writes. A state machine without queries uses `type Query = ()` and `type Answer = Result`.
+//! Both enums may have a variant for the same request type. In the `txn_list_append` example, `Query` accepts
+//! only read-only transactions. A state machine without queries uses `type Query = ()` and
+//! `type Answer = Result`.
 //!
 //! # What clients can rely on
-//! An error of `apply` or `query` is passed on to the client unchanged. These errors come from the node itself:
+//! Errors from `apply` and `query` are returned to the client unchanged. The node itself generates the
+//! following errors:
 //!
-//! | what has happened | answer |
+//! | cause | response |
 //! |---|---|
-//! | the type of the request is unknown | error 10 |
-//! | the request certainly has no effect: there is no leader, the cluster is busy, or a new leader has dropped it | error 11 |
+//! | unknown request type | error 10 |
+//! | the request definitely had no effect: there is no leader, the cluster is overloaded, or a new leader dropped it | error 11 |
 //! | fields are missing or invalid, or the request is larger than 16 MiB | error 12 |
-//! | the request may have an effect: its leader has failed, or the node has stopped | error 13 |
-//! | `apply` or `query` has panicked; the request has no effect on any node | error 13 |
-//! | after `init`: the node's directory is in use, is damaged, or belongs to another cluster | error 13 |
+//! | the outcome is unknown: the leader failed, or the node stopped | error 13 |
+//! | `apply` or `query` panicked; the request had no effect on any node | error 13 |
+//! | on `init`: the data directory is in use, is corrupt, or belongs to another cluster | error 13 |
 //!
-//! A node answers as soon as it knows the outcome. With the default options, a request waits 800 ms for a
-//! leader, and then gets error 11. If the cluster makes no progress for four seconds, a read gets error 11,
-//! and a command in the log gets error 13. The client may have given up by then: those of `lin-kv` wait for
-//! one second, or ten times the latency if that is longer, and all others for five seconds.
+//! A node responds as soon as it knows the outcome. With the default options, a request waits 800 ms for a
+//! leader and then fails with error 11. If the cluster makes no progress for four seconds, a read fails with
+//! error 11, and a command already in the log with error 13. The client may have timed out by then: `lin-kv`
+//! clients wait one second or ten times the latency, whichever is longer, and all others wait five seconds.
 //!
 //! # Supported types
-//! Requests and states are [encoded](quorate_node::typed#which-types) with the names of their fields and
-//! variants. So you can use all of serde's attributes, `serde_json::Value`, and maps with any keys. If a
-//! node's directory has requests from an earlier version of your program, the node can read them if new
-//! fields have `#[serde(default)]` and no field or variant was removed. If the leader has a newer version and
-//! accepts a request that this version does not know, the node stops. It continues when the newer version is
-//! started.
+//! Requests and snapshots are [encoded](quorate_node::typed#which-types) with field and variant names, so all
+//! serde attributes, `serde_json::Value`, and maps with arbitrary keys are supported. A node can read
+//! requests persisted by an earlier version of the application, provided that new fields have
+//! `#[serde(default)]` and no field or variant was removed. If a leader running a newer version accepts a
+//! request that this version does not recognize, the node stops. It resumes once it is upgraded.
 //!
-//! `apply` must do the same on all nodes. So do not use clocks, random numbers, or the order of a `HashMap`.
+//! `apply` must be deterministic, so do not rely on clocks, random numbers or `HashMap` iteration order.
 
 mod cluster;
 mod data_dir;
@@ -123,13 +124,14 @@ struct CommandLine {
     options: NodeOptions,
 }
 
-/// Runs a node with a replicated state until stdin ends. Call this in `main`.
+/// Runs a replicated node until stdin closes. Call this from `main`.
 ///
-/// The program accepts the options in [`NodeOptions`]; `--help` lists them. `state` must be the same on all
-/// nodes.
+/// Parses [`NodeOptions`] from the command line; `--help` lists them. The initial `state` must be the same on
+/// all nodes.
 ///
 /// # Errors
-/// Fails if the options contradict each other, if stdin or stdout fails, or if the node cannot continue.
+/// Fails if the options are inconsistent, on an I/O error on stdin or stdout, or if the node hits a fatal
+/// error.
 pub fn run<S, A, B>(state: S) -> Result
 where
     S: Replicated<Reply = Result<A>, Answer = Result<B>>,
@@ -139,11 +141,12 @@ where
     run_on(state, CommandLine::parse().options, io::stdin(), io::stdout())
 }
 
-/// Does the same as [`run`] with any options and any two streams. Use it for programs with their own options,
-/// and for tests.
+/// Like [`run`], but with explicit options and streams. Useful for tests and for programs with their own
+/// command line.
 ///
 /// # Errors
-/// Fails if the options contradict each other, if a stream fails, or if the node cannot continue.
+/// Fails if the options are inconsistent, on an I/O error on either stream, or if the node hits a fatal
+/// error.
 pub fn run_on<S, A, B>(
     state: S,
     options: NodeOptions,

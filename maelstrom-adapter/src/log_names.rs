@@ -1,18 +1,17 @@
-//! Log messages with Maelstrom's names for nodes.
+//! Replaces Raft node IDs with Maelstrom node names in log messages.
 //!
-//! Raft identifies nodes by numbers. For example, it logs `following leader n1` about the node that Maelstrom
-//! calls `n0`. The readers of the log only know the name.
+//! Raft uses numeric node IDs. For example, it logs `following leader n1` for the node that Maelstrom calls
+//! `n0`, which would mislead readers who only know the names.
 
 use std::sync::Arc;
 
 use quorate_node::logging::{Level, Logger};
 use slog::{Drain, KV, Key, Never, OwnedKVList, Record, RecordStatic, Serializer, o};
 
-/// If one of these is next to a word, the word is part of a path.
+/// A word adjacent to one of these characters is treated as part of a path.
 const IN_PATHS: [char; 3] = ['/', '-', '_'];
 
-/// Returns a logger that replaces the number of each node by its name, and passes the messages on to
-/// `logger`. The first of `names` belongs to number 1.
+/// Wraps `logger` to replace node IDs with names. `names[0]` is the name of node 1.
 pub(crate) fn with_names(logger: Logger, names: &[String]) -> Logger {
     Logger::root(Renaming { names: names.into(), logger }, o!())
 }
@@ -26,14 +25,14 @@ impl Drain for Renaming {
     type Ok = ();
     type Err = Never;
 
-    fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
+    fn log(&self, record: &Record<'_>, logger_values: &OwnedKVList) -> Result<(), Never> {
         if !self.is_enabled(record.level()) {
             return Ok(());
         }
         let mut pairs = Pairs { names: &self.names, pairs: Vec::new() };
-        // If a value cannot be formatted, it is left out, and the message is still logged.
+        // If a value cannot be formatted, log the message without it.
         let _shown = record.kv().serialize(record, &mut pairs);
-        let _shown = of_logger.serialize(record, &mut pairs);
+        let _shown = logger_values.serialize(record, &mut pairs);
         let unchanged =
             RecordStatic { location: record.location(), tag: record.tag(), level: record.level() };
         let message = renamed(&record.msg().to_string(), &self.names);
@@ -46,7 +45,7 @@ impl Drain for Renaming {
     }
 }
 
-/// The key-value pairs of a message and of its logger.
+/// The key-value pairs from a log record and its logger.
 struct Pairs<'a> {
     names: &'a [String],
     pairs: Vec<(Key, String)>,
@@ -65,13 +64,13 @@ impl KV for Pairs<'_> {
     }
 }
 
-/// Returns `text` with the number of each node replaced by its name.
+/// Returns `text` with each node ID replaced by the node's name.
 fn renamed(text: &str, names: &[String]) -> String {
     let is_separator = |character: char| !character.is_ascii_alphanumeric();
     let mut renamed = String::with_capacity(text.len());
     for piece in text.split_inclusive(is_separator) {
         let word = piece.trim_end_matches(is_separator);
-        // In a path such as `data/n1/log`, it is the name already.
+        // Paths such as `data/n1/log` already use the node name.
         let is_in_path = renamed.ends_with(IN_PATHS) || piece.ends_with(IN_PATHS);
         let number = word.strip_prefix('n').and_then(|digits| digits.parse::<usize>().ok());
         let name = number.and_then(|number| names.get(number.checked_sub(1)?));
@@ -115,17 +114,17 @@ mod tests {
 
     #[test]
     fn key_value_pairs_keep_their_order_and_get_node_names() {
-        /// A drain that keeps the messages.
+        /// A drain that records log messages.
         struct Recorder(Arc<Mutex<Vec<String>>>);
 
         impl Drain for Recorder {
             type Ok = ();
             type Err = Never;
 
-            fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
+            fn log(&self, record: &Record<'_>, logger_values: &OwnedKVList) -> Result<(), Never> {
                 let mut pairs = Pairs { names: &[], pairs: Vec::new() };
                 record.kv().serialize(record, &mut pairs).unwrap();
-                of_logger.serialize(record, &mut pairs).unwrap();
+                logger_values.serialize(record, &mut pairs).unwrap();
                 let pairs = pairs.pairs.iter().map(|(key, value)| format!(" {key}={value}"));
                 self.0.lock().unwrap().push(format!("{}{}", record.msg(), pairs.collect::<String>()));
                 Ok(())

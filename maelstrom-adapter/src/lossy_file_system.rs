@@ -1,16 +1,14 @@
-//! A file system on real files, in which a killed process loses its unsynced data. It is used for
-//! `--lose-unsynced`.
+//! A file system wrapper that loses unsynced data when the process is killed. Used by `--lose-unsynced`.
 //!
-//! The operating system keeps everything that a killed process has written, so a test with `kill -9` alone
-//! cannot find a missing sync. With this file system, writes stay in the memory of the process until they are
-//! synced. One page in four is written to the file at once, as a kernel may do at any time, so that a kill
-//! leaves a mixture of old and new pages. Changes of names take effect at once: if a file is renamed before
-//! it is synced, it has its new name and its old contents after a kill. Syncs can be slowed down, so that
-//! there is more time to lose data that was acknowledged too early.
+//! A killed process's writes survive in the page cache, so `kill -9` alone cannot reveal a missing fsync.
+//! This file system buffers writes in process memory until they are fsynced. To mimic kernel writeback, one
+//! page in four is written through immediately, so a kill leaves a mix of old and new pages. Directory
+//! operations take effect immediately: a file renamed before it is fsynced has its new name but its old
+//! contents after a kill. Fsyncs can be slowed down to widen the window for losing prematurely acknowledged
+//! data.
 //!
-//! The simulator also has a file system that loses data, `quorate_simulator::disk::SimulatedFileSystem`. It
-//! exists in the memory of one process and simulates crashes inside of it, so it would not survive a real
-//! `kill -9`.
+//! The simulator's `quorate_simulator::disk::SimulatedFileSystem` also loses data, but it is entirely in
+//! memory and only simulates crashes, so it would not survive a real `kill -9`.
 
 use std::{
     collections::HashMap,
@@ -27,38 +25,38 @@ use std::{
 use parking_lot::Mutex;
 use quorate_log::{File, FileSystem, LocalFileSystem, OpenMode};
 
-/// The unit in which data reaches a disk.
+/// The granularity of disk writes.
 const PAGE_BYTES: usize = 4096;
 
-/// One page in this many is written to the file at once.
+/// One in this many page writes goes to the real file immediately.
 const WRITTEN_THROUGH: u64 = 4;
 
-/// A file system in which a killed process loses its unsynced data. It keeps whole files in memory, so it is
-/// only suitable for small logs.
+/// A file system that loses unsynced data when the process is killed. It keeps whole files in memory, so it
+/// is only suitable for small logs.
 pub struct LossyFileSystem {
-    files: Mutex<HashMap<PathBuf, Arc<Held>>>,
+    files: Mutex<HashMap<PathBuf, Arc<BufferedFile>>>,
     device: Arc<Device>,
 }
 
 /// The state that all files share.
 struct Device {
-    /// The minimum duration of a sync.
+    /// The minimum fsync latency.
     sync_time: Duration,
-    /// For how long after a sync later syncs do nothing. It is zero, except in the test that this error is
-    /// found.
+    /// The period after an fsync during which further fsyncs are ignored. Zero except in the test that
+    /// verifies that this fault is detected.
     lie: Duration,
-    /// How many pages were written so far.
+    /// The number of page writes so far.
     pages: AtomicU64,
 }
 
 impl LossyFileSystem {
-    /// Creates a file system with this minimum duration of a sync.
+    /// Creates a file system in which each fsync takes at least `sync_time`.
     #[must_use]
     pub fn new(sync_time: Duration) -> Self {
         Self::with(Device { sync_time, lie: Duration::ZERO, pages: AtomicU64::new(0) })
     }
 
-    /// Creates a faulty file system: a sync does nothing if the file was synced less than `lie` ago.
+    /// Creates a faulty file system that ignores an fsync if the file was fsynced less than `lie` ago.
     #[must_use]
     pub fn lying(lie: Duration) -> Self {
         Self::with(Device { sync_time: Duration::ZERO, lie, pages: AtomicU64::new(0) })
@@ -69,8 +67,8 @@ impl LossyFileSystem {
     }
 }
 
-/// A file: its contents, and the part of them that is on the disk.
-struct Held {
+/// A file's in-memory contents and its backing file on disk.
+struct BufferedFile {
     on_disk: Box<dyn File>,
     content: Mutex<Content>,
     device: Arc<Device>,
@@ -78,9 +76,9 @@ struct Held {
 
 struct Content {
     bytes: Vec<u8>,
-    /// When all contents were last on the disk.
+    /// The time of the last effective fsync.
     synced: Option<Instant>,
-    /// The numbers of pages that may differ on the disk.
+    /// The indices of the dirty pages.
     unsynced: Vec<usize>,
 }
 
@@ -105,7 +103,8 @@ impl FileSystem for LossyFileSystem {
             None => {
                 // A reader and a writer share the same file, so it must be open for both.
                 let mode = if mode == OpenMode::Read { OpenMode::ReadWrite } else { mode };
-                let held = Arc::new(Held::new(LocalFileSystem.open(path, mode)?, Arc::clone(&self.device))?);
+                let held =
+                    Arc::new(BufferedFile::new(LocalFileSystem.open(path, mode)?, Arc::clone(&self.device))?);
                 files.insert(path.to_owned(), Arc::clone(&held));
                 held
             }
@@ -138,7 +137,7 @@ impl FileSystem for LossyFileSystem {
     }
 }
 
-impl Held {
+impl BufferedFile {
     fn new(on_disk: Box<dyn File>, device: Arc<Device>) -> io::Result<Self> {
         let mut bytes = vec![0; usize::try_from(on_disk.size()?).map_err(io::Error::other)?];
         let mut read = 0;
@@ -172,7 +171,8 @@ impl Held {
         Ok(())
     }
 
-    /// Writes the last page first. So if the end of a frame is on the disk, there may be a gap before it.
+    /// Writes the dirty pages in reverse order, so that a kill can leave the end of a frame on disk with a
+    /// gap before it.
     fn write_unsynced(&self) -> io::Result<()> {
         thread::sleep(self.device.sync_time);
         let mut content = self.content.lock();
@@ -189,7 +189,7 @@ impl Held {
 }
 
 /// An open file.
-struct Handle(Arc<Held>);
+struct Handle(Arc<BufferedFile>);
 
 impl File for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -275,10 +275,10 @@ mod tests {
         let new = vec![2; 9 * PAGE_BYTES];
         assert_eq!(file.write_at(&new, 0).unwrap(), new.len());
         drop(file);
-        assert_eq!(read_all(&files, &path), new, "the process sees what it has written");
+        assert_eq!(read_all(&files, &path), new, "the process sees its own writes");
         let after_a_kill = std::fs::read(&path).unwrap();
         let pages: Vec<&[u8]> = after_a_kill.chunks(PAGE_BYTES).collect();
-        assert!(pages.iter().all(|page| page.iter().all(|byte| *byte == page[0])), "a page is whole");
+        assert!(pages.iter().all(|page| page.iter().all(|byte| *byte == page[0])), "pages are not torn");
         let new_count = pages.iter().filter(|page| page[0] == 2).count();
         assert!((1..=3).contains(&new_count), "{new_count}");
 
@@ -292,7 +292,7 @@ mod tests {
         let (first, second) = (directory.join(FILE), directory.join("second"));
         let files = LossyFileSystem::new(Duration::ZERO);
         let file = files.open(&first, OpenMode::CreateNew).unwrap();
-        // One page is written to the file at once, and three are not.
+        // Only one of the four pages is written through.
         for page in 0..4 {
             file.write_at(&[3; PAGE_BYTES], page * PAGE_BYTES as u64).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The command line of a node.
+//! A node's command-line options.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -14,50 +14,48 @@ use quorate_node::Options;
 use quorate_node::consensus::{Config, ConfigError, NodeId};
 use slog::Level;
 
-/// The options that every node has. Flatten them into the command line of your own program.
+/// The options common to all nodes. Flatten them into the application's own command line.
 #[derive(Clone, PartialEq, Eq, Debug, Args)]
 pub struct NodeOptions {
-    /// The directory for the log. Each node has its own subdirectory. With it, a killed process can be
-    /// started again under its name [default: in memory, which does not allow this].
+    /// The directory for the Raft log, with one subdirectory per node. Required to restart a killed node
+    /// [default: keep the log in memory].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// What to log on stderr.
+    /// The verbosity of the log on stderr.
     #[arg(long, value_enum, default_value_t = LogLevel::Info)]
     pub log_level: LogLevel,
-    /// The length of a tick in milliseconds, the unit of the next two options. It must be the same on all
-    /// nodes.
+    /// The tick interval in milliseconds, the unit of `--heartbeat-ticks` and `--election-ticks`. Must be the
+    /// same on all nodes.
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     pub tick_ms: u64,
-    /// The number of ticks between a leader's heartbeats. A heartbeat costs two messages for each follower.
+    /// The heartbeat interval in ticks. Each heartbeat costs two messages per follower.
     #[arg(long, value_name = "TICKS", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub heartbeat_ticks: u32,
-    /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high.
-    /// The minimum must be longer than a round trip between two nodes.
+    /// The minimum election timeout in ticks; the maximum is twice this value. Must exceed the round-trip
+    /// time between nodes.
     #[arg(long, value_name = "TICKS", default_value_t = 14, value_parser = clap::value_parser!(u32).range(2..))]
     pub election_ticks: u32,
-    /// Take a snapshot and compact the log after this number of bytes of commands.
+    /// Take a snapshot and compact the log after this many bytes of commands.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
     pub compact_after_bytes: usize,
-    /// The size of a file of the log in `--data-dir`. The default is small, because many nodes of a test
-    /// share a disk.
+    /// The log segment size in `--data-dir`. The default is small because many test nodes share one disk.
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20,
         value_parser = clap::value_parser!(u64).range(DiskOptions::SEGMENT_BYTES_MIN..))]
     pub segment_bytes: u64,
-    /// Keep unsynced data in memory, so that a killed process loses the same as in a power failure. For
-    /// tests.
+    /// Keep unsynced data in memory, so that killing the process simulates a power failure. For tests.
     #[arg(long, requires = "data_dir")]
     #[cfg(feature = "lose-unsynced")]
     pub lose_unsynced: bool,
-    /// The minimum duration of a sync in milliseconds, to simulate a slow disk. For tests.
+    /// The minimum fsync latency in milliseconds, to simulate a slow disk. For tests.
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "lose_unsynced")]
     #[cfg(feature = "lose-unsynced")]
     pub sync_ms: u64,
-    /// The longest time that any client waits, in milliseconds. A later answer is not sent, because Maelstrom
-    /// treats a message to a client that has gone as an error.
+    /// The longest client timeout, in milliseconds. Later responses are dropped, because Maelstrom treats a
+    /// message to a timed-out client as an error.
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     pub client_timeout_ms: u64,
-    /// The seed of the election timeouts [default: a random one, which is logged]. It may be the same on all
-    /// nodes.
+    /// The seed for election timeouts [default: a random seed, which is logged]. All nodes may use the same
+    /// seed.
     #[arg(long)]
     pub seed: Option<u64>,
 }
@@ -69,9 +67,9 @@ pub enum LogLevel {
     Error,
     /// Problems that should be investigated.
     Warning,
-    /// Rare events: elections, snapshots, refused lines.
+    /// Rare events: elections, snapshots, rejected input lines.
     Info,
-    /// Every decision.
+    /// Every protocol decision.
     Debug,
 }
 
@@ -86,49 +84,49 @@ impl LogLevel {
     }
 }
 
-/// The runtime gives up a request after so many election timeouts.
+/// The request timeout, as a multiple of the election timeout.
 const REQUEST_TIMEOUT: u32 = 5;
 
-/// The minimum of that time. A request waits a fifth of it for a leader, which is 800 ms. So even a client of
-/// `lin-kv`, which waits for only one second, learns that its command has no effect.
+/// The minimum request timeout. A request waits a fifth of it (800 ms) for a leader, so even a `lin-kv`
+/// client, which times out after one second, learns that its command had no effect.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
-/// The maximum size of a command. A line between nodes contains it in base64, and must be shorter than
+/// The maximum command size. Commands are base64-encoded in peer messages, which must be shorter than
 /// [`LINE_BYTES_MAX`](maelstrom::raw::LINE_BYTES_MAX).
 const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 impl NodeOptions {
-    /// Checks what the argument parser cannot check, before `init` arrives.
+    /// Checks the constraints that the argument parser cannot, so that errors are reported before `init`
+    /// arrives.
     pub(crate) fn validate(&self) -> maelstrom::Result {
         let reject = |error: ConfigError| Error::new(ErrorCode::MalformedRequest, error.to_string());
         self.config(NodeId(1), 0, 1).validate().map_err(reject)
     }
 
-    /// Returns the seed of the command line, or a random one.
+    /// Returns the `--seed` value, or a random seed.
     pub(crate) fn seed(&self) -> u64 {
-        // The standard library gets the seeds of its hash tables from the operating system.
+        // `RandomState` is seeded by the operating system.
         self.seed.unwrap_or_else(|| RandomState::new().hash_one(0))
     }
 
-    /// Returns the configuration of node `id` for this boot, with the seed of the cluster.
+    /// Returns the Raft configuration for this boot of node `id`. `seed` may be shared by the whole cluster.
     pub(crate) fn config(&self, id: NodeId, seed: u64, boot_count: u64) -> Config {
-        // The nodes of a cluster must have different election timeouts, and no boot may use the same request
-        // numbers as an earlier one. The odd factors make all these seeds different.
-        let of_node = seed.wrapping_add(id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        // Nodes need different election timeouts, and a restarted node must not reuse request IDs. The odd
+        // multipliers give each node and boot a distinct seed.
+        let node_seed = seed.wrapping_add(id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         let mut config =
-            Config::new(id, of_node.wrapping_add(boot_count.wrapping_mul(0xD1B5_4A32_D192_ED03)));
+            Config::new(id, node_seed.wrapping_add(boot_count.wrapping_mul(0xD1B5_4A32_D192_ED03)));
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.max_entry_bytes = COMMAND_BYTES_MAX;
         config
     }
 
-    /// Returns the options of the runtime.
     pub(crate) fn runtime(&self) -> Options {
         Options {
             tick: Duration::from_millis(self.tick_ms),
             request_timeout: Some(self.request_timeout()),
-            // Some clients do not wait for as long as the request timeout.
+            // Fail early if there is no leader, because some clients give up before the request timeout.
             leader_timeout: Some(self.request_timeout() / 5),
             compact_after_bytes: self.compact_after_bytes,
             ..Options::default()
@@ -144,14 +142,13 @@ impl NodeOptions {
         Duration::from_millis(self.tick_ms).saturating_mul(self.election_ticks)
     }
 
-    /// Returns how long the answer of another node may take, unless the network is slow. This should be
-    /// longer than the time between two heartbeats. It should also leave time for a relay path before the
-    /// receiver campaigns.
-    pub(crate) fn answer_timeout(&self) -> Duration {
+    /// Returns how long to wait for a peer's response before trying relays. This should exceed the heartbeat
+    /// interval, but leave time to find a relay before the peer starts an election.
+    pub(crate) fn response_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
     }
 
-    /// Returns the options for its log on disk.
+    /// Returns the options for the on-disk log.
     pub(crate) fn disk(&self) -> DiskOptions {
         DiskOptions {
             segment_bytes: self.segment_bytes,
@@ -160,7 +157,7 @@ impl NodeOptions {
         }
     }
 
-    /// Returns the file system for its log.
+    /// Returns the file system for the on-disk log.
     fn file_system(&self) -> Arc<dyn FileSystem> {
         #[cfg(feature = "lose-unsynced")]
         if self.lose_unsynced {
@@ -207,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_get_more_time_when_ticks_get_longer() {
+    fn request_timeout_scales_with_tick() {
         let slow = parse(&["--tick-ms", "500"]).unwrap();
         assert_eq!(slow.runtime().request_timeout, Some(Duration::from_secs(35)));
         let glacial = parse(&["--tick-ms", "100000"]).unwrap();
@@ -215,11 +212,11 @@ mod tests {
     }
 
     #[test]
-    fn defaults_leave_time_for_every_request_up_to_a_latency_of_250_ms() {
+    fn defaults_tolerate_250_ms_latency() {
         let options = parse(&[]).unwrap();
         let Options { tick, request_timeout, .. } = options.runtime();
         let round_trip = Duration::from_millis(2 * 250);
-        assert!(request_timeout >= Some(5 * round_trip), "the clients of lin-kv wait this long");
+        assert!(request_timeout >= Some(5 * round_trip), "lin-kv clients wait five round trips");
         assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");
     }
 
@@ -235,8 +232,8 @@ mod tests {
         }
         let lossy = parse(&["--data-dir", "d", "--lose-unsynced"]);
         assert_eq!(lossy.is_ok(), cfg!(feature = "lose-unsynced"));
-        assert!(parse(&["--lose-unsynced"]).is_err(), "in memory, everything is lost");
-        assert!(parse(&["--data-dir", "d", "--sync-ms", "5"]).is_err(), "only a held back file can be slow");
+        assert!(parse(&["--lose-unsynced"]).is_err(), "requires --data-dir");
+        assert!(parse(&["--data-dir", "d", "--sync-ms", "5"]).is_err(), "requires --lose-unsynced");
         let hasty = parse(&["--heartbeat-ticks", "99"]).unwrap();
         assert!(hasty.validate().is_err());
     }

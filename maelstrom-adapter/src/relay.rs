@@ -1,92 +1,89 @@
-//! Finds out which links of this node are cut, and sends messages around them through other nodes.
+//! Detects broken links to peers, and routes around them by relaying messages through other nodes.
 //!
-//! In a partition, a node may reach a majority but not the leader. For example, in Maelstrom's
-//! `majorities-ring` every node can reach a different majority. But there is always a node that can reach
-//! both, and it can forward their messages. So a node can serve its clients if it reaches the leader directly
-//! or through one other node.
+//! During a partition, a node may reach a majority but not the leader. For example, in Maelstrom's
+//! `majorities-ring` every node reaches a different majority. Majorities overlap, so some node can always
+//! reach both and relay their messages. A node can therefore serve clients as long as it reaches the leader
+//! directly or through one relay.
 //!
-//! Nodes are not told which links are cut, and a link may be cut in one direction only. A node notices it
-//! when its questions are not answered. From then on, it also sends its messages to other nodes, which
-//! forward them. To each message it adds that it does not hear the receiver ([`Route::heard_through`]). So
-//! the receiver also answers through other nodes, and adds through which node it has received the question.
-//! From then on, messages are only sent through that node. When the link works again, messages arrive
-//! directly. Both nodes notice it, and the relay paths end.
+//! Nodes are not told which links are down, and a link may fail in only one direction. A node suspects a link
+//! when its requests get no response. It then also sends its messages through relays, and marks them to say
+//! that it does not hear from the receiver ([`Route::heard_through`]). The receiver in turn responds through
+//! relays, and reports which relay delivered the request. From then on, only that relay is used. When the
+//! link recovers, messages arrive directly again, and both nodes stop using relays.
 //!
-//! - While answers keep arriving, no message is sent on a relay path, and nothing is added to any message.
-//!   A slow link looks like a cut one until its first answer arrives.
-//! - A message is forwarded only once, so it cannot go in circles. It may arrive more than once, which Raft
-//!   allows.
-//! - If a node is down, the others try to reach it on relay paths for about two seconds, and after that only
-//!   with every tenth question.
+//! - While responses keep arriving, nothing is relayed and messages carry no extra fields. A slow link looks
+//!   broken until its first response arrives.
+//! - A message is relayed at most once, so it cannot loop. It may be delivered more than once, which Raft
+//!   tolerates.
+//! - If a node is down, its peers try relays for about two seconds, and then only for every tenth request.
 
 use std::time::Duration;
 
-/// The number of nodes that are asked to forward a message while it is unknown which of them can reach the
-/// receiver.
-const THROUGH_MAX: usize = 3;
+/// The number of relays to try per message until a working one is found.
+const RELAY_FANOUT: usize = 3;
 
-/// After this number of questions without an answer, a node is probably down.
-const QUESTIONS_MAX: u32 = 20;
+/// The number of unanswered requests after which a peer is presumed down.
+const UNANSWERED_MAX: u32 = 20;
 
-/// If a node is probably down, relay paths to it are only tried with every question whose number is a
-/// multiple of this.
-const QUESTIONS_APART: u32 = 10;
+/// If a peer is presumed down, relays are only tried for one in this many requests.
+const REQUESTS_PER_PROBE: u32 = 10;
 
-/// What a node knows about its links. Nodes are identified by their positions in the cluster.
+/// A node's view of its links to peers. Nodes are identified by their index in the cluster.
 pub(crate) struct Relay {
     own: usize,
     peers: Vec<Peer>,
-    /// How long an answer may take on a fast network.
+    /// How long to wait for a response before suspecting the link.
     timeout: Duration,
 }
 
-/// What is known about the links to and from another node.
+/// The state of the links to and from a peer.
 #[derive(Clone, Default)]
 struct Peer {
-    /// When a message last arrived directly from it.
+    /// When the last direct message from the peer arrived.
     heard: Option<Duration>,
-    /// When one of its messages last arrived on a relay path, and which node has forwarded it.
-    passed_on: Option<(Duration, usize)>,
-    /// When the first question after its last message was sent to it.
+    /// When the last relayed message from the peer arrived, and which node relayed it.
+    relayed: Option<(Duration, usize)>,
+    /// When the oldest unanswered request was sent to the peer.
     asked: Option<Duration>,
-    /// How many questions were sent to it since its last message.
-    questions: u32,
-    /// What its last message said about the link to it.
+    /// The number of requests sent since the peer's last message.
+    unanswered: u32,
+    /// How this node's messages reach the peer, according to its last message. See [`Route::heard_through`].
     heard_through: Option<Vec<usize>>,
-    /// The next node to try in the search for one that can reach it.
+    /// The next node to try as a relay to the peer.
     next_candidate: usize,
 }
 
-/// How a message is sent, in addition to the direct way, which is always used.
+/// The relay routing for a message. The message is always sent directly as well.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Route {
-    /// The nodes that should forward it.
+    /// The nodes that should relay the message.
     pub(crate) through: Vec<usize>,
-    /// What the message says about the way back. `None` means that messages of the receiver arrive directly.
-    /// Otherwise, it lists the nodes that forward them, if there are any.
+    /// Tells the receiver how its messages reach the sender: `None` if directly, or else through the listed
+    /// relays. An empty list means that they do not arrive at all.
     pub(crate) heard_through: Option<Vec<usize>>,
 }
 
 impl Relay {
-    /// Creates the state of the node `own` in a cluster of `count` nodes. On a fast network, an answer takes
-    /// less than `timeout`, if it arrives at all.
+    /// Creates the relay state for node `own` in a cluster of `count` nodes. A link is suspected if a
+    /// response takes longer than `timeout`.
     pub(crate) fn new(own: usize, count: usize, timeout: Duration) -> Self {
         Self { own, peers: vec![Peer::default(); count], timeout }
     }
 
-    /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at
-    /// once.
-    pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Route {
+    /// Records an outgoing message to node `to`, and returns its route. `expects_response` is true if the message
+    /// calls for an immediate response.
+    pub(crate) fn on_send(&mut self, to: usize, expects_response: bool, now: Duration) -> Route {
         let count = self.peers.len();
         let timeout = self.timeout;
         let others = |node: &usize| *node != to && *node != self.own;
         let Some(peer) = self.peers.get_mut(to) else { return Route::default() };
-        if is_question {
+        if expects_response {
             peer.asked.get_or_insert(now);
-            peer.questions += 1;
+            peer.unanswered += 1;
         }
         let is_silent = peer.asked.is_some_and(|asked| now >= asked + timeout);
-        let is_tried = peer.questions <= QUESTIONS_MAX || peer.questions.is_multiple_of(QUESTIONS_APART);
+        let is_tried =
+            peer.unanswered <= UNANSWERED_MAX || peer.unanswered.is_multiple_of(REQUESTS_PER_PROBE);
         let through = if is_silent {
             if is_tried { peer.next_candidates(count, others) } else { Vec::new() }
         } else {
@@ -100,8 +97,8 @@ impl Relay {
         Route { through, heard_through }
     }
 
-    /// Is called when a message of the node `from` has arrived, directly or on a relay path. `heard_through`
-    /// is what it says about the way to `from`, as in [`Route`].
+    /// Records a direct or relayed message from node `from`. `heard_through` reports how this node's messages
+    /// reach `from`, as in [`Route`].
     pub(crate) fn on_receive(
         &mut self,
         from: usize,
@@ -111,31 +108,31 @@ impl Relay {
     ) {
         let Some(peer) = self.peers.get_mut(from) else { return };
         match relayed_by {
-            Some(node) => peer.passed_on = Some((now, node)),
+            Some(node) => peer.relayed = Some((now, node)),
             None => peer.heard = Some(now),
         }
         peer.asked = None;
-        peer.questions = 0;
+        peer.unanswered = 0;
         peer.heard_through = heard_through;
     }
 }
 
 impl Peer {
-    /// Returns some nodes that may be able to reach it. Each call returns other ones, because in a large
-    /// cluster only some of them can.
+    /// Returns candidate relays to the peer. Successive calls rotate through all nodes, because in a large
+    /// cluster only a few may reach it.
     fn next_candidates(&mut self, count: usize, is_other: impl Fn(&usize) -> bool) -> Vec<usize> {
         let begin = self.next_candidate;
         let nodes = (begin..begin + count).map(|position| position % count);
-        let candidates: Vec<_> = nodes.filter(is_other).take(THROUGH_MAX).collect();
+        let candidates: Vec<_> = nodes.filter(is_other).take(RELAY_FANOUT).collect();
         self.next_candidate = candidates.last().map_or(0, |last| last + 1);
         candidates
     }
 
-    /// Returns which nodes forward its messages, if these do not arrive directly.
+    /// Returns the relays that deliver the peer's messages, or `None` if they arrive directly.
     fn relayed_by(&self, timeout: Duration) -> Option<Vec<usize>> {
-        let (passed_on, node) = self.passed_on?;
-        let comes_straight = self.heard.is_some_and(|heard| heard + timeout > passed_on);
-        if comes_straight { None } else { Some(vec![node]) }
+        let (relayed, node) = self.relayed?;
+        let arrives_directly = self.heard.is_some_and(|heard| heard + timeout > relayed);
+        if arrives_directly { None } else { Some(vec![node]) }
     }
 }
 

@@ -1,8 +1,7 @@
-//! A replicated node: it turns the requests of Maelstrom's clients into proposals and queries, and their
-//! outcomes into replies.
+//! Translates Maelstrom client requests into proposals and queries, and their outcomes into responses.
 //!
-//! [`Service::on_request`] parses a request and passes it to the main loop. When the state machine has applied or
-//! answered it, [`OpenRequest::answer`] sends the reply.
+//! [`Service::on_request`] parses a request and passes it to the main loop. Once the state machine has
+//! executed it, [`OpenRequest::answer`] sends the response.
 
 use std::{
     convert::Infallible,
@@ -34,18 +33,18 @@ use crate::{
 };
 
 impl<S: Replicated<Reply = Result<A>, Answer = Result<B>>, A: Serialize, B: Serialize> Service<S> {
-    /// Handles the request of a client.
+    /// Handles a client request.
     fn on_request(&self, message: &Message<'_>) {
         let Some(member) = &self.member else { return };
         let Some(client) = message.return_address() else {
-            warn!(self.logger, "a request without an integer as msg_id -> drop it, for no answer could name it";
+            warn!(self.logger, "dropping request without an integer msg_id";
                 "src" => message.sender());
             return;
         };
         let client = client.with_timeout(Duration::from_millis(self.options.client_timeout_ms));
         let request = match Request::parse::<S>(message) {
             Ok(request) => request,
-            // The clients of some workloads send it to every node, even if the node does not use it.
+            // Some workloads send `topology` to every node, whether or not the node uses it.
             Err(_) if message.kind() == "topology" => return client.answer(&Ok(())),
             Err(error) => return client.answer::<()>(&Err(error)),
         };
@@ -87,21 +86,21 @@ impl Request {
     }
 }
 
-/// A request on its way through the main loop.
+/// An in-flight client request.
 struct OpenRequest {
     client: ReturnAddress,
     _guard: mpsc::Sender<Infallible>,
 }
 
 impl OpenRequest {
-    /// Takes the whole request, so that a callback holds the guard until the answer is sent.
+    /// Sends the response. Takes `self` by value so that the callback holds the guard until then.
     fn answer<T: Serialize>(self, outcome: Outcome<Result<Result<T>>>) {
         self.client.answer(&result(outcome).flatten());
     }
 }
 
-/// Returns what the state has returned, or else the error of Maelstrom that says whether the request may have
-/// taken effect.
+/// Returns the state machine's result, or a Maelstrom error that indicates whether the request may have taken
+/// effect.
 fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
     match outcome {
         Outcome::Applied(result) => result,
@@ -122,10 +121,10 @@ fn crash(reason: &impl ToString) -> Error {
     Error::new(ErrorCode::Crash, reason.to_string())
 }
 
-/// How long answers may take after the input has ended.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// How long to wait for in-flight requests after the input closes.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Passes requests on to the replicated state, and messages of other nodes to Raft.
+/// Routes client requests to the replicated state machine, and peer messages to Raft.
 pub(crate) struct Service<S: Replicated> {
     /// The initial state.
     state: S,
@@ -140,9 +139,9 @@ struct Member<S: Replicated> {
     outbox: Outbox,
     node: Node<PanicSafe<S>>,
     handle: Handle<PanicSafe<S>>,
-    /// Messages of other nodes that arrived together.
+    /// The current batch of peer messages.
     arrived: Vec<Envelope>,
-    /// Each open request holds a clone, so the channel stays connected until all of them are answered.
+    /// Each in-flight request holds a clone, so the channel stays connected until all of them complete.
     open_guard: mpsc::Sender<Infallible>,
     all_answered: mpsc::Receiver<Infallible>,
 }
@@ -156,14 +155,14 @@ where
     fn init(&mut self, node: &maelstrom::Node, _init: &Message<'_>) -> Result {
         let cluster = Cluster::new(node.name(), node.names());
         self.open(cluster, node.outbox())
-            .inspect_err(|error| warn!(self.logger, "{} -> refuse init", error.text()))
+            .inspect_err(|error| warn!(self.logger, "rejecting init: {}", error.text()))
     }
 
     fn receive(&mut self, message: &Message<'_>) {
         let Some(member) = &mut self.member else { return };
         if member.links.cluster().id_of(message.sender()).is_some() {
             if let Err(error) = member.receive_from_peer(message) {
-                warn!(self.logger, "a message from another node is malformed: {error} -> drop it"; "src" => message.sender());
+                warn!(self.logger, "dropping malformed peer message: {error}"; "src" => message.sender());
             }
             return;
         }
@@ -171,7 +170,7 @@ where
     }
 
     /// # Errors
-    /// Returns why the node has stopped, if it has.
+    /// Fails with the stop reason if the node has stopped.
     fn end_batch(&mut self) -> Result {
         let Some(member) = &mut self.member else { return Ok(()) };
         for envelope in member.arrived.drain(..) {
@@ -180,14 +179,14 @@ where
         member.handle.stop_reason().map_or(Ok(()), |reason| Err(crash(&reason)))
     }
 
-    /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
+    /// Waits briefly for in-flight requests, and then stops the node, which fails any that remain.
     fn end(&mut self) {
         let Some(member) = self.member.take() else { return };
         drop(member.open_guard);
-        let _ = member.all_answered.recv_timeout(LAST_ANSWERS);
-        info!(self.logger, "stdin has ended -> stop");
+        let _ = member.all_answered.recv_timeout(DRAIN_TIMEOUT);
+        info!(self.logger, "stdin closed; shutting down");
         if let Err(reason) = member.node.stop() {
-            warn!(self.logger, "the node had {reason}");
+            warn!(self.logger, "unclean shutdown: {reason}");
         }
     }
 
@@ -201,7 +200,7 @@ impl<S: Replicated> Service<S> {
         Self { state, options, logger, member: None }
     }
 
-    /// Starts the node, with its log in the place that the options define.
+    /// Starts the node with an on-disk or in-memory log, depending on the options.
     fn open(&mut self, cluster: Cluster, outbox: &Outbox) -> Result {
         let Some(parent) = &self.options.data_dir else {
             return self.start(MemStorage::with_voters(cluster.ids()), 1, cluster, outbox);
@@ -211,7 +210,8 @@ impl<S: Replicated> Service<S> {
         self.start(storage, boot_count, cluster, outbox)
     }
 
-    /// Starts the node on `storage`. `boot_count` counts how often it was started there.
+    /// Starts the node on `storage`. `boot_count` is the number of starts on that storage, including this
+    /// one.
     fn start(
         &mut self,
         storage: impl StorageWriter + 'static,
@@ -222,10 +222,10 @@ impl<S: Replicated> Service<S> {
         let id = cluster.own_id();
         let seed = self.options.seed();
         let names = cluster.names();
-        info!(self.logger, "this is {} of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "boot" => boot_count);
+        info!(self.logger, "starting node {} in a cluster of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "boot" => boot_count);
         let logger = with_names(self.logger.clone(), names);
         let is_first = cluster.ids().next() == Some(id);
-        let links = Links::new(cluster, self.options.answer_timeout());
+        let links = Links::new(cluster, self.options.response_timeout());
         let node = Node::start(
             self.options.config(id, seed, boot_count),
             self.options.runtime(),
@@ -238,12 +238,13 @@ impl<S: Replicated> Service<S> {
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
         if boot_count == 1 && is_first {
-            // This gives a new cluster a leader at once. If the other nodes are not running yet, there is an
-            // election a little later.
+            // Campaign immediately so that a new cluster gets a leader quickly. If the peers are not running
+            // yet, a regular election follows.
             handle.campaign();
         }
         if links.cluster().names().len() == 1 {
-            // A sole voter elects itself at once, but its fsyncs may take longer than a request waits for a leader.
+            // Wait for the election: a sole voter wins immediately, but its fsyncs may outlast a request's
+            // leader timeout.
             handle.status_changes().find(|status| status.core.leader.is_some());
         }
         let (open_guard, all_answered) = mpsc::channel();
@@ -258,14 +259,15 @@ impl<S: Replicated> Member<S> {
     fn receive_from_peer(&mut self, message: &Message<'_>) -> Result<(), PeerError> {
         match self.links.receive(message.sender(), message.body())? {
             Arrival::ForThisNode(envelope) => {
-                // A leader repeats a snapshot only when the follower answers, so this needs no timer.
+                // No timer is needed, because a leader only retransmits a snapshot after the follower
+                // responds.
                 if self.links.take_overdue_snapshot(envelope.from, Instant::now()) {
                     self.handle.report_snapshot(envelope.from, SnapshotStatus::Failure);
                 }
                 self.arrived.push(envelope);
             }
-            // If the queue is full, the message is lost, like any other may be.
-            Arrival::ToPassOn(line) => {
+            // Drop the message if the queue is full: Raft tolerates message loss.
+            Arrival::ToRelay(line) => {
                 let _is_queued = self.outbox.push_unless_full(&line);
             }
         }

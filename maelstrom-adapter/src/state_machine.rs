@@ -1,4 +1,4 @@
-//! The state machine that contains a replicated state.
+//! Runs a [`Replicated`] state machine with panic recovery.
 
 use std::{
     cell::RefCell,
@@ -17,18 +17,18 @@ use quorate_node::{
     typed::{Typed, decode},
 };
 
-/// A replicated state that survives panics of its commands.
+/// A state machine wrapper that recovers from panicking commands.
 ///
-/// If a command panics, it may leave the state partly changed. In this case, the state is restored from the
-/// copy that was made for the latest snapshot, and the commands since then. So the command has no effect,
-/// which is the same on all nodes.
+/// A command that panics may leave the state partially modified. The state is then rebuilt from the copy made
+/// for the latest snapshot, by replaying the commands since. The panicking command thus has no effect on any
+/// node.
 pub(crate) struct PanicSafe<S> {
     state: Typed<S>,
     backup: RefCell<Backup<Typed<S>>>,
 }
 
 struct Backup<S> {
-    /// Is shared with the thread that writes a snapshot.
+    /// The saved state, shared with the snapshot writer thread.
     state: Arc<Mutex<S>>,
     since: Vec<Entry>,
 }
@@ -45,7 +45,7 @@ impl<S: Replicated> PanicSafe<S> {
         Self { backup: RefCell::new(Backup::of(&state)), state }
     }
 
-    /// Restores the state.
+    /// Restores the backup and replays the entries applied since.
     fn roll_back(&mut self) -> Result<(), BoxError> {
         let backup = self.backup.get_mut();
         self.state = backup.state.lock().clone();
@@ -54,22 +54,22 @@ impl<S: Replicated> PanicSafe<S> {
                 self.state.apply(entry.id, entry.data())?;
             }
         }
-        // The next panic need not repeat these commands.
+        // Refresh the backup so that the next rollback does not replay these commands again.
         *backup = Backup::of(&self.state);
         Ok(())
     }
 }
 
 impl<S: Replicated> StateMachine for PanicSafe<S> {
-    /// An error if the command has panicked.
+    /// The reply, or an error if the command panicked.
     type Response = Result<S::Reply>;
     /// An encoded `S::Query`, because that type may not be `Send`.
     type Query = Bytes;
-    /// An error if the query has panicked.
+    /// The answer, or an error if the query panicked.
     type Answer = Result<S::Answer>;
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError> {
-        match unless_it_panics(|| self.state.apply(id, command)) {
+        match catch_panic(|| self.state.apply(id, command)) {
             Ok(reply) => {
                 self.backup.get_mut().since.push(Entry::command(id, command.clone()));
                 Ok(Ok(reply?))
@@ -88,7 +88,7 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     fn query(&self, query: Bytes) -> Self::Answer {
         let query =
             decode(&query).map_err(|error| Error::new(ErrorCode::MalformedRequest, error.to_string()))?;
-        unless_it_panics(|| self.state.state().query(query))
+        catch_panic(|| self.state.state().query(query))
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
@@ -109,7 +109,7 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     }
 }
 
-/// Lets time pass for the state.
+/// Delegates to the inner state machine so that its log time advances.
 impl<S: Replicated> Extension for PanicSafe<S> {
     fn setup(&self, options: &Options) -> Result<Setup, StartError> {
         self.state.setup(options)
@@ -128,10 +128,10 @@ impl<S: Replicated> Extension for PanicSafe<S> {
     }
 }
 
-/// Calls a method of the state. If it panics, the panic message is on stderr.
-fn unless_it_panics<T>(call: impl FnOnce() -> T) -> Result<T> {
+/// Calls into the state machine, and converts a panic into an error. The panic message goes to stderr.
+fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|_| {
-        Error::new(ErrorCode::Crash, "the request made the node panic, and has no effect: see the node's log")
+        Error::new(ErrorCode::Crash, "request caused a panic and had no effect; see the node's log")
     })
 }
 
@@ -152,7 +152,7 @@ mod tests {
             key: Value,
             value: Value,
         },
-        /// Panics if one of the keys does not exist, after it has removed the others.
+        /// Removes keys in order, and panics at the first one that does not exist.
         Remove {
             keys: Vec<Value>,
         },
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_panics_has_no_effect() {
+    fn panicking_command_has_no_effect() {
         let mut machine = PanicSafe::new(Map::default());
         for number in 0..100 {
             apply(&mut machine, put(number)).unwrap();
@@ -207,14 +207,14 @@ mod tests {
     }
 
     #[test]
-    fn commands_make_no_copy_of_the_state() {
+    fn apply_does_not_clone_state() {
         let mut machine = PanicSafe::new(Map::default());
         (0..5000).for_each(|number| drop(apply(&mut machine, put(number))));
         assert_eq!(*machine.backup.borrow().state.lock().state(), Map::default());
     }
 
     #[test]
-    fn a_snapshot_brings_back_the_same_state_with_any_keys() {
+    fn snapshot_round_trips_non_string_keys() {
         let mut machine = PanicSafe::new(Map::default());
         (0..3).for_each(|number| drop(apply(&mut machine, put(number))));
         let mut bytes = Vec::new();
@@ -222,13 +222,13 @@ mod tests {
         let mut restored = PanicSafe::new(Map::default());
         restored.restore(EntryId::ZERO, &mut &*bytes).unwrap();
         assert_eq!(restored.state.state(), machine.state.state());
-        assert!(restored.restore(EntryId::ZERO, &mut &bytes[..bytes.len() - 1]).is_err(), "cut short");
+        assert!(restored.restore(EntryId::ZERO, &mut &bytes[..bytes.len() - 1]).is_err(), "truncated");
         apply(&mut restored, json!({ "type": "remove", "keys": ["none"] })).unwrap_err();
         assert_eq!(restored.state.state(), machine.state.state());
     }
 
     #[test]
-    fn a_command_of_another_version_is_unknown_and_changes_nothing() {
+    fn command_from_other_version_is_rejected() {
         for command in [json!({ "type": "clear" }), json!({ "type": "remove", "keys": [], "all": true })] {
             let command = encode(&command).unwrap();
             assert!(PanicSafe::<Map>::check(&command).is_err());

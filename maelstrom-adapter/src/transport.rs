@@ -1,16 +1,16 @@
-//! Converts between Raft's messages and Maelstrom messages.
+//! Converts between Raft messages and Maelstrom messages.
 //!
 //! ```json
 //! {"src":"n1","dest":"n2","body":{"type":"append_request","term":3,"previous":{"index":7,"term":2},"entries":2,"committed":6,"raft":"CAMQAhgB…"}}
 //! ```
 //!
-//! The field `raft` contains the whole message, in the library's wire format and base64. The fields before it
-//! are for the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply,
-//! because Raft repeats its messages if necessary.
+//! The `raft` field holds the whole message in the library's wire format, base64-encoded. The preceding
+//! fields only make Maelstrom's diagrams readable, and nodes ignore them. There is no `msg_id` and no
+//! acknowledgment, because Raft retransmits as needed.
 //!
-//! If a message is sent around a cut link, it has further fields, which are explained in
-//! [`relay`](crate::relay). `for` is the node to which the receiver has to forward it, `from` is the original
-//! sender, and `heard_through` lists the nodes that forward messages of the receiver.
+//! A message that is routed around a broken link has extra fields (see [`relay`](crate::relay)): `for` is the
+//! final destination, `from` is the original sender, and `heard_through` lists the relays that deliver the
+//! receiver's messages.
 
 use std::{
     borrow::Cow,
@@ -38,40 +38,39 @@ use crate::{
     relay::{Relay, Route},
 };
 
-/// The field that marks a message as one of Raft's.
+/// The body field that holds the encoded Raft message.
 const RAFT: &str = "raft";
 
-/// If a buffer is larger than this after it was sent, its memory is freed.
+/// The maximum buffer capacity retained after a send.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// After this time, a snapshot is reported as lost, because Maelstrom does not say that it has dropped a
-/// message. A leader whose snapshot was acknowledged ignores the report.
+/// The timeout after which a snapshot is reported as lost, because Maelstrom drops messages silently. The
+/// leader ignores the report if the snapshot was acknowledged.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
 
-/// The links to the other nodes. The sending thread and the receiving thread share them.
+/// The peer link state, shared by the sending and receiving threads.
 pub(crate) struct Links {
     cluster: Cluster,
     relay: Mutex<Relay>,
-    /// When the latest snapshot for each node counts as lost.
+    /// For each peer, the deadline after which the last snapshot sent to it is considered lost.
     snapshot_deadlines: Mutex<BTreeMap<NodeId, Instant>>,
     begin: Instant,
 }
 
 impl Links {
-    /// Creates the links of this node of `cluster`. The others answer a question within `timeout`.
+    /// Creates this node's links to the rest of `cluster`. Peers are expected to respond within `timeout`.
     pub(crate) fn new(cluster: Cluster, timeout: Duration) -> Arc<Self> {
         let relay = Relay::new(cluster.own_position(), cluster.names().len(), timeout);
         let snapshot_deadlines = Mutex::default();
         Arc::new(Self { cluster, relay: Mutex::new(relay), snapshot_deadlines, begin: Instant::now() })
     }
 
-    /// Returns the members of the cluster.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each
-    /// snapshot.
+    /// Returns whether the last snapshot sent to `node` should be reported as lost. Returns `true` at most
+    /// once per snapshot.
     pub(crate) fn take_overdue_snapshot(&self, node: NodeId, now: Instant) -> bool {
         let mut deadlines = self.snapshot_deadlines.lock();
         let is_overdue = deadlines.get(&node).is_some_and(|deadline| *deadline <= now);
@@ -81,10 +80,10 @@ impl Links {
         is_overdue
     }
 
-    /// Handles a message with this body from the node `sender`.
+    /// Decodes and routes a message body received from the peer `sender`.
     ///
     /// # Errors
-    /// Returns a [`PeerError`]. In this case, drop the message.
+    /// Returns a [`PeerError`] if the message is invalid. The caller should drop it.
     pub(crate) fn receive(&self, sender: &str, body: &str) -> Result<Arrival, PeerError> {
         #[derive(Deserialize)]
         struct Body<'a> {
@@ -97,12 +96,12 @@ impl Links {
         let Body { raft: text, from: origin, r#for: target, heard_through } = serde_json::from_str(body)?;
         let envelope = wire::decode(Bytes::from(STANDARD.decode(&*text)?))?;
         if origin.is_some() && target.is_some() {
-            return Err(PeerError::PassedOnTwice);
+            return Err(PeerError::RelayedTwice);
         }
         let from = origin.as_deref().unwrap_or(sender);
         let to = target.as_deref().unwrap_or(self.cluster.own_name());
         if self.cluster.id_of(from) != Some(envelope.from) || from == self.cluster.own_name() {
-            return Err(PeerError::Stranger { from: from.to_owned() });
+            return Err(PeerError::WrongSender { from: from.to_owned() });
         }
         if self.cluster.id_of(to) != Some(envelope.to) {
             return Err(PeerError::Misdirected { to: to.to_owned() });
@@ -111,7 +110,7 @@ impl Links {
             let mut line = Vec::new();
             let hop = Hop { from: Some(from), heard_through, ..Hop::default() };
             append_line(&mut line, self.cluster.own_name(), to, &envelope, &text, hop);
-            return Ok(Arrival::ToPassOn(line));
+            return Ok(Arrival::ToRelay(line));
         }
         let position = |name: &str| self.cluster.position_of(name);
         let heard_through =
@@ -123,23 +122,24 @@ impl Links {
         Ok(Arrival::ForThisNode(envelope))
     }
 
-    /// Appends the lines that send a message to the node at position `to`. `text` is the message in base64.
+    /// Appends the direct and relayed copies of a message for the node at index `to`. `text` is the
+    /// base64-encoded message.
     fn append(&self, out: &mut Vec<u8>, to: usize, envelope: &Envelope, text: &str) {
-        // The receiver always answers these at once, whether it accepts them or not.
-        let is_question = matches!(
+        // The receiver always responds to these messages immediately, even if it rejects them.
+        let expects_response = matches!(
             envelope.message,
             Message::Heartbeat { .. } | Message::AppendRequest { .. } | Message::PreVoteRequest { .. }
         );
         let Route { through, heard_through } =
-            self.relay.lock().on_send(to, is_question, self.begin.elapsed());
+            self.relay.lock().on_send(to, expects_response, self.begin.elapsed());
         let names = self.cluster.names();
         let own_name = self.cluster.own_name();
         let name = |node: usize| names.get(node).map(|name| Cow::Borrowed(name.as_str()));
         let heard_through: Option<Vec<_>> =
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());
         let Some(to) = names.get(to) else { return };
-        let straight = Hop { heard_through: heard_through.clone(), ..Hop::default() };
-        append_line(out, own_name, to, envelope, text, straight);
+        let direct = Hop { heard_through: heard_through.clone(), ..Hop::default() };
+        append_line(out, own_name, to, envelope, text, direct);
         for node in through.into_iter().filter_map(name) {
             let detour = Hop { target: Some(to), heard_through: heard_through.clone(), ..Hop::default() };
             append_line(out, own_name, &node, envelope, text, detour);
@@ -147,16 +147,16 @@ impl Links {
     }
 }
 
-/// What to do with a message that has arrived.
+/// The routing decision for an incoming message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Arrival {
-    /// It is for this node.
+    /// The message is addressed to this node.
     ForThisNode(Envelope),
-    /// It is on a relay path through this node. This line has to be sent.
-    ToPassOn(Vec<u8>),
+    /// This node is a relay for the message, and must send the given line.
+    ToRelay(Vec<u8>),
 }
 
-/// The sending side: it writes messages as lines to the queue for stdout.
+/// The outgoing transport, which writes Raft messages as lines to the stdout queue.
 pub(crate) struct PeerTransport {
     links: Arc<Links>,
     outbox: Outbox,
@@ -173,7 +173,7 @@ impl PeerTransport {
 
     fn append(&mut self, envelope: &Envelope) {
         let Some(to) = self.links.cluster.position(envelope.to) else {
-            warn!(self.logger, "{} is not in the cluster -> drop a message to it", envelope.to);
+            warn!(self.logger, "dropping message to {}, which is not a cluster member", envelope.to);
             return;
         };
         if matches!(envelope.message, Message::SnapshotRequest { .. }) {
@@ -181,8 +181,8 @@ impl PeerTransport {
         }
         self.encoded.clear();
         if let Err(error) = wire::encode(envelope, &mut self.encoded) {
-            // The leader sends the snapshot again later, and the node tries again to read it.
-            warn!(self.logger, "the snapshot for {} cannot be read: {error} -> drop it", envelope.to);
+            // The leader retransmits the snapshot later, which retries the read.
+            warn!(self.logger, "cannot read snapshot for {} ({error}); dropping the message", envelope.to);
             return;
         }
         self.text.clear();
@@ -197,7 +197,7 @@ impl Transport for PeerTransport {
             self.append(&envelope);
         }
         if !self.outbox.push_unless_full(&self.lines) {
-            warn!(self.logger, "stdout is not read -> drop messages to peers");
+            warn!(self.logger, "stdout queue is full; dropping peer messages");
         }
         self.lines.clear();
         self.lines.shrink_to(KEPT_BYTES_MAX);
@@ -208,7 +208,7 @@ impl Transport for PeerTransport {
     }
 }
 
-/// What a line says about its way through the network.
+/// A message's relay fields.
 #[derive(Default)]
 struct Hop<'a> {
     target: Option<&'a str>,
@@ -228,7 +228,7 @@ fn append_line(out: &mut Vec<u8>, src: &str, dest: &str, envelope: &Envelope, te
     out.push(b'\n');
 }
 
-/// A message, with the fields that are useful for people.
+/// A Raft message body, serialized with human-readable summary fields.
 struct Body<'a> {
     envelope: &'a Envelope,
     text: &'a str,
@@ -274,7 +274,7 @@ impl Serialize for Body<'_> {
             Message::ProposeRejected { sequences, .. } => {
                 body.serialize_entry("refused", &sequences.len())?;
             }
-            // The token only has a meaning for the reader, so it is left out.
+            // Omit the token, which is only meaningful to the node that requested the read.
             Message::ReadIndexResponse { index, .. } => {
                 body.serialize_entry("index", &index.0)?;
             }
@@ -297,7 +297,7 @@ impl Serialize for Body<'_> {
     }
 }
 
-/// The index and the term of an entry.
+/// An entry's index and term.
 #[derive(serde::Serialize)]
 struct Position {
     index: u64,
@@ -310,21 +310,21 @@ impl Position {
     }
 }
 
-/// Why a message of another node is invalid.
+/// The reason why a peer message is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("{0}")]
     Json(#[from] serde_json::Error),
-    #[error("{RAFT:?} is not base64: {0}")]
+    #[error("invalid base64 in field {RAFT:?}: {0}")]
     Base64(#[from] base64::DecodeError),
     #[error("{0}")]
     Wire(#[from] WireError),
-    #[error("{from:?} has not sent it: give all nodes the same node_ids")]
-    Stranger { from: String },
-    #[error("it is not for {to:?}: give all nodes the same node_ids")]
+    #[error("unexpected sender ID for node {from:?}; use the same node_ids on all nodes")]
+    WrongSender { from: String },
+    #[error("unexpected recipient ID for node {to:?}; use the same node_ids on all nodes")]
     Misdirected { to: String },
-    #[error("it was passed on before, and is to be passed on again")]
-    PassedOnTwice,
+    #[error("message cannot be relayed more than once")]
+    RelayedTwice,
 }
 
 #[cfg(test)]

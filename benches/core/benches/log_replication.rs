@@ -1,32 +1,105 @@
-//! How many entries a second three nodes commit and apply: see `lockstep.rs` for the work itself.
+//! Measures how many entries per second three nodes commit and apply. See `lockstep.rs` for the workload.
 
-#![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
+#![expect(clippy::expect_used, reason = "a failed benchmark has nothing to measure")]
 
-use criterion::{Criterion, Throughput};
+use bytes::BytesMut;
+use criterion::{BenchmarkGroup, Criterion, Throughput, measurement::WallTime};
+use quorate_consensus::{NodeId, wire};
 use quorate_core_benches::{
+    Failure,
     groups::Groups,
-    lockstep::{Case, Cluster},
+    lockstep::{Applied, Case, Cluster, Lockstep},
 };
+
+/// Entries per batch with encoding or a lagging follower.
+const BATCH: usize = 16;
+/// Entries that the lagging follower misses before it catches up.
+const LAG: usize = 15 * BATCH;
 
 fn log_replication(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log_replication");
     for case in Case::ALL {
-        let mut cluster =
+        let cluster =
             Groups::new(case.groups, || Cluster::new(case.nodes)).expect("healthy nodes elect a leader");
-        case.prepare(&mut cluster).expect("healthy nodes commit");
-        group.throughput(Throughput::Elements(case.batch as u64));
-        group.bench_function(case.to_string(), |bencher| {
-            bencher.iter_custom(|batches| {
-                let batches = usize::try_from(batches).expect("criterion asks for what it can wait for");
-                case.time(&mut cluster, batches).expect("healthy nodes commit")
-            });
-        });
+        bench(&mut group, case.to_string(), case, cluster);
     }
+    let case = Case::of(BATCH, 256);
+    let encoding = Scenario::new(Link::Encoding(BytesMut::new()));
+    bench(&mut group, format!("{case} encoded"), case, encoding);
+    // One iteration is a full cycle of falling behind and catching up.
+    let cycle = Case { batch: LAG + BATCH, ..case };
+    bench(&mut group, format!("{case} lag={LAG}"), cycle, Scenario::new(Link::Lagging));
     group.finish();
 }
 
+fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: String, case: Case, mut cluster: impl Lockstep) {
+    case.prepare(&mut cluster).expect("healthy nodes commit");
+    group.throughput(Throughput::Elements(case.batch as u64));
+    group.bench_function(name, |bencher| {
+        bencher.iter_custom(|batches| {
+            let batches = usize::try_from(batches).expect("the iteration count fits in usize");
+            case.time(&mut cluster, batches).expect("healthy nodes commit")
+        });
+    });
+}
+
+/// Three nodes whose messages pass through a [`Link`].
+struct Scenario {
+    cluster: Cluster,
+    link: Link,
+}
+
+enum Link {
+    /// Encodes every message into this buffer, and decodes it again.
+    Encoding(BytesMut),
+    /// Drops messages to one follower for [`LAG`] entries. The follower then rejects the next append, and the
+    /// leader retransmits the entries from storage.
+    Lagging,
+}
+
+impl Scenario {
+    fn new(link: Link) -> Self {
+        Self { cluster: Cluster::new(3).expect("healthy nodes elect a leader"), link }
+    }
+}
+
+impl Lockstep for Scenario {
+    fn commit(&mut self, entries: usize, payload: &[u8]) -> Result<(), Failure> {
+        match &mut self.link {
+            Link::Encoding(buffer) => self.cluster.commit_through(entries, payload, |messages| {
+                for message in messages {
+                    wire::encode(message, buffer)?;
+                    *message = wire::decode(buffer.split().freeze())?;
+                }
+                Ok(())
+            }),
+            Link::Lagging => {
+                for _ in 0..LAG / BATCH {
+                    self.cluster.commit_through(BATCH, payload, |messages| {
+                        messages.retain(|message| message.to != NodeId(3));
+                        Ok(())
+                    })?;
+                }
+                self.cluster.commit(entries - LAG, payload)
+            }
+        }
+    }
+
+    fn compact(&mut self, keep: u64) -> Result<(), Failure> {
+        self.cluster.compact(keep)
+    }
+
+    fn lend_to(&mut self, next: &mut Self) {
+        self.cluster.lend_to(&mut next.cluster);
+    }
+
+    fn applied(&self) -> Vec<Applied> {
+        self.cluster.applied()
+    }
+}
+
 fn main() {
-    let mut criterion = Criterion::default().without_plots().configure_from_args();
+    let mut criterion = Criterion::default().configure_from_args();
     log_replication(&mut criterion);
     criterion.final_summary();
 }

@@ -1,4 +1,4 @@
-//! What the single calls of a [`RawNode`] cost.
+//! Measures individual [`RawNode`] calls.
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 

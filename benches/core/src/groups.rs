@@ -1,4 +1,4 @@
-//! Many clusters at once. This measures the cost of data that is no longer in the processor's caches.
+//! Runs many clusters in turn, to measure the cost of CPU cache misses.
 
 use crate::{
     Failure,

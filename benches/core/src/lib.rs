@@ -1,8 +1,8 @@
-//! The workload that measures the core, and the tools for it. The comparison in `peers` uses it too.
+//! Workloads and tools for benchmarking the core, shared with the comparisons in `benches/peers`.
 
 pub mod callgrind;
 pub mod groups;
 pub mod lockstep;
 
-/// Any error. An error is always a mistake, and ends the program with its message.
+/// Any error. All errors abort the benchmark.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

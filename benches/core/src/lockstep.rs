@@ -1,12 +1,11 @@
-//! The work that is measured: nodes replicate a log in lockstep, in one thread and in memory.
+//! The benchmark workload: nodes replicate an in-memory log in lockstep on one thread.
 //!
-//! A leader accepts a batch of proposals. Then the program handles the `Ready` of every node and delivers all messages,
-//! until no node has anything left to do. At that point, each entry was proposed, written, sent, acknowledged,
-//! committed, and applied on all nodes. There is no network, no disk, no clock and no other thread, so the time is that
-//! of the library alone.
+//! The leader accepts a batch of proposals. The benchmark then handles every node's `Ready` and delivers all messages
+//! until the cluster is idle. By then, each entry has been proposed, written, sent, acknowledged, committed and applied
+//! on all nodes. There is no network, disk, clock or other thread, so only the library is measured.
 //!
-//! [`Lockstep`] describes the work for any library. [`Cluster`] does it with this one, on any storage, and
-//! `peers` does it with others.
+//! [`Lockstep`] defines the workload. [`Cluster`] implements it for Quorate on any storage, and
+//! `benches/peers` for other libraries.
 
 use std::{
     fmt,
@@ -250,15 +249,34 @@ impl<S: StorageWriter> Cluster<S> {
         let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, open(*id, &ids)?)).collect();
         let mut cluster = Self { nodes: nodes?, network: Vec::new() };
         cluster.nodes[0].raw.campaign()?;
-        cluster.settle()?;
+        cluster.settle(|_| Ok(()))?;
         if cluster.nodes[0].raw.role() != StateRole::Leader {
             return Err("the first node was not elected".into());
         }
         Ok(cluster)
     }
 
-    /// Handles the `Ready` of every node and delivers all messages, until no node has anything left to do.
-    fn settle(&mut self) -> Result<(), Failure> {
+    /// Like [`Lockstep::commit`], but lets `link` transform or drop each round of messages before delivery.
+    ///
+    /// # Errors
+    /// Returns any error from a node or from `link`.
+    pub fn commit_through(
+        &mut self,
+        batch: usize,
+        payload: &[u8],
+        link: impl FnMut(&mut Vec<Envelope>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        for _ in 0..batch {
+            self.nodes[0].raw.propose(Bytes::copy_from_slice(payload))?;
+        }
+        self.settle(link)
+    }
+
+    /// Handles every node's `Ready` and delivers all messages until the cluster is idle.
+    fn settle(
+        &mut self,
+        mut link: impl FnMut(&mut Vec<Envelope>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         loop {
             let mut is_quiet = true;
             for node in &mut self.nodes {
@@ -270,6 +288,7 @@ impl<S: StorageWriter> Cluster<S> {
             if is_quiet {
                 return Ok(());
             }
+            link(&mut self.network)?;
             for envelope in self.network.drain(..) {
                 let position = position_of(envelope.to.0);
                 self.nodes[position].raw.step(envelope)?;
@@ -315,10 +334,7 @@ pub fn config(id: u64) -> Config {
 
 impl<S: StorageWriter> Lockstep for Cluster<S> {
     fn commit(&mut self, batch: usize, payload: &[u8]) -> Result<(), Failure> {
-        for _ in 0..batch {
-            self.nodes[0].raw.propose(Bytes::copy_from_slice(payload))?;
-        }
-        self.settle()
+        self.commit_through(batch, payload, |_| Ok(()))
     }
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! The baseline: earlier results, in a file of the repository.
+//! The baseline: earlier results, checked into the repository.
 
 use std::{fmt::Write as _, fs, path::PathBuf, process::Command};
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 /// The factor by which a result may grow without an error.
 const TOLERANCE: f64 = 1.05;
-/// The same for instructions, if the baseline is of another compiler.
+/// The tolerance for instruction counts if the baseline was recorded with a different compiler.
 const TOLERANCE_OF_OTHER_COMPILER: f64 = 1.25;
 
 /// Results, with the compiler that they belong to.
@@ -78,7 +78,7 @@ impl Baseline {
             ];
             for (what, before, after, tolerance) in counts {
                 if after > before * tolerance {
-                    writeln!(grown, "  {}: {before:.2} → {after:.2} {what} for each entry", now.case)?;
+                    writeln!(grown, "  {}: {before:.2} → {after:.2} {what} per entry", now.case)?;
                 }
             }
         }
@@ -86,7 +86,8 @@ impl Baseline {
             return Ok(());
         }
         Err(format!(
-            "an entry costs more than before:\n{grown}find out why; if it is worth that, run `cargo instructions --accept`"
+            "the cost per entry increased:\n{grown}if the increase is justified, run `cargo instructions \
+             --accept`"
         )
         .into())
     }
@@ -127,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn a_case_that_the_baseline_lacks_is_an_error() {
+    fn case_missing_from_baseline_is_an_error() {
         let mut baseline = of(1_000.0, 3.0);
         baseline.cases.clear();
         assert!(of(1_000.0, 3.0).check_against(&baseline).is_err());
     }
 
     #[test]
-    fn the_baseline_is_read_as_it_was_written() {
+    fn baseline_round_trips() {
         let written = of(1_234.56, 3.25);
         let read: Baseline = toml::from_str(&written.to_toml().unwrap()).unwrap();
         assert_eq!(read.compiler, "one");

@@ -1,11 +1,12 @@
-//! `cargo instructions`: counts the instructions and allocations that the core needs for an entry, and compares them
-//! with a baseline.
+//! `cargo instructions`: counts the core's instructions and allocations per entry, and compares them with a
+//! baseline.
 //!
-//! Three nodes commit entries in lockstep ([`quorate_core_benches::lockstep`]) while callgrind counts the instructions. No
-//! clock is involved, so the results are the same on a busy machine, and a difference of one percent comes from a
-//! change of the code. They do depend on the compiler, so the check is less strict with another one than that of the baseline.
+//! Three nodes commit entries in lockstep ([`quorate_core_benches::lockstep`]) while callgrind counts
+//! instructions. No clock is involved, so the results are reproducible on a busy machine, and even a one
+//! percent difference is due to a code change. They do depend on the compiler, so the check is less strict if
+//! the baseline was recorded with a different one.
 //!
-//! The counting allocator is part of the program. Its few instructions for each call are included in the results.
+//! The results include the counting allocator's overhead of a few instructions per call.
 
 mod baseline;
 
@@ -37,7 +38,7 @@ const ENTRIES: usize = 4_096;
 /// allocations.
 const ALLOCATIONS_PER_FOLLOWER: f64 = 0.05;
 
-/// Counts the instructions and allocations for an entry, from its proposal until three nodes have applied it
+/// Counts instructions and allocations per entry, from proposal until three nodes have applied it
 #[derive(Parser)]
 #[command(name = "cargo instructions")]
 struct Arguments {
@@ -45,7 +46,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "accept")]
     check: bool,
 
-    /// Make the results the new baseline
+    /// Save the results as the new baseline
     #[arg(long)]
     accept: bool,
 
@@ -53,7 +54,7 @@ struct Arguments {
     part: Option<Part>,
 }
 
-/// What the program does when it calls itself.
+/// Internal subcommands, which this program runs as child processes.
 #[derive(Subcommand)]
 enum Part {
     /// Commits batches while instructions are counted
@@ -96,10 +97,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let baseline = Baseline::read()?;
     if baseline.compiler != counted.compiler {
         let (theirs, ours) = (&baseline.compiler, &counted.compiler);
-        writeln!(out, "the baseline is of {theirs}, and this is {ours}: 25 % more instructions are allowed")?;
+        writeln!(
+            out,
+            "the baseline was recorded with {theirs}, not {ours}; allowing 25 % more instructions"
+        )?;
     }
     counted.check_against(&baseline)?;
-    writeln!(out, "no more than in the baseline")?;
+    writeln!(out, "no regression against the baseline")?;
     Ok(())
 }
 
@@ -109,9 +113,7 @@ fn check_followers(out: &mut impl Write) -> Result<(), Failure> {
     let per_follower = (five? - three?) / 2.0;
     writeln!(out, "batch=256: {per_follower:.3} allocations for each entry and follower")?;
     if per_follower > ALLOCATIONS_PER_FOLLOWER {
-        return Err(
-            "something is allocated for each entry and follower: share what followers are sent".into()
-        );
+        return Err("allocations grow per entry and follower; share the data sent to followers".into());
     }
     Ok(())
 }

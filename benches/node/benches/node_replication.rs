@@ -1,7 +1,8 @@
-//! How many commands a second three `Node`s commit and apply, with their threads and default settings.
+//! Measures how many commands per second three `Node`s commit and apply, with real threads and default
+//! settings.
 //!
-//! One client proposes a batch, and waits for its responses. Messages are handed over within the process. On
-//! disk, each node has a `DiskLog` in the target directory, and syncs it before it acknowledges.
+//! One client proposes a batch and waits for the responses. Messages are delivered in-process. In the disk
+//! cases, each node has a `DiskLog` in the target directory and fsyncs it before acknowledging.
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 

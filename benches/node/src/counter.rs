@@ -1,4 +1,4 @@
-//! A state machine that does almost nothing, for benchmarks of everything around it.
+//! A trivial state machine, so that benchmarks measure only the library.
 
 use std::io::Read;
 

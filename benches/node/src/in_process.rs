@@ -1,7 +1,7 @@
-//! Measures three nodes with their threads in one process, as a client sees them: commits per second, and latency.
+//! Measures the client-observed throughput and latency of three threaded nodes in one process.
 //!
-//! The network only hands messages over within the process. The state machine only counts commands. So the
-//! result shows the costs of the library and its threads.
+//! Messages are delivered in-process and the state machine only counts commands, so the result reflects the
+//! cost of the library and its threads.
 
 use std::{
     collections::VecDeque,
@@ -36,10 +36,10 @@ impl Cluster {
         Self::start_with(options, |_, members| Ok(MemStorage::with_membership(members)))
     }
 
-    /// Does the same with the storages that `open` returns.
+    /// Like [`start`](Self::start), but uses the storages that `open` returns.
     ///
     /// # Errors
-    /// As for [`start`](Self::start), and those of `open`.
+    /// Fails like [`start`](Self::start), or if `open` fails.
     pub fn start_with<W: StorageWriter + 'static>(
         options: &Options,
         open: impl Fn(NodeId, Membership) -> Result<W, Failure>,
@@ -56,13 +56,13 @@ impl Cluster {
             network.attach(id, node.handle());
             nodes.push(node);
         }
-        // This saves the time of an election timeout.
+        // Avoid waiting for an election timeout.
         nodes[0].handle().campaign();
         let leader = elect(&nodes)?;
         Ok(Self { nodes, leader })
     }
 
-    /// Proposes `command` so many times in one batch, and waits until the leader has applied it.
+    /// Proposes `batch` copies of `command` in one batch, and waits until the leader has applied them.
     ///
     /// # Errors
     /// Fails if a command was not applied.
@@ -71,41 +71,40 @@ impl Cluster {
         Ok(())
     }
 
-    /// Keeps `outstanding` empty commands unanswered for about this time, from one thread. The thread waits for the oldest
-    /// command, takes all that are finished, and proposes the same number again.
+    /// Keeps `outstanding` empty commands in flight for about `time`, from one thread. The thread waits for
+    /// the oldest command, collects all completed ones, and replaces them.
     ///
     /// # Errors
     /// Fails if a command was not applied.
     pub fn load(&self, outstanding: usize, time: Duration) -> Result<Load, Failure> {
-        let mut under_way = VecDeque::with_capacity(outstanding);
+        let mut in_flight = VecDeque::with_capacity(outstanding);
         let mut load = Load::begin()?;
         let mut now = Instant::now();
         while load.is_before(now, time) {
-            while under_way.len() < outstanding {
-                under_way.push_back((now, self.leader.propose(Bytes::new())));
+            while in_flight.len() < outstanding {
+                in_flight.push_back((now, self.leader.propose(Bytes::new())));
             }
-            now = self.take_done(&mut under_way, &mut load)?;
+            now = self.take_done(&mut in_flight, &mut load)?;
         }
-        while !under_way.is_empty() {
-            now = self.take_done(&mut under_way, &mut load)?;
+        while !in_flight.is_empty() {
+            now = self.take_done(&mut in_flight, &mut load)?;
         }
         Ok(load.ended(now))
     }
 
-    /// Does the same with batches. `batches` of them are sent before the first one is answered, and each has `size`
-    /// empty commands that are proposed together.
+    /// Like [`load`](Self::load), but keeps `batches` batches of `size` empty commands in flight.
     ///
     /// # Errors
     /// Fails if a command was not applied.
     pub fn load_in_batches(&self, batches: usize, size: usize, time: Duration) -> Result<Load, Failure> {
-        let mut under_way = VecDeque::with_capacity(batches);
+        let mut in_flight = VecDeque::with_capacity(batches);
         let mut load = Load::begin()?;
         let mut now = Instant::now();
-        while load.is_before(now, time) || !under_way.is_empty() {
-            while under_way.len() < batches && load.is_before(now, time) {
-                under_way.push_back((now, self.leader.propose_all(iter::repeat_n(Bytes::new(), size))));
+        while load.is_before(now, time) || !in_flight.is_empty() {
+            while in_flight.len() < batches && load.is_before(now, time) {
+                in_flight.push_back((now, self.leader.propose_all(iter::repeat_n(Bytes::new(), size))));
             }
-            let Some((asked, oldest)) = under_way.pop_front() else { break };
+            let Some((asked, oldest)) = in_flight.pop_front() else { break };
             oldest.wait(TIMEOUT)?.into_result()?;
             now = Instant::now();
             load.record_batch(now - asked, size);
@@ -113,8 +112,8 @@ impl Cluster {
         Ok(load.ended(now))
     }
 
-    /// Runs so many clients. Each has a thread that proposes an empty command, waits for the answer, and then proposes
-    /// the next one.
+    /// Runs `clients` threads. Each proposes an empty command and waits for the response before proposing the
+    /// next.
     ///
     /// # Errors
     /// Fails if a command was not applied.
@@ -126,19 +125,20 @@ impl Cluster {
         Load::of_all(loads?, Instant::now())
     }
 
-    /// Waits for the oldest command, and takes all that are finished by then. Returns the time of that.
+    /// Waits for the oldest command and collects all that have completed by then. Returns the completion
+    /// time.
     fn take_done(
         &self,
-        under_way: &mut VecDeque<(Instant, Ticket<u64>)>,
+        in_flight: &mut VecDeque<(Instant, Ticket<u64>)>,
         load: &mut Load,
     ) -> Result<Instant, Failure> {
-        let Some((asked, oldest)) = under_way.pop_front() else { return Ok(Instant::now()) };
+        let Some((asked, oldest)) = in_flight.pop_front() else { return Ok(Instant::now()) };
         oldest.wait(TIMEOUT)?.into_result()?;
         let now = Instant::now();
         load.record(now - asked);
-        while let Some(outcome) = under_way.front_mut().and_then(|(_, next)| next.try_take()) {
+        while let Some(outcome) = in_flight.front_mut().and_then(|(_, next)| next.try_take()) {
             outcome.into_result()?;
-            load.record(under_way.pop_front().map_or(Duration::ZERO, |(asked, _)| now - asked));
+            load.record(in_flight.pop_front().map_or(Duration::ZERO, |(asked, _)| now - asked));
         }
         Ok(now)
     }

@@ -1,4 +1,4 @@
-//! Three nodes in one process, and the load on them. The comparison in `peers` uses this too.
+//! An in-process three-node cluster and its load generator. Also used by the comparisons in `peers`.
 
 mod counter;
 pub mod in_process;

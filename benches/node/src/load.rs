@@ -1,4 +1,4 @@
-//! Results as clients see them: how many commands were applied, and the latency of each.
+//! Client-side measurements: the number of applied commands and their latencies.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 use crate::Failure;
 
-/// What one or more clients have measured while they kept a cluster busy.
+/// The measurements of one or more clients during a load run.
 pub struct Load {
     begin: Instant,
     took: Duration,
@@ -35,7 +35,7 @@ impl Load {
         self.record_batch(latency, 1);
     }
 
-    /// Records the latency of so many commands that were applied together.
+    /// Records the latency of `size` commands that were applied together.
     pub fn record_batch(&mut self, latency: Duration, size: usize) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.latencies.saturating_record_n(nanoseconds, size as u64);

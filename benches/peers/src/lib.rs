@@ -1,9 +1,9 @@
-//! Quorate beside its peers: the same work, on the same machine, in the same minute.
+//! Compares Quorate with other implementations, in interleaved runs of the same workload on the same machine.
 //!
-//! A comparison is a module of its own with a function that measures and gives a [`report::Comparison`]; a line in
-//! [`COMPARISONS`] makes `cargo compare` run it. It measures both sides in turns, round after round, so that whatever
-//! else the machine does falls on both, and so that each round has a ratio of its own. How the results are told is
-//! the same for all: a table and a line for each ratio ([`report`]), and a file for programs.
+//! Each comparison is a module with a function that returns a [`report::Comparison`]. Add it to
+//! [`COMPARISONS`] to have `cargo compare` run it. Every round measures both sides, so background load
+//! affects them equally and each round yields its own ratio. All comparisons produce the same output: a
+//! table, one line per ratio ([`report`]), and a JSON file.
 
 pub mod cluster;
 pub mod disk;
@@ -15,18 +15,18 @@ pub mod options;
 pub mod report;
 
 pub use options::{Omitted, Options};
-/// What can go wrong: ends the program with its message, unless it is [`Omitted`].
+/// A benchmark error. Fatal unless it is [`Omitted`].
 pub use quorate_benches::Failure;
 
 use report::Comparison;
 
-/// Something that can be compared.
+/// A registered comparison.
 pub struct Entry {
-    /// What `--only` calls it; the name of its module.
+    /// The name to pass to `--only`, which is also the module name.
     pub name: &'static str,
-    /// What is measured, and beside whom, in one line.
+    /// A one-line description of the workload and the peer.
     pub about: &'static str,
-    /// Measures it.
+    /// Runs the comparison.
     pub compare: fn(&Options) -> Result<Comparison, Failure>,
 }
 
@@ -34,27 +34,27 @@ pub struct Entry {
 pub const COMPARISONS: &[Entry] = &[
     Entry {
         name: "log_replication",
-        about: "nodes of the core alone, in one thread and in memory, beside raft-rs",
+        about: "the core only, single-threaded and in memory, compared with raft-rs",
         compare: log_replication::compare,
     },
     Entry {
         name: "disk",
-        about: "the log on disk alone, beside raft-engine and beside a bare write",
+        about: "the on-disk log only, compared with raft-engine and a raw write",
         compare: disk::compare,
     },
     Entry {
         name: "in_process",
-        about: "three nodes with their threads in one process, and one client, beside openraft",
+        about: "three threaded nodes and a client in one process, compared with openraft",
         compare: in_process::compare,
     },
     Entry {
         name: "end_to_end",
-        about: "three servers of a key-value store with their disks and clients, beside etcd",
+        about: "a three-server key-value store with disks and clients, compared with etcd",
         compare: end_to_end::compare,
     },
     Entry {
         name: "sqlite",
-        about: "three servers of the example sqlite with their disks and a client, beside hiqlite",
+        about: "three servers of the sqlite example with disks and a client, compared with hiqlite",
         compare: end_to_end::sqlite::compare,
     },
 ];

@@ -1,4 +1,4 @@
-//! Where and when it was measured, and what: without this a number says nothing.
+//! Records the machine, date and versions, which are needed to interpret a result.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use serde::Serialize;
 /// The libraries that take part, as the lock file calls them.
 const PEERS: &[&str] = &["raft", "raft-engine", "openraft", "hiqlite"];
 
-/// What a result depends on beside the code that is measured.
+/// The environment of a benchmark run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Machine {
     /// When it was measured, in UTC.
@@ -33,11 +33,11 @@ pub struct Machine {
     pub peers: Vec<String>,
 }
 
-/// Linux tells the time that a process has used in hundredths of a second.
+/// Linux reports a process's CPU time in hundredths of a second.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Machine {
-    /// This one, now. What cannot be found out is `unknown`.
+    /// Describes the current machine. Fields that cannot be determined are `unknown`.
     #[must_use]
     pub fn of_this_moment() -> Self {
         Self {
@@ -51,10 +51,10 @@ impl Machine {
         }
     }
 
-    /// Writes it, for people.
+    /// Writes a human-readable description.
     ///
     /// # Errors
-    /// Of `output`.
+    /// Fails if writing to `output` fails.
     pub fn write(&self, output: &mut impl Write) -> io::Result<()> {
         let Self { date, commit, cores, processor, kernel, compiler, peers } = self;
         writeln!(output, "{date}, commit {commit}")?;
@@ -96,7 +96,7 @@ pub fn file_system_of(directory: &Path) -> String {
     table.lines().last().map_or_else(|| "unknown".to_owned(), str::to_owned)
 }
 
-/// How much processor time a process has used, in seconds; nothing if it is gone.
+/// Returns a process's CPU time in seconds, or `None` if the process no longer exists.
 #[must_use]
 pub fn cpu_seconds(process: &str) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;

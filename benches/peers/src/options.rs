@@ -1,54 +1,53 @@
-//! What a comparison is told, and why it may be left out.
+//! Options for comparisons, and reasons for skipping one.
 
 use std::{fmt::Display, path::PathBuf, time::Duration};
 
 use crate::Failure;
 
-/// How to compare. The same for all comparisons.
+/// Options shared by all comparisons.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// How many rounds; in each, each side is measured once.
+    /// The number of rounds. Each side is measured once per round.
     pub rounds: usize,
-    /// How long a side works in a round, if it was asked for; otherwise as long as [`Options::turn`] is told.
+    /// The run time per side and round. Overrides the default passed to [`Options::turn`].
     pub turn: Option<Duration>,
     /// Whether instructions are counted too, where a comparison can do so.
     pub instructions: bool,
     /// A case is measured if its name has all of these words.
     pub words: Vec<String>,
-    /// For files of a comparison's own, on a real disk: `target/compare`. It exists; what a comparison puts there, it
-    /// clears away.
+    /// An existing scratch directory on a real disk: `target/compare`. Each comparison removes its own files.
     pub directory: PathBuf,
 }
 
-/// Why a comparison was left out. Said, but not a failure, unless it was asked for by name.
+/// Why a comparison was skipped. This is only an error if the comparison was requested by name.
 #[derive(Debug, thiserror::Error)]
 pub enum Omitted {
-    /// Something that it needs is not on this machine.
+    /// A required program is not installed.
     #[error("{program} is not installed; {remedy}")]
     Missing {
-        /// What was looked for.
+        /// The missing program.
         program: &'static str,
         /// How to install it.
         remedy: &'static str,
     },
-    /// None of its cases was asked for.
-    #[error("no case has all the words of {words:?}; there are:\n{names}")]
+    /// No case matches the filter.
+    #[error("no case matches all of {words:?}; available cases:\n{names}")]
     NoCase {
-        /// The words.
+        /// The filter words.
         words: Vec<String>,
-        /// All its cases, one a line.
+        /// The available cases, one per line.
         names: String,
     },
 }
 
 impl Options {
-    /// How long a side works in a round: what was asked for, or what the comparison takes for enough.
+    /// Returns the run time per side and round: the requested one, or else `default`.
     #[must_use]
     pub fn turn(&self, default: Duration) -> Duration {
         self.turn.unwrap_or(default)
     }
 
-    /// The cases whose names have all the words that were asked for, each word from space to space.
+    /// Returns the cases whose names contain all filter words as whole, space-separated words.
     ///
     /// # Errors
     /// [`Omitted::NoCase`].

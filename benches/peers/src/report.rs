@@ -1,27 +1,27 @@
-//! What a comparison has found, as a table and as lines of ratios.
+//! Formats comparison results as a table and as one line per ratio.
 
 use std::io::{self, Write};
 
 use serde::Serialize;
 
-/// Which way a unit is better.
+/// Whether higher or lower values are better.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Better {
-    /// More is better, as of commits a second.
+    /// Higher is better, as for throughput.
     Higher,
-    /// Less is better, as of nanoseconds.
+    /// Lower is better, as for latency.
     Lower,
 }
 
-/// What was measured of one case.
+/// The measurements for one case.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Row {
     /// Its name: words such as `batch=16`, by which it can be selected.
     pub case: String,
-    /// What the values are, such as `ns/entry`.
+    /// The unit, such as `ns/entry`.
     pub unit: &'static str,
-    /// Which way they are better.
+    /// Whether higher or lower values are better.
     pub better: Better,
     /// Ours, one for each round.
     pub ours: Vec<f64>,
@@ -29,38 +29,38 @@ pub struct Row {
     pub theirs: Vec<f64>,
 }
 
-/// All that was measured beside one peer.
+/// All results of a comparison with one peer.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Comparison {
     /// As in [`crate::COMPARISONS`].
     pub name: &'static str,
-    /// Who the peer is, with the version.
+    /// The peer's name and version.
     pub peer: String,
-    /// What was measured.
+    /// The measurements.
     pub rows: Vec<Row>,
-    /// What the rows do not say: absolute latencies, seeds, limits of the machine. One line each.
+    /// One-line notes, such as absolute latencies, seeds and machine limits.
     pub notes: Vec<String>,
 }
 
-/// The middle of some values, and from where to where they go.
+/// The median and range of a sample.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Spread {
     /// The median: the upper of the two in the middle, if there are two. Not a number if there are no values.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub least: f64,
-    /// The greatest.
+    /// The maximum.
     pub greatest: f64,
 }
 
 impl Row {
-    /// A case of which nothing was measured yet.
+    /// Creates a row without measurements.
     #[must_use]
     pub fn new(case: String, unit: &'static str, better: Better) -> Self {
         Self { case, unit, better, ours: Vec::new(), theirs: Vec::new() }
     }
 
-    /// How many times better ours is, in each round by itself; above 1 where ours is better.
+    /// Returns the ratio for each round. Values above 1 mean that Quorate is better.
     #[must_use]
     pub fn ratios(&self) -> Vec<f64> {
         let rounds = self.ours.iter().zip(&self.theirs);
@@ -71,7 +71,7 @@ impl Row {
         rounds.map(ratio).collect()
     }
 
-    /// The ratios' middle and range.
+    /// Returns the median and range of the ratios.
     #[must_use]
     pub fn ratio(&self) -> Spread {
         Spread::of(&self.ratios())
@@ -82,9 +82,9 @@ impl Comparison {
     /// Writes the table and the notes.
     ///
     /// # Errors
-    /// Of `output`.
+    /// Fails if writing to `output` fails.
     pub fn write_table(&self, output: &mut impl Write) -> io::Result<()> {
-        writeln!(output, "{} beside {}; median (least–greatest)", self.name, self.peer)?;
+        writeln!(output, "{} compared with {}; median (min–max)", self.name, self.peer)?;
         let width = self.rows.iter().map(|row| row.case.chars().count()).max().unwrap_or(0).max(24);
         writeln!(output, "{:<width$} {:>26} {:>26} {:>18}  unit", "case", "quorate", "peer", "ratio")?;
         for row in &self.rows {
@@ -98,10 +98,10 @@ impl Comparison {
         Ok(())
     }
 
-    /// Writes a line for each ratio, for programs and for whoever looks for a number: the median, and that of the worst round.
+    /// Writes one machine-readable line per row, with the median ratio and the worst round's ratio.
     ///
     /// # Errors
-    /// Of `output`.
+    /// Fails if writing to `output` fails.
     pub fn write_ratios(&self, output: &mut impl Write) -> io::Result<()> {
         for row in &self.rows {
             let Spread { median, least, .. } = row.ratio();
@@ -112,7 +112,7 @@ impl Comparison {
 }
 
 impl Spread {
-    /// Of these values.
+    /// Computes the median and range of `values`.
     #[must_use]
     pub fn of(values: &[f64]) -> Self {
         let mut sorted = values.to_vec();
@@ -130,7 +130,7 @@ impl Spread {
     }
 }
 
-/// With about three digits.
+/// Prints about three significant digits.
 impl std::fmt::Display for Spread {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let decimals = match self.median {
@@ -151,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_above_1_where_ours_is_better() {
+    fn ratio_is_above_1_when_quorate_is_better() {
         assert_eq!(row(Better::Lower, &[2.0], &[6.0]).ratios(), [3.0]);
         assert_eq!(row(Better::Higher, &[6.0], &[2.0]).ratios(), [3.0]);
         assert_eq!(row(Better::Higher, &[2.0], &[4.0]).ratios(), [0.5]);
     }
 
     #[test]
-    fn a_ratio_is_taken_within_its_round() {
+    fn ratio_is_computed_per_round() {
         // The machine was three times as slow in the second round.
         let ratio = row(Better::Lower, &[1.0, 3.0, 1.0], &[2.0, 6.0, 2.0]).ratio();
         assert_eq!(ratio, Spread { median: 2.0, least: 2.0, greatest: 2.0 });

@@ -1,8 +1,9 @@
-//! The least time that a replicated put can take on this machine: three servers without Raft, which only use
-//! their sockets and sync a file.
+//! Measures a lower bound on the latency of a replicated put on this machine, using three servers without
+//! Raft that only do socket I/O and fsync a file.
 //!
-//! A client sends 300 bytes to the leader. That sends them to two followers and writes them itself, and replies
-//! when one follower has written them too. Two more cases add what Quorate does beside its own computations.
+//! A client sends 300 bytes to the leader. The leader forwards them to two followers, writes them locally,
+//! and responds once one follower has also written them. Two further cases add Quorate's second page write
+//! and its thread hand-offs.
 
 #![expect(clippy::print_stdout, reason = "it reports its results")]
 
@@ -155,7 +156,7 @@ fn measure(case: Case, directory: &Path) -> io::Result<Duration> {
 }
 
 fn main() -> io::Result<()> {
-    // The folder `target` must be on a disk.
+    // The `target` directory must be on a real disk.
     let program = std::env::current_exe()?;
     let directory = program.parent().ok_or(io::ErrorKind::NotFound)?;
     let mut times = CASES.map(|_| Vec::new());

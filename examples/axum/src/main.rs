@@ -1,5 +1,6 @@
-//! A replicated queue of jobs with an HTTP interface. Arguments: where HTTP is served, the address of this
-//! server, and the addresses of all servers.
+//! A replicated job queue with an HTTP API.
+//!
+//! Arguments: the HTTP listen address, this server's address, and the addresses of all servers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,20 +22,20 @@ use quorate::{Replicated, Server, client::CallError};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, task::spawn_blocking, time::timeout};
 
-/// How long the key of a request is remembered. A request that is repeated later counts as a new one.
+/// How long an idempotency key is retained. A retry that arrives later is treated as a new request.
 const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// The header `Idempotency-Key` of a request. An HTTP client chooses a new one for each request, and sends
-/// the same one when it repeats the request.
+/// The value of the `Idempotency-Key` header. An HTTP client generates a new key for each request and reuses
+/// it for retries.
 type Key = Vec<u8>;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Queue {
     jobs: VecDeque<String>,
     now: Duration,
-    /// The first reply for each key.
+    /// The original reply for each idempotency key, returned again on a retry.
     replies: BTreeMap<Key, Option<String>>,
-    /// When each key is forgotten, the earliest first.
+    /// The expiration time of each key, earliest first.
     expiries: VecDeque<(Duration, Key)>,
 }
 
@@ -84,7 +85,7 @@ impl Replicated for Queue {
 type Shared = State<Arc<Server<Queue>>>;
 
 async fn list(State(server): Shared) -> Result<Json<VecDeque<String>>, Unavailable> {
-    Ok(Json(in_time(server.read_async(|queue| queue.jobs.clone())).await?))
+    Ok(Json(with_timeout(server.read_async(|queue| queue.jobs.clone())).await?))
 }
 
 async fn add(
@@ -92,24 +93,24 @@ async fn add(
     headers: HeaderMap,
     Json(job): Json<String>,
 ) -> Result<StatusCode, Unavailable> {
-    in_time(server.call_async((key(&headers), Command::Add(job)))).await?;
+    with_timeout(server.call_async((key(&headers), Command::Add(job)))).await?;
     Ok(StatusCode::CREATED)
 }
 
 async fn take(State(server): Shared, headers: HeaderMap) -> Result<Json<Option<String>>, Unavailable> {
-    Ok(Json(in_time(server.call_async((key(&headers), Command::Take))).await?))
+    Ok(Json(with_timeout(server.call_async((key(&headers), Command::Take))).await?))
 }
 
 fn key(headers: &HeaderMap) -> Option<Key> {
     headers.get("idempotency-key").map(|key| key.as_bytes().to_vec())
 }
 
-/// Waits for an answer of the cluster, for up to ten seconds.
-async fn in_time<T>(answer: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
-    timeout(Duration::from_secs(10), answer).await.unwrap_or(Err(CallError::TimedOut))
+/// Waits up to ten seconds for the cluster to respond.
+async fn with_timeout<T>(response: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    timeout(Duration::from_secs(10), response).await.unwrap_or(Err(CallError::TimedOut))
 }
 
-/// The HTTP response when the cluster does not answer.
+/// A failed cluster request, reported as `503 Service Unavailable`.
 struct Unavailable(CallError);
 
 impl From<CallError> for Unavailable {
@@ -131,11 +132,11 @@ fn routes(server: Arc<Server<Queue>>) -> Router {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = env::args().skip(1);
-    let http = arguments.next().ok_or("say where HTTP is served")?;
-    let address = arguments.next().ok_or("say at which address this server listens")?;
+    let http = arguments.next().ok_or("missing argument: HTTP listen address")?;
+    let address = arguments.next().ok_or("missing argument: server listen address")?;
     let builder =
         Server::builder(format!("data/{}", address.replace(':', "-"))).listen(address).cluster(arguments);
-    // Waits for the other servers.
+    // `start` blocks while it waits for the other servers.
     let server = Arc::new(spawn_blocking(|| builder.start(Queue::default())).await??);
 
     let watched = Arc::clone(&server);

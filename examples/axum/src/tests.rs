@@ -1,4 +1,4 @@
-//! Calls the routes like an HTTP client.
+//! Tests the routes by sending HTTP requests to the router.
 
 use axum::{
     body::{Body, to_bytes},
@@ -42,7 +42,7 @@ async fn jobs_are_added_listed_and_taken_over_http() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_gets_the_first_answer_also_after_a_restart() {
+async fn retries_are_deduplicated_across_restart() {
     let data = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let server = Arc::new(Server::builder(data.path()).start(Queue::default()).unwrap());
@@ -59,8 +59,9 @@ async fn a_repeated_request_gets_the_first_answer_also_after_a_restart() {
 }
 
 #[test]
-fn a_key_is_forgotten_after_its_lifetime() {
-    let (mut queue, add) = (Queue::default(), || (Some(b"1".to_vec()), Command::Add("paint".to_owned())));
+fn idempotency_key_expires() {
+    let mut queue = Queue::default();
+    let add = || (Some(b"1".to_vec()), Command::Add("paint".to_owned()));
     queue.apply(add());
     queue.advance_time(KEY_LIFETIME);
     queue.apply(add());

@@ -1,4 +1,5 @@
-//! Kills the leader's process under load, and counts the numbers. `KILLS=40` makes the test longer.
+//! Kills the leader process under load and checks that each number is issued exactly once. Set `KILLS=40` for
+//! a longer run.
 
 use std::{
     env, fs, slice,
@@ -17,9 +18,9 @@ use crate::{
     protocol::{Member, Request},
 };
 
-/// This must stay the only test, because each node is a process of this program and runs all its tests.
+/// This must remain the only test: each node re-executes the test binary, which runs all of its tests.
 #[test]
-fn each_number_is_given_out_once_while_leaders_are_killed() -> Result {
+fn numbers_are_issued_exactly_once_across_leader_crashes() -> Result {
     if let Ok(id) = env::var(NODE) {
         return run_node(id.parse()?);
     }
@@ -53,14 +54,14 @@ fn each_number_is_given_out_once_while_leaders_are_killed() -> Result {
 
     let count = numbers.len() as u64;
     for member in members.chunks(1) {
-        assert_eq!(retry(member, &Request::Last)?, count, "each request takes effect once");
+        assert_eq!(retry(member, &Request::Last)?, count, "each request should apply exactly once");
     }
     numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(1..=count), "no number is missing or repeated");
-    assert_eq!(retry(slice::from_ref(&fourth), &first)?, 1, "the snapshot contains the sessions");
+    assert!(numbers.into_iter().eq(1..=count), "missing or duplicate numbers");
+    assert_eq!(retry(slice::from_ref(&fourth), &first)?, 1, "the snapshot should include sessions");
 
     cluster.kill(4)?;
-    assert!(has_snapshot(&cluster, 4)?, "node 4 has made no snapshot, but has received one");
+    assert!(has_snapshot(&cluster, 4)?, "node 4 should have received a snapshot (it never takes one)");
     check_that_empty_disks_are_rejected(&mut cluster, fourth)?;
     println!("{kills} kills: the clients got exactly the numbers 1 to {count}, and all four nodes agree");
     Ok(())
@@ -81,7 +82,7 @@ fn kill_leaders(cluster: &mut Cluster, kills: u32) -> Result {
         let mut polls = 0;
         while retry(&cluster.founders, &Request::Last)? < goal {
             polls += 1;
-            assert!(polls < 100_000, "the clients make progress");
+            assert!(polls < 100_000, "clients are not making progress");
         }
         let leader = retry(&cluster.founders, &Request::Leader)?;
         cluster.kill(leader)?;
@@ -96,7 +97,7 @@ fn has_snapshot(cluster: &Cluster, id: u64) -> Result<bool> {
     Ok(log.group(GroupId::DEFAULT, NodeId(id), voters)?.reader().snapshot()?.is_some())
 }
 
-/// Node 4 is down. So after a restart, node 1 knows its address and incarnation only from the snapshot.
+/// Node 4 is down, so a restarted node 1 can learn node 4's address and incarnation only from the snapshot.
 fn check_that_empty_disks_are_rejected(cluster: &mut Cluster, fourth: Member) -> Result {
     let witness = [cluster.founders[0].clone()];
     cluster.compact()?;
@@ -109,7 +110,7 @@ fn check_that_empty_disks_are_rejected(cluster: &mut Cluster, fourth: Member) ->
         let hello = Request::Hello(cluster.member(id)?);
         // On an overloaded machine, a call may also time out.
         let mut errors = (0..60).map(|_| witness[0].call(&hello).unwrap_err().to_string());
-        assert!(errors.any(|error| error.contains("another disk")));
+        assert!(errors.any(|error| error.contains("different disk")));
     }
     retry(&witness, &Request::Hello(fourth))?;
     Ok(())

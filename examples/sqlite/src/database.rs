@@ -1,14 +1,14 @@
-//! The replicated state: one SQLite database in WAL mode.
+//! The on-disk state machine: a SQLite database in WAL mode.
 //!
-//! The commands of a batch share a transaction, and each has a savepoint in it. Batches end at different
-//! commands on each server, so three things must not show where:
+//! The commands in a batch share one transaction, with a savepoint per command. Batch boundaries differ
+//! between servers, so results must not depend on them. Three cases need special handling:
 //!
-//! - Some errors roll back the whole transaction, such as those of `INSERT OR ROLLBACK`. The earlier commands
-//!   of the batch are then applied again.
-//! - A deferred foreign key is checked only at a commit, where a later command may have repaired it. So while
-//!   there may be such a key, each command has a transaction of its own.
-//! - A client's `ROLLBACK TO` takes more steps if the transaction has changed the schema, and steps are
-//!   limited. So a command with a savepoint has a transaction of its own too.
+//! - Some errors, such as a conflict in `INSERT OR ROLLBACK`, roll back the whole transaction. The batch's
+//!   earlier commands are then replayed.
+//! - Deferred foreign keys are checked only at commit, by which time a later command may have fixed a
+//!   violation. While the schema may contain such a key, each command therefore gets its own transaction.
+//! - A client's `ROLLBACK TO` counts more steps toward the step limit if the transaction changed the schema.
+//!   A command that uses savepoints therefore also gets its own transaction.
 
 use std::{
     fs::File,
@@ -36,25 +36,26 @@ use crate::{
 const FILE: &str = "db";
 const WAL: &str = "db-wal";
 
-/// A WAL of this size begins again at its start, even if that makes commands wait for a moment.
+/// WAL size that triggers a checkpoint and WAL reset, even if that briefly blocks commands.
 const WAL_BYTES: u64 = 32 << 20;
 
-/// Maximum size of the metadata in one row. The library's metadata contain all replies of a batch, so they can
-/// exceed both the sandbox's length limit and SQLite's hard limit of 1 GB.
+/// Maximum metadata size per row. Quorate's metadata includes all replies in a batch, so it can exceed both
+/// the sandbox's length limit and SQLite's hard limit of 1 GB.
 const METADATA_CHUNK_BYTES: usize = 1 << 20;
 
 const CREATE_MIGRATIONS: &str = "CREATE TABLE quorate_migrations (name TEXT PRIMARY KEY)";
 
-/// The database of one server.
+/// One server's replica of the database.
 pub struct Database {
     writer: Sandbox,
     directory: PathBuf,
-    /// The connections that no view is using.
+    /// Pool of idle read connections.
     readers: (Sender<Sandbox>, Receiver<Sandbox>),
-    /// Each snapshot has a clone. The file stays open, because closing it would release SQLite's locks too.
+    /// The database file, shared with each snapshot. Kept open because closing it would also release SQLite's
+    /// locks.
     file: Arc<File>,
     checkpointer: Arc<Checkpointer>,
-    /// What has succeeded since the last commit.
+    /// Successful changes since the last commit, kept for replay after a rollback.
     batch: Vec<Change>,
     /// Whether the schema may have a deferred foreign key.
     has_deferred_keys: bool,
@@ -65,11 +66,11 @@ enum Change {
     SecondVersion,
 }
 
-/// Copies the WAL into the database's file on another thread.
+/// Checkpoints the WAL into the database file on a background thread.
 struct Checkpointer {
     connection: Mutex<Connection>,
-    /// Whether the WAL is large, and only its end is left to copy. Only the writer can finish that, because
-    /// its commits make the WAL longer.
+    /// Set when only the tail of a large WAL remains to be copied. The writer must finish the checkpoint,
+    /// because its commits keep extending the WAL.
     is_nearly_done: AtomicBool,
 }
 
@@ -83,7 +84,8 @@ impl Database {
     /// Opens the database in `directory`, or creates it.
     pub fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let writer = Sandbox::open(&directory.join(FILE), true)?;
-        // A commit needs no sync, because the log of Raft is durable. A power cut leaves an earlier commit.
+        // Commits need no fsync, because the Raft log is durable. A power failure reverts to an earlier
+        // commit.
         writer.connection.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
              PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 128000000;
@@ -103,12 +105,12 @@ impl Database {
         })
     }
 
-    /// Runs a statement of the server, which has no parameters.
+    /// Runs an internal statement that takes no parameters.
     fn execute(&self, statement: &str) -> rusqlite::Result<()> {
         self.writer.connection.prepare_cached(statement)?.execute([]).map(drop)
     }
 
-    /// Begins a transaction unless one is open. If an error has rolled back the batch, applies that again.
+    /// Starts a transaction unless one is open. Replays the batch if an error rolled it back.
     fn begin(&self) -> Result<(), DatabaseError> {
         if !self.writer.connection.is_autocommit() {
             return Ok(());
@@ -121,7 +123,7 @@ impl Database {
             match change {
                 Change::Command(command) => {
                     self.try_command(command)?
-                        .map_err(|error| format!("a command fails the second time: {error}"))?;
+                        .map_err(|error| format!("command failed on replay: {error}"))?;
                 }
                 Change::SecondVersion => self.execute(CREATE_MIGRATIONS)?,
             }
@@ -133,10 +135,10 @@ impl Database {
         if self.writer.connection.is_autocommit() { Ok(()) } else { self.execute("ROLLBACK") }
     }
 
-    /// Runs a command in the open transaction. If the reply is an error, the command has changed nothing, but
-    /// the transaction may have ended.
+    /// Runs a command in the open transaction. If the reply is an error, the command had no effect, but the
+    /// whole transaction may have been rolled back.
     fn try_command(&self, command: &Command) -> rusqlite::Result<Reply> {
-        // A client cannot name this savepoint, because the sandbox refuses the word.
+        // Clients cannot refer to this savepoint, because the sandbox reserves its name.
         self.execute("SAVEPOINT quorate_command")?;
         let reply = match command {
             Command::Execute(sql) => self.run(sql)?,
@@ -146,7 +148,7 @@ impl Database {
             if reply.is_err() {
                 self.execute("ROLLBACK TO quorate_command")?;
             }
-            // This also ends the savepoints that the client has left open.
+            // This also releases any savepoints that the client left open.
             self.execute("RELEASE quorate_command")?;
         }
         Ok(reply)
@@ -154,7 +156,7 @@ impl Database {
 
     fn migrate(&self, name: &str, sql: &Sql) -> rusqlite::Result<Reply> {
         if name.len() > 200 {
-            return Ok(Err("the name of a migration has at most 200 bytes".to_owned()));
+            return Ok(Err("migration name exceeds 200 bytes".to_owned()));
         }
         let added =
             self.writer.connection.execute("INSERT OR IGNORE INTO quorate_migrations VALUES (?)", [name])?;
@@ -162,18 +164,20 @@ impl Database {
     }
 
     fn run(&self, sql: &Sql) -> rusqlite::Result<Reply> {
-        // This sets `last_insert_rowid()` and `changes()` to 0, whatever this connection has done before.
+        // Reset `last_insert_rowid()` and `changes()` to 0, so they do not depend on the connection's
+        // history.
         self.execute("REPLACE INTO quorate_metadata VALUES (0, NULL)")?;
         self.execute("DELETE FROM quorate_metadata WHERE false")?;
-        // The client's statements are not cached. SQLite would count their steps across commands.
+        // Client statements are not cached, because SQLite would carry their step counts across commands.
         Ok(self.writer.run(sql)?.unwrap_or(Ok(Vec::new())))
     }
 
-    /// Runs a command again without writing to any file, and returns whether SQLite still reports a full disk.
+    /// Reruns a command without writing to any file, and returns whether SQLite still reports a full disk.
     ///
-    /// SQLite has the same error for a full disk and for an exhausted `AUTOINCREMENT`. The first happens only
-    /// on this server and must stop it, while the second happens on all servers and must be a reply. The
-    /// stored counters do not tell them apart, because a statement can exhaust one before it is stored.
+    /// SQLite returns the same error for a full disk and an exhausted `AUTOINCREMENT`. A full disk is local
+    /// and must stop this server, whereas exhaustion is deterministic and must be returned to the client. The
+    /// stored counters cannot distinguish the two, because a statement can exhaust a counter before storing
+    /// it.
     fn is_full_without_disk(&self, command: &Command) -> Result<bool, DatabaseError> {
         let connection = &self.writer.connection;
         self.roll_back()?;
@@ -189,14 +193,14 @@ impl Database {
     fn write_metadata(&self, key: u32, metadata: &[u8]) -> rusqlite::Result<()> {
         let connection = &self.writer.connection;
         let mut replace = connection.prepare_cached("REPLACE INTO quorate_metadata VALUES (?, ?)")?;
-        // Empty metadata need a row too.
+        // Empty metadata needs a row too.
         let chunks = metadata.len().div_ceil(METADATA_CHUNK_BYTES).max(1);
         for chunk in 0..chunks {
             let start = chunk * METADATA_CHUNK_BYTES;
             let end = metadata.len().min(start + METADATA_CHUNK_BYTES);
             replace.execute((metadata_rowid(key, chunk), &metadata[start..end]))?;
         }
-        // The previous value may have been longer.
+        // Delete leftover chunks, in case the previous value was longer.
         let mut delete = connection.prepare_cached("DELETE FROM quorate_metadata WHERE key = ?")?;
         for chunk in chunks.. {
             let deleted = delete.execute([metadata_rowid(key, chunk)])?;
@@ -211,20 +215,21 @@ impl Database {
         Arc::strong_count(&self.file) > 1
     }
 
-    /// Makes a checkpoint, unless a snapshot is being sent.
+    /// Checkpoints the WAL, unless a snapshot is being sent.
     fn checkpoint(&self) -> rusqlite::Result<Wal> {
         checkpoint(&self.writer.connection, if self.has_snapshot() { "NOOP" } else { "PASSIVE" })
     }
 }
 
-/// The WAL after a checkpoint.
+/// WAL status after a checkpoint.
 struct Wal {
     bytes: u64,
-    /// Whether the database's file contains all of it.
+    /// Whether the entire WAL has been copied into the database file.
     is_copied: bool,
 }
 
-/// Copies the WAL into the database's file, as far as readers allow. In the mode `NOOP`, only measures it.
+/// Copies as much of the WAL into the database file as active readers allow. `NOOP` mode only reports the
+/// status.
 fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
     let pragma = format!("PRAGMA wal_checkpoint({mode})");
     let (frames, copied): (u32, u32) = loop {
@@ -244,13 +249,13 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
 }
 
 impl Checkpointer {
-    /// Makes checkpoints if the WAL is large, while commands go on. `file` is that of the database.
+    /// Checkpoints the WAL if it is large, without blocking commands. `file` is the database file.
     fn run(&self, file: &File) -> Result<(), DatabaseError> {
         let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         if checkpoint(&connection, "NOOP")?.bytes < WAL_BYTES {
             return Ok(());
         }
-        // Each one copies what was committed during the one before, and so takes less time.
+        // Each pass copies only what was committed during the previous one, so the passes get shorter.
         for _ in 0..3 {
             checkpoint(&connection, "PASSIVE")?;
             file.sync_data()?;
@@ -265,7 +270,8 @@ fn metadata_rowid(key: u32, chunk: usize) -> i64 {
     ((chunk as i64) << 32) + i64::from(key) + 1
 }
 
-/// Returns whether the command's SQL contains a keyword. SQL has no other way to spell one.
+/// Returns whether the command's SQL contains `keyword`. A case-insensitive search suffices, because SQL
+/// keywords cannot be escaped.
 fn mentions(command: &Command, keyword: &str) -> bool {
     let (Command::Execute(sql) | Command::Migrate(_, sql)) = command;
     sql.text.to_ascii_lowercase().contains(keyword)
@@ -298,13 +304,13 @@ impl OnDiskStateMachine for Database {
         self.begin()?;
         let reply = match self.try_command(&command) {
             Err(error) if is_full(&error) && self.is_full_without_disk(&command)? => {
-                Err("a table with AUTOINCREMENT has used up its rowids".to_owned())
+                Err("AUTOINCREMENT table ran out of rowids".to_owned())
             }
             result => result?,
         };
         if reply.is_ok() {
             if mentions(&command, "deferred") {
-                // The commit finds out whether that is true.
+                // Assume that the command added a deferred key. `commit` checks the actual schema.
                 self.has_deferred_keys = true;
             }
             self.batch.push(Change::Command(command));
@@ -319,7 +325,7 @@ impl OnDiskStateMachine for Database {
         }
     }
 
-    /// All servers call this at the same entry of the log, when the last of them has been updated.
+    /// Called on all servers at the same log entry, once every server has been upgraded.
     fn begin_version(&mut self, _version: u32) -> Result<(), DatabaseError> {
         self.begin()?;
         self.batch.push(Change::SecondVersion);
@@ -332,7 +338,7 @@ impl OnDiskStateMachine for Database {
         self.write_metadata(key, metadata)?;
         let commit = match self.execute("COMMIT") {
             Ok(()) => Commit::Done,
-            // A deferred foreign key is checked only now.
+            // Deferred foreign keys are not checked until commit.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) => {
                 self.roll_back()?;
                 Commit::Rejected(Err(error.to_string()))
@@ -340,7 +346,7 @@ impl OnDiskStateMachine for Database {
             Err(error) => return Err(error.into()),
         };
         if self.has_deferred_keys {
-            // If this fails, the commands only stay slower.
+            // On error, assume that deferred keys exist, which only costs performance.
             self.has_deferred_keys = has_deferred_keys(&self.writer.connection).unwrap_or(true);
         }
         Ok(commit)
@@ -361,7 +367,7 @@ impl OnDiskStateMachine for Database {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
-        // A checkpoint alone would sync nothing while a reader holds it up.
+        // Fsync the WAL explicitly: a checkpoint that is blocked by a reader fsyncs nothing.
         File::open(self.directory.join(WAL))?.sync_all()?;
         Ok(self.checkpoint().map(drop)?)
     }
@@ -384,7 +390,7 @@ impl OnDiskStateMachine for Database {
     fn view(&self) -> Result<View, DatabaseError> {
         let reader =
             self.readers.1.try_recv().or_else(|_| Sandbox::open(&self.directory.join(FILE), false))?;
-        // A transaction sees the last commit before its first read.
+        // A transaction's snapshot is established by its first read, not by `BEGIN`.
         reader.connection.execute_batch("BEGIN; SELECT 1 FROM quorate_metadata WHERE key = -1")?;
         Ok(View { reader: Some(reader), pool: self.readers.0.clone() })
     }
@@ -396,7 +402,7 @@ impl OnDiskStateMachine for Database {
         }
     }
 
-    /// The schema and all rows with their rowids, but not the layout of the file, which differs between
+    /// Hashes the schema and all rows with their rowids, but not the file layout, which differs between
     /// servers.
     fn digest(view: &View) -> Result<Option<Digest>, DatabaseError> {
         let connection = &view.reader()?.connection;
@@ -423,8 +429,8 @@ impl OnDiskStateMachine for Database {
         Ok(Some(digest))
     }
 
-    /// The database's own file, and the WAL if a slow reader has held up the checkpoint. Commits only append
-    /// to the WAL, and there is no checkpoint until the snapshot is dropped. So these bytes do not change.
+    /// Returns the database file, plus the WAL if a slow reader blocked the checkpoint. These bytes are
+    /// stable: commits only append to the WAL, and checkpoints are suspended until the snapshot is dropped.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         let Wal { bytes: wal_bytes, is_copied } = self.checkpoint()?;
         let file = Arc::clone(&self.file);
@@ -441,7 +447,7 @@ impl OnDiskStateMachine for Database {
 
 impl View {
     fn reader(&self) -> Result<&Sandbox, DatabaseError> {
-        Ok(self.reader.as_ref().ok_or("the view has ended")?)
+        Ok(self.reader.as_ref().ok_or("view is closed")?)
     }
 }
 
@@ -450,7 +456,7 @@ impl Drop for View {
         if let Some(reader) =
             self.reader.take().filter(|reader| reader.connection.execute_batch("ROLLBACK").is_ok())
         {
-            // This fails if the database was closed meanwhile.
+            // Returning the connection to the pool fails only if the database is already closed.
             drop(self.pool.send(reader));
         }
     }

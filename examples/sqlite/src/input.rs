@@ -1,8 +1,8 @@
-//! Collects the lines of the prompt until they are complete commands.
+//! Buffers input lines until they form complete commands.
 //!
-//! The beginning of a statement is often valid SQL too, such as a `DELETE` without its `WHERE`. So nothing is
-//! sent before its semicolon. The servers run each command as one transaction, so the statements between
-//! `BEGIN` and `COMMIT` wait here, and become a single command.
+//! A prefix of a statement is often valid SQL too, such as a `DELETE` without its `WHERE`, so nothing is sent
+//! before the terminating semicolon. The servers run each command as one transaction, so statements between
+//! `BEGIN` and `COMMIT` are buffered and sent as a single command.
 
 use std::mem;
 
@@ -14,9 +14,9 @@ use sqlite_example::{
 /// The input that has not been sent yet.
 #[derive(Default)]
 pub(crate) struct Input {
-    /// The name after `.migrate`.
+    /// The migration name given to `.migrate`.
     migration: Option<String>,
-    /// The SQL of each transaction that has ended.
+    /// The SQL of each completed transaction.
     complete: Vec<String>,
     transaction: Transaction,
     /// The text after the last complete statement.
@@ -32,7 +32,8 @@ struct Transaction {
 }
 
 impl Input {
-    /// Adds a line. Returns the commands to send, or none if a statement or a transaction continues.
+    /// Adds a line and returns the commands to send. Returns none while a statement or transaction is
+    /// incomplete.
     pub(crate) fn push_line(&mut self, mut line: &str) -> Vec<Command> {
         if self.is_empty()
             && let Some(arguments) = line.trim_start().strip_prefix(".migrate ")
@@ -128,8 +129,8 @@ impl Transaction {
     }
 }
 
-/// Returns the length of the first statement with its semicolon, if it is complete. `sqlite3_complete` has
-/// the same rules, but calling it needs unsafe code.
+/// Returns the length of the first statement, including its semicolon, or `None` if it is incomplete. Follows
+/// the rules of `sqlite3_complete`, which would require unsafe code to call.
 fn statement_length(text: &str) -> Option<usize> {
     let lowercase = text.to_ascii_lowercase();
     let is_modifier = |token: &str| matches!(token, "explain" | "query" | "plan" | "temp" | "temporary");

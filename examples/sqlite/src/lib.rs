@@ -1,6 +1,6 @@
-//! Replicated SQLite. Each command is atomic, and reads run on other threads meanwhile.
+//! Replicated SQLite. Each command is atomic, and reads run concurrently on other threads.
 //!
-//! The difficult part is that every server must get the same result from the same SQL: see [`sandbox`].
+//! The hard part is making SQL deterministic, so that every server gets the same result. See [`sandbox`].
 
 mod connection;
 mod database;
@@ -22,11 +22,11 @@ pub use self::database::{Database, View};
 pub enum Command {
     /// Runs SQL.
     Execute(Sql),
-    /// Runs SQL unless a migration with this name has succeeded before. Exists since version 2.
+    /// Runs SQL unless a migration with this name has already succeeded. Added in version 2.
     Migrate(String, Sql),
 }
 
-/// The rows of the last statement, or the error that has rolled back the whole command.
+/// The rows returned by the last statement, or the error that rolled back the whole command.
 pub type Reply = Result<Vec<Vec<Value>>, String>;
 
 /// The result of a query. Only SQLite knows whether a statement writes, so a query is checked at run time.
@@ -34,25 +34,25 @@ pub type Reply = Result<Vec<Vec<Value>>, String>;
 pub enum Answer {
     /// The rows of the last statement, or an SQL error.
     ReadOnly(Reply),
-    /// A statement writes. Nothing has changed; send the SQL as a [`Command`].
+    /// The query contains a write, which was not executed. Send the SQL as a [`Command`] instead.
     Writes,
 }
 
-/// Statements that are separated by semicolons, with everything that their result may depend on.
+/// Semicolon-separated SQL statements, plus all inputs that their result may depend on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sql {
     /// The statements.
     pub text: String,
-    /// The values of `?1`, `?2` and so on, in all statements.
+    /// The values bound to `?1`, `?2` and so on, shared by all statements.
     pub parameters: Vec<Value>,
-    /// The value of `'now'`, in milliseconds since 1970.
+    /// The value of `'now'`, as Unix time in milliseconds.
     pub now_ms: u64,
-    /// Decides the results of `random()` and `randomblob()`.
+    /// The seed for `random()` and `randomblob()`.
     pub seed: u64,
 }
 
 impl Sql {
-    /// Fixes the time and the random numbers on the client, before the command is proposed.
+    /// Captures the current time and a random seed on the client, so that all servers use the same values.
     pub fn new(text: impl Into<String>, parameters: impl Into<Vec<Value>>) -> Self {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let now_ms = now.as_millis().try_into().unwrap_or(u64::MAX);
@@ -65,7 +65,7 @@ impl Sql {
     }
 }
 
-/// A value of SQLite.
+/// A SQLite value.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "these are SQLite's storage classes")]
 pub enum Value {
@@ -77,7 +77,7 @@ pub enum Value {
 }
 
 impl From<ValueRef<'_>> for Value {
-    /// A text that is not UTF-8 becomes a blob.
+    /// Text that is not valid UTF-8 becomes a blob.
     fn from(value: ValueRef<'_>) -> Self {
         match value {
             ValueRef::Null => Self::Null,

@@ -1,4 +1,5 @@
-//! Starts three servers and a prompt for SQL, or one of these parts. Run it from the root of the repository:
+//! Runs three servers and an SQL prompt. Subcommands run a single server or only the prompt. From the
+//! repository root:
 //!
 //! ```sh
 //! cargo run --manifest-path examples/sqlite/Cargo.toml
@@ -26,7 +27,7 @@ use sqlite_example::Database;
 
 const CLUSTER: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
-/// Replicated SQLite. Without a command, this starts three servers in store/sqlite, and a prompt.
+/// Replicated SQLite. Without a subcommand, starts three servers (with data in store/sqlite) and a prompt.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -35,46 +36,46 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Part {
-    /// Runs one server.
+    /// Run a single server.
     Server(ServerArguments),
-    /// Reads SQL, and sends it to the servers.
+    /// Read SQL from stdin and send it to the servers.
     Prompt(PromptArguments),
 }
 
 #[derive(Args)]
 struct ServerArguments {
-    /// The directory for the data of this server. Each server needs a different one.
+    /// Data directory. Each server needs its own.
     #[arg(long)]
     data: PathBuf,
-    /// The address at which clients and the other servers reach this one.
+    /// Address at which clients and other servers reach this server.
     #[arg(long, value_name = "HOST:PORT")]
     listen: String,
-    /// The addresses of all servers of a new cluster, including this one. Pass the same list to each of them.
+    /// Addresses of all initial members of a new cluster, including this server. Pass the same list to each.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', group = "others")]
     cluster: Vec<String>,
-    /// The address of any server of an existing cluster, to join that cluster.
+    /// Join an existing cluster, given the address of any of its servers.
     #[arg(long, value_name = "HOST:PORT", group = "others")]
     join: Option<String>,
-    /// Join without a vote: as a read replica, or to replace another server with `quorate replace`.
+    /// Join as a non-voting member, to act as a read replica or to replace a server with `quorate replace`.
     #[arg(long, requires = "others")]
     learner: bool,
-    /// Replace the server that had this address, because its data are lost.
+    /// Replace the server that previously had this address and lost its data.
     #[arg(long, requires = "others")]
     take_over: bool,
-    /// A file with the secret of the cluster. Needed if the servers run on several machines.
+    /// File containing the cluster secret. Required if the servers run on different machines.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
-    /// The address of a dashboard, a web page that shows the cluster, such as 127.0.0.1:8080.
+    /// Serve a web dashboard of the cluster at this address, such as 127.0.0.1:8080.
     #[arg(long, value_name = "HOST:PORT")]
     dashboard: Option<String>,
 }
 
 #[derive(Args)]
 struct PromptArguments {
-    /// Some servers of the cluster. One of them must be running.
+    /// Addresses of one or more servers in the cluster. At least one must be running.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     servers: Vec<String>,
-    /// A file with the secret of the cluster, if it has one.
+    /// File containing the cluster secret, if the cluster uses one.
     #[arg(long, value_name = "PATH")]
     secret_file: Option<PathBuf>,
 }
@@ -93,7 +94,7 @@ fn main() -> ExitCode {
 }
 
 fn run_all() -> Result<(), Box<dyn Error>> {
-    // Each server waits for the others, so all three are started at the same time.
+    // Start all three servers concurrently, because each one waits for the others.
     let mut starting = Vec::new();
     for (number, address) in (1..).zip(CLUSTER) {
         starting.push(thread::spawn(move || {
@@ -113,7 +114,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
 }
 
 fn server_in(data: impl AsRef<Path>) -> ServerBuilder<OnDisk<Database>> {
-    // Small syncs of the WAL hardly delay those of the log.
+    // Fsync the WAL often, so that each fsync is small and barely delays Raft log fsyncs.
     Server::builder(data).configure(|config| config.node.sync_state_after = Duration::from_millis(50))
 }
 

@@ -10,11 +10,14 @@ use sqlite_example::{Answer, Command, Database, Reply, Value};
 
 use crate::input::Input;
 
-/// Runs until the input ends. Piped input stops at the first error, because the rest may depend on that SQL.
+/// Runs the prompt until EOF. Piped input stops at the first error, because later statements may depend on
+/// the failed one.
 pub(crate) fn run(client: &Client<OnDisk<Database>>) -> Result<(), Box<dyn Error>> {
     let is_terminal = stdin().is_terminal();
     if is_terminal {
-        eprintln!("End each statement with `;`. `.migrate NAME SQL` runs SQL only once. Leave with Ctrl-D.");
+        eprintln!(
+            "End each statement with `;`. `.migrate NAME SQL` runs SQL only once. Press Ctrl-D to exit."
+        );
         eprint!("sql> ");
     }
     let mut input = Input::default();
@@ -30,7 +33,7 @@ pub(crate) fn run(client: &Client<OnDisk<Database>>) -> Result<(), Box<dyn Error
         }
     }
     if !input.is_empty() {
-        return Err("the last SQL is incomplete, and was not run: is a `;` or a `COMMIT;` missing?".into());
+        return Err("incomplete SQL at end of input was not run; is a `;` or `COMMIT;` missing?".into());
     }
     Ok(())
 }

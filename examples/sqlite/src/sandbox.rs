@@ -1,19 +1,19 @@
-//! Runs the SQL of clients so that it has the same effect on every server, and cannot harm the server.
+//! Runs client SQL deterministically and keeps it from harming the server.
 //!
-//! | SQL | what happens |
+//! | SQL | handling |
 //! |---|---|
-//! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | They are computed from the command, also in defaults, triggers and views |
-//! | `changes()`, `last_insert_rowid()` | They begin at 0 in each command |
+//! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | Derived from the command, including in defaults, triggers and views |
+//! | `changes()`, `last_insert_rowid()` | Reset to 0 for each command |
 //! | `total_changes()`, `'localtime'`, `'utc'` | Rejected: they depend on the connection or the machine |
-//! | `fts3_tokenizer()` | Rejected: it reads and sets addresses in the server's memory |
-//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Rejected: the command is atomic by itself. Savepoints work |
+//! | `fts3_tokenizer()` | Rejected: it reads and sets raw pointers in the server process |
+//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Rejected: each command is already atomic. Savepoints are supported |
 //! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Rejected: they are not part of the replicated rows |
-//! | the tables `sqlite_…` and `quorate_…`, `EXPLAIN`, `PRAGMA integrity_check` | Only in queries, because servers lay out their files differently |
-//! | the greatest possible rowid | Rejected: SQLite would choose the next ones at random |
-//! | a statement that does not end | It fails after a number of steps, which is the same on every server |
+//! | `sqlite_…` and `quorate_…` tables, `EXPLAIN`, `PRAGMA integrity_check` | Allowed only in queries, because the file layout differs between servers |
+//! | the maximum rowid | Rejected: SQLite would pick subsequent rowids at random |
+//! | a non-terminating statement | Fails at a step limit that is the same on every server |
 //!
-//! All servers must run the same release of SQLite, because another one may visit rows in another order.
-//! Whatever these rules miss is found when the servers compare their digests.
+//! All servers must run the same SQLite version, because different versions may visit rows in a different
+//! order. Any divergence that these rules miss is detected when the servers compare digests.
 
 use std::{
     path::Path,
@@ -38,20 +38,19 @@ use crate::{
     tokens::{Tokens, unquote},
 };
 
-/// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait
-/// meanwhile.
+/// Step limit for a command, in thousands of SQLite VM instructions. A running command blocks all others.
 const COMMAND_STEPS: u32 = 10_000;
-/// The same for a query, which delays no command.
+/// Step limit for a query, in the same unit. It is higher because queries do not block commands.
 const QUERY_STEPS: u32 = 1_000_000;
-/// The size of the largest value, row and reply.
+/// Maximum size of a value, row or reply.
 const BYTES: usize = 4 << 20;
 /// Size at which an error message is truncated. A syntax error quotes the entire rest of the script.
 const ERROR_BYTES: usize = 1_000;
 
 /// A command may not contain an identifier with one of these prefixes.
 const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorate_"];
-/// A command may not contain these names even as strings, because SQLite accepts `'name'` for a table, savepoint
-/// or pragma. Every table and savepoint of the server must be listed here.
+/// A command may not contain these names even as strings, because SQLite accepts `'name'` for a table,
+/// savepoint or pragma. Every internal table and savepoint must be listed here.
 const RESERVED_NAMES: [&str; 11] = [
     "dbstat",
     "pragma_quick_check",
@@ -68,14 +67,14 @@ const RESERVED_NAMES: [&str; 11] = [
 const QUERY_PRAGMAS: [&str; 5] =
     ["integrity_check", "table_info", "table_list", "index_list", "foreign_key_list"];
 
-/// A connection on which the SQL of clients can run.
+/// A connection that can safely run client SQL.
 pub(crate) struct Sandbox {
     pub(crate) connection: Connection,
     running: Shared,
     is_writer: bool,
 }
 
-/// What the callbacks of SQLite know about the client's SQL. `None` while the server runs its own.
+/// Context for the running client SQL, shared with the SQLite callbacks. `None` while internal SQL runs.
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Option<Running>>>);
 
@@ -92,13 +91,10 @@ impl Shared {
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut Running) -> T) -> Result<T> {
-        self.lock()
-            .as_mut()
-            .map(change)
-            .ok_or_else(|| error("only the SQL of a client may call this function"))
+        self.lock().as_mut().map(change).ok_or_else(|| error("only client SQL may call this function"))
     }
 
-    /// Makes the client's SQL fail. Returns whether any is running.
+    /// Marks the running client SQL as rejected. Returns `false` if no client SQL is running.
     fn reject(&self, reason: &'static str) -> bool {
         self.with(|running| running.rejection.get_or_insert(reason).len()).is_ok()
     }
@@ -126,25 +122,26 @@ impl Sandbox {
             running.steps_left == 0
         };
         let on_progress = move || {
-            progress.with(is_exhausted).unwrap_or(false) && progress.reject("the SQL takes too many steps")
+            progress.with(is_exhausted).unwrap_or(false)
+                && progress.reject("SQL execution took too many steps")
         };
         connection.progress_handler(1_000, Some(on_progress))?;
         connection.update_hook(Some(move |_, _: &str, _: &str, rowid| {
             if rowid == i64::MAX {
-                updates.reject("the greatest possible rowid cannot be used");
+                updates.reject("the maximum rowid is not allowed");
             }
         }))?;
         Ok(Self { connection, running, is_writer })
     }
 
-    /// Runs the statements of a client. Returns `None` if one of them writes, and this connection only reads.
+    /// Runs a client's statements. Returns `None` if one of them writes and this connection is read-only.
     ///
-    /// An error of the SQL is a reply, because it is the same on every server. An error of the machine is
-    /// not.
+    /// SQL errors are deterministic, so they are returned in the reply. Local failures, such as I/O errors,
+    /// are returned as `Err`.
     pub(crate) fn run(&self, sql: &Sql) -> Result<Option<Reply>> {
-        // SQLite would run only the text before the zero, which may be half of a statement.
+        // SQLite stops reading at a NUL byte, so it could run a partial statement.
         if sql.text.contains('\0') {
-            return Ok(Some(Err("SQL may not contain a zero byte".to_owned())));
+            return Ok(Some(Err("SQL must not contain a NUL byte".to_owned())));
         }
         if has_oversized_alter(&sql.text) {
             return Ok(Some(Err("the ALTER TABLE statement is too large".to_owned())));
@@ -196,7 +193,7 @@ impl Sandbox {
                 let row = (0..columns).map(|column| row.get_ref(column)).collect::<Result<Vec<_>>>()?;
                 bytes += row.iter().map(|value| 24 + value.as_bytes().map_or(0, <[u8]>::len)).sum::<usize>();
                 if bytes > BYTES {
-                    return Err(error("the result is too large: ask for fewer rows"));
+                    return Err(error("result too large; select fewer rows"));
                 }
                 result.push(row.into_iter().map(Value::from).collect());
             }
@@ -207,7 +204,8 @@ impl Sandbox {
 
 /// Returns whether an `ALTER TABLE` statement exceeds the length limit.
 ///
-/// SQLite reports an oversized default of a new column as "out of memory", which would stop every server.
+/// SQLite reports an oversized default value for a new column as "out of memory", which would stop every
+/// server.
 fn has_oversized_alter(sql: &str) -> bool {
     let mut tokens = Tokens::new(sql);
     while tokens.rest().len() > BYTES {
@@ -224,8 +222,8 @@ fn has_oversized_alter(sql: &str) -> bool {
 
 /// Returns the first reserved name that `sql` uses.
 ///
-/// The authorizer cannot check this. It is not told the target of `REFERENCES` or `RENAME TO`, and it reports
-/// SQLite's own accesses to the schema table like those of the client.
+/// The authorizer cannot check this. It does not see the target of `REFERENCES` or `RENAME TO`, and cannot
+/// distinguish SQLite's own schema table accesses from the client's.
 fn find_reserved_name(sql: &str) -> Option<String> {
     let lowercase = sql.to_ascii_lowercase();
     for token in Tokens::new(&lowercase) {
@@ -239,13 +237,13 @@ fn find_reserved_name(sql: &str) -> Option<String> {
     None
 }
 
-/// Returns why a client may not do this.
+/// Returns the reason to reject a client's action, or `None` if it is allowed.
 fn rejection(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> {
     match context.action {
         AuthAction::Transaction { .. } => {
-            Some("each command is one transaction: send its statements without BEGIN and COMMIT")
+            Some("each command already runs as one transaction; omit BEGIN and COMMIT")
         }
-        // Everything temporary is created by an insertion into this schema.
+        // Creating any temporary object inserts a row into the `temp` schema.
         AuthAction::Insert { .. } if context.database_name == Some("temp") => {
             Some("temporary objects are not replicated")
         }
@@ -261,8 +259,8 @@ fn rejection(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> 
     }
 }
 
-/// Replaces the functions whose results differ between servers. Like `random()`, none of them can be used in
-/// an index.
+/// Overrides the nondeterministic SQL functions. Like `random()`, the replacements cannot be used in an
+/// index.
 fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     let [for_numbers, for_blobs] = [(); 2].map(|()| running.clone());
@@ -274,14 +272,14 @@ fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
         for_blobs.with(|running| running.random.fill_bytes(&mut blob)).map(|()| blob)
     })?;
     connection.create_scalar_function("total_changes", 0, flags, |_| {
-        Err::<i64, _>(error("use changes() instead"))
+        Err::<i64, _>(error("total_changes() is not supported; use changes() instead"))
     })?;
     for arguments in [1, 2] {
         connection.create_scalar_function("fts3_tokenizer", arguments, flags, |_| {
             Err::<i64, _>(error("virtual tables are not supported"))
         })?;
     }
-    // SQLite's own functions still do the work, on a connection without tables.
+    // Delegate to SQLite's built-in date and time functions on a separate, empty database.
     let calendar = Arc::new(Mutex::new(Connection::open_in_memory()?));
     let plain = ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"]
         .map(|name| (name, name));
@@ -300,17 +298,20 @@ fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
     })
 }
 
-/// Returns the arguments of a function for dates, with `now` wherever SQLite would read the clock.
+/// Returns the arguments for a date or time function, substituting `now` wherever SQLite would read the
+/// clock.
 fn time_arguments(function: &str, call: &Context<'_>, now: Value) -> Result<Vec<Value>> {
     let mut arguments = Vec::new();
     let first = usize::from(function == "strftime");
     for position in 0..call.len() {
         let value = call.get_raw(position);
         let is_time = position == first || function == "timediff";
-        // SQLite reads a text or a blob up to its first zero.
+        // SQLite reads text and blob arguments only up to the first NUL byte.
         let word = value.as_bytes().ok().and_then(|bytes| bytes.split(|byte| *byte == 0).next());
         match &word.unwrap_or_default().to_ascii_lowercase()[..] {
-            b"localtime" | b"utc" => return Err(error("servers may have different time zones")),
+            b"localtime" | b"utc" => {
+                return Err(error("'localtime' and 'utc' are not supported: server time zones may differ"));
+            }
             b"subsec" | b"subsecond" if is_time && function != "timediff" => {
                 arguments.extend([now.clone(), value.into()])
             }
@@ -318,7 +319,9 @@ fn time_arguments(function: &str, call: &Context<'_>, now: Value) -> Result<Vec<
             _ => arguments.push(value.into()),
         }
     }
-    arguments.extend((call.len() == first).then_some(now));
+    if call.len() == first {
+        arguments.push(now);
+    }
     Ok(arguments)
 }
 

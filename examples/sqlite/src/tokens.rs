@@ -3,19 +3,19 @@
 //! For valid SQL, names, quotes and comments must start and end exactly where `sqlite3GetToken` says. Otherwise
 //! a client could hide a reserved name from the sandbox.
 
-/// The words, quoted texts, parameters and symbols of SQL, without comments. An unclosed quote or `/*` is the
-/// last token.
+/// An iterator over SQL tokens: words, quoted strings, parameters and symbols. Comments are skipped. An
+/// unterminated quote or `/*` extends to the end of the input.
 pub struct Tokens<'a> {
     rest: &'a str,
 }
 
 impl<'a> Tokens<'a> {
-    /// Starts at the first token of `sql`.
+    /// Creates a tokenizer for `sql`.
     pub fn new(sql: &'a str) -> Self {
         Self { rest: sql }
     }
 
-    /// Returns the text after the last token that was returned.
+    /// Returns the input that has not been consumed yet.
     pub fn rest(&self) -> &'a str {
         self.rest
     }
@@ -68,7 +68,7 @@ fn parameter_length(text: &str) -> Option<usize> {
     Some(length)
 }
 
-/// Removes white space, byte order marks and complete comments from the start of `text`.
+/// Strips leading whitespace, byte order marks and complete comments from `text`.
 fn skip_comments(mut text: &str) -> &str {
     loop {
         text = text.trim_start_matches(|letter| matches!(letter, ' ' | '\t'..='\r' | '\u{feff}'));

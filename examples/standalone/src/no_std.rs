@@ -1,7 +1,6 @@
-//! Does not compile if the core, or one of its dependencies, brings in the standard library.
+//! Fails to compile if the core or one of its dependencies links the standard library.
 //!
-//! The standard library has a panic handler, and a program can only have one. So this needs no special
-//! target.
+//! The panic handler below would conflict with the one in `std`, so this check needs no special target.
 
 #![no_std]
 

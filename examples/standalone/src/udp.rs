@@ -1,6 +1,7 @@
-//! Three nodes over UDP, with each of the two encodings, and with nothing of Quorate but the core.
+//! Runs three nodes over UDP using only Quorate's core, once with prost and once with serde encoding.
 //!
-//! Each node proposes its own id until that is applied. The third one starts late, so it needs a snapshot.
+//! Each node keeps proposing its own ID until it is applied. The third node starts late, so it needs a
+//! snapshot.
 
 use std::{
     collections::BTreeSet,
@@ -48,7 +49,8 @@ impl Encoding {
 struct Cluster {
     encoding: Encoding,
     addresses: Vec<SocketAddr>,
-    /// How many nodes have applied the ids of the first two nodes, and how many have applied all three.
+    /// Number of nodes that have applied the first two IDs. `have_three` counts those that have applied all
+    /// three.
     have_two: AtomicUsize,
     have_three: AtomicUsize,
 }
@@ -63,17 +65,20 @@ fn main() -> Result<()> {
                 .zip(sockets)
                 .map(|(id, socket)| scope.spawn(move || run(id, &socket, cluster)))
                 .collect();
-            threads.into_iter().map(|thread| thread.join().expect("no panic")).collect::<Result<Vec<_>>>()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("node panicked"))
+                .collect::<Result<Vec<_>>>()
         })?;
-        assert!(restores[2] > 0, "n3 has caught up without a snapshot");
+        assert!(restores[2] > 0, "n3 caught up without a snapshot");
         println!(
-            "{encoding:?}: three nodes have applied the same three commands, and n3 has needed a snapshot"
+            "{encoding:?}: three nodes applied the same three commands, and n3 caught up from a snapshot"
         );
     }
     Ok(())
 }
 
-/// Runs one node until all have applied everything. Returns how many snapshots it has restored.
+/// Runs a node until all nodes have applied all commands. Returns the number of snapshots it restored.
 fn run(id: u8, socket: &UdpSocket, cluster: &Cluster) -> Result<usize> {
     let mut storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
     let config = Config::with_random_seed(NodeId(id.into()));

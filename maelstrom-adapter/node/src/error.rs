@@ -1,24 +1,23 @@
-//! The errors of Maelstrom's protocol.
+//! Maelstrom protocol errors.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The result of handlers. `main` can return it too.
+/// The result type for handlers and `main`.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
-/// Why a request has failed. A handler returns this to refuse a request, and calls to other nodes return it
-/// when they fail.
+/// A request error, returned by handlers to reject a request and by failed calls to other nodes.
 ///
-/// An error of a handler is sent as Maelstrom's `error` message. Use `?` to pass on the errors of calls.
+/// A handler's error is sent as a Maelstrom `error` message. Use `?` to propagate errors from calls.
 ///
 /// ```
 /// use maelstrom::{Error, ErrorCode};
 ///
-/// let error = Error::new(ErrorCode::KeyDoesNotExist, "there is no key 7");
+/// let error = Error::new(ErrorCode::KeyDoesNotExist, "key 7 does not exist");
 /// assert!(error.is_definite());
-/// assert_eq!(error.to_string(), "there is no key 7 (error 20)");
+/// assert_eq!(error.to_string(), "key 7 does not exist (error 20)");
 /// ```
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
@@ -27,31 +26,31 @@ pub struct Error {
 }
 
 impl Error {
-    /// Creates an error with this code. The text is for people, and should say what to do.
+    /// Creates an error with a code and a human-readable message, which should suggest a remedy.
     #[must_use]
     pub fn new(code: ErrorCode, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
     }
 
-    /// Returns the kind of error.
+    /// Returns the error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         self.code
     }
 
-    /// Returns the text for people.
+    /// Returns the human-readable message.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Returns whether the operation certainly has no effect, now or later. See [`ErrorCode::is_definite`].
+    /// Returns whether the operation is guaranteed never to take effect. See [`ErrorCode::is_definite`].
     #[must_use]
     pub fn is_definite(&self) -> bool {
         self.code.is_definite()
     }
 
-    /// Reads the error from the body of a reply of type `error`.
+    /// Parses the body of an `error` response.
     pub(crate) fn from_body(body: &str) -> Self {
         let body: Value = serde_json::from_str(body).unwrap_or_default();
         let number = body["code"].as_u64().and_then(|number| u32::try_from(number).ok());
@@ -66,7 +65,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// Shows the same text as `Display`, because this is what the program prints if `main` returns the error.
+/// Delegates to `Display`, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -75,59 +74,57 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
-/// Converts an error of the node's own files or sockets. It becomes [`ErrorCode::Crash`], because part of the
-/// work may have been done.
+/// Converts a local I/O error to [`ErrorCode::Crash`], because the request may have been partially executed.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         Self::new(ErrorCode::Crash, error.to_string())
     }
 }
 
-/// Converts an error about unexpected JSON. It becomes [`ErrorCode::Crash`], because part of the work may
-/// have been done.
+/// Converts a JSON error to [`ErrorCode::Crash`], because the request may have been partially executed.
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Self {
         Self::new(ErrorCode::Crash, error.to_string())
     }
 }
 
-/// The errors of Maelstrom's protocol, with their numbers.
+/// A Maelstrom protocol error code.
 ///
-/// A *definite* error guarantees that the operation has not happened and never will. After an *indefinite*
-/// error, it may have happened, and may still happen. Maelstrom's checkers rely on this difference: if a node
-/// answers a write with a definite error, and the write becomes visible later, the test fails.
+/// A *definite* error guarantees that the operation has not taken effect and never will. After an
+/// *indefinite* error, it may have taken effect, or may still do so. Maelstrom's checkers rely on this
+/// distinction: the test fails if a write that returned a definite error later becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// 0, indefinite. There was no answer in time.
+    /// The request timed out (code 0, indefinite).
     Timeout,
-    /// 1, definite. There is no node with this name.
+    /// The destination node does not exist (code 1, definite).
     NodeNotFound,
-    /// 10, definite. The node does not support requests of this type.
+    /// The node does not support this request type (code 10, definite).
     NotSupported,
-    /// 11, definite. The request cannot be served now. The same request may succeed later.
+    /// The request cannot be served now, but a retry may succeed (code 11, definite).
     TemporarilyUnavailable,
-    /// 12, definite. The request is invalid, and will always be.
+    /// The request is invalid, and retrying will not help (code 12, definite).
     MalformedRequest,
-    /// 13, indefinite. An unexpected error has happened.
+    /// An unexpected error occurred (code 13, indefinite).
     Crash,
-    /// 14, definite. The operation was aborted.
+    /// The operation was aborted (code 14, definite).
     Abort,
-    /// 20, definite. The operation needs a key that does not exist.
+    /// The requested key does not exist (code 20, definite).
     KeyDoesNotExist,
-    /// 21, definite. The operation should create a key that already exists.
+    /// The key to be created already exists (code 21, definite).
     KeyAlreadyExists,
-    /// 22, definite. The precondition of the operation is not met, for example that of a compare-and-set.
+    /// A precondition failed, for example in a compare-and-set (code 22, definite).
     PreconditionFailed,
-    /// 30, definite. The transaction was aborted because of a conflict with another one.
+    /// The transaction was aborted because it conflicted with another (code 30, definite).
     TxnConflict,
-    /// Any other number, indefinite. Numbers from 1000 on are free for your own errors.
+    /// Any other code (indefinite). Codes of 1000 and above are available for application errors.
     Other(u32),
 }
 
 impl ErrorCode {
-    /// The codes with names.
+    /// All codes except `Other`.
     const NAMED: [Self; 11] = [
         Self::Timeout,
         Self::NodeNotFound,
@@ -142,7 +139,7 @@ impl ErrorCode {
         Self::TxnConflict,
     ];
 
-    /// Returns the number in the reply.
+    /// Returns the numeric code used on the wire.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
@@ -161,7 +158,7 @@ impl ErrorCode {
         }
     }
 
-    /// Returns whether the operation certainly has no effect, now or later.
+    /// Returns whether the operation is guaranteed never to take effect.
     #[must_use]
     pub const fn is_definite(self) -> bool {
         !matches!(self, Self::Timeout | Self::Crash | Self::Other(_))

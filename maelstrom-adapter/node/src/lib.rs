@@ -1,4 +1,4 @@
-//! A small library for nodes of Jepsen's Maelstrom, without async.
+//! A small synchronous library for writing nodes for Jepsen's Maelstrom.
 #![doc = include_str!("../README.md")]
 
 mod error;

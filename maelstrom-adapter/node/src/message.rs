@@ -28,7 +28,7 @@ impl<'a> Message<'a> {
         &self.envelope.src
     }
 
-    /// Returns the `type`, or an empty string if the message has none, as is possible between nodes.
+    /// Returns the message `type`, or an empty string if there is none (it is optional between nodes).
     #[must_use]
     pub fn kind(&self) -> &'a str {
         &self.envelope.kind
@@ -40,38 +40,37 @@ impl<'a> Message<'a> {
         self.envelope.body
     }
 
-    /// Converts the body to a `T`: a struct, or an enum with `#[serde(tag = "type")]`. It can borrow strings
+    /// Deserializes the body into a struct, or an enum with `#[serde(tag = "type")]`. `T` may borrow strings
     /// from the message.
     ///
     /// # Errors
-    /// Returns the error to answer with: [`ErrorCode::NotSupported`] if the enum has no variant for the
-    /// `type`, or else [`ErrorCode::MalformedRequest`].
+    /// Returns an error suitable as a response: [`ErrorCode::NotSupported`] if the enum has no variant for
+    /// the `type`, and [`ErrorCode::MalformedRequest`] otherwise.
     pub fn parse<T: Deserialize<'a>>(&self) -> Result<T> {
         parse(self.kind(), self.body())
     }
 
-    /// Returns an address for the answer, which can be used now or later, or `None` if the sender does not
-    /// wait for an answer.
+    /// Returns a handle for responding now or later, or `None` if the sender does not expect a response.
     #[must_use]
     pub fn return_address(&self) -> Option<ReturnAddress> {
         let address = self.envelope.return_address(self.node.outbox())?;
         let is_client = !self.node.names().iter().any(|name| name == self.sender());
-        Some(if is_client { address.of_client() } else { address })
+        Some(if is_client { address.with_client_timeout() } else { address })
     }
 }
 
-/// Converts the body of a message of type `kind`. The errors are those of [`Message::parse`].
+/// Deserializes the body of a message of type `kind`. Returns the same errors as [`Message::parse`].
 pub(crate) fn parse<'a, T: Deserialize<'a>>(kind: &str, body: &'a str) -> Result<T> {
     serde_json::from_str(body).map_err(|error| {
         if !kind.is_empty() && is_unknown::<T>(kind) {
-            Error::new(ErrorCode::NotSupported, format!("this node knows no request of type {kind:?}"))
+            Error::new(ErrorCode::NotSupported, format!("unsupported request type {kind:?}"))
         } else {
-            Error::new(ErrorCode::MalformedRequest, format!("the request is not as it should be: {error}"))
+            Error::new(ErrorCode::MalformedRequest, format!("malformed request: {error}"))
         }
     })
 }
 
-/// Returns the type of a message with this body.
+/// Returns the body's `type` field, or an empty string if it has none.
 pub(crate) fn kind_of(body: &str) -> String {
     #[derive(Deserialize)]
     struct Typed {
@@ -82,13 +81,13 @@ pub(crate) fn kind_of(body: &str) -> String {
 
 /// Returns whether `T` is an enum without a variant for messages of type `kind`.
 fn is_unknown<'a, T: Deserialize<'a>>(kind: &str) -> bool {
-    // This tries a message that only has a type. An enum looks for the variant first, before it reports any
-    // other error.
+    // Probe with a message that has only a `type` field. Serde reports an unknown variant before any other
+    // error.
     let message = [("type", kind.to_owned())].into_iter();
     matches!(T::deserialize(MapDeserializer::new(message)), Err(Mismatch::UnknownVariant))
 }
 
-/// Why a message does not match a type, as far as this matters here.
+/// A deserialization error that only records whether the variant was unknown.
 #[derive(Debug)]
 enum Mismatch {
     UnknownVariant,
@@ -113,24 +112,24 @@ impl fmt::Display for Mismatch {
 
 impl std::error::Error for Mismatch {}
 
-/// A line from stdin: `{"src": …, "dest": …, "body": {…}}`, with the reserved fields of the body.
+/// A parsed input line (`{"src": …, "dest": …, "body": {…}}`), including the body's reserved fields.
 #[derive(Debug)]
 pub(crate) struct Envelope<'a> {
     pub(crate) src: Cow<'a, str>,
     pub(crate) dest: Cow<'a, str>,
-    /// Empty if it is missing or not a string.
+    /// The `type` field. Empty if missing or not a string.
     pub(crate) kind: Cow<'a, str>,
-    /// `None` if it is missing or not an integer. Then the message cannot be answered.
+    /// `None` if the field is missing or not an integer, in which case no response can be sent.
     pub(crate) msg_id: Option<i64>,
     pub(crate) in_reply_to: Option<i64>,
     pub(crate) body: &'a str,
 }
 
 impl<'a> Envelope<'a> {
-    /// Reads a line. Unknown fields are ignored.
+    /// Parses a line, ignoring unknown fields.
     ///
     /// # Errors
-    /// Describes what is wrong. The sender gets no answer.
+    /// Fails if the line is not a valid message. The sender gets no response.
     pub(crate) fn parse(line: &'a [u8]) -> Result<Self, serde_json::Error> {
         #[derive(Deserialize)]
         struct Line<'a> {
@@ -142,7 +141,7 @@ impl<'a> Envelope<'a> {
             body: &'a RawValue,
         }
         #[derive(Deserialize)]
-        #[serde(expecting = "an object as body")]
+        #[serde(expecting = "an object as the message body")]
         struct Reserved<'a> {
             #[serde(borrow, rename = "type")]
             kind: Option<&'a RawValue>,
@@ -162,14 +161,14 @@ impl<'a> Envelope<'a> {
 }
 
 impl Envelope<'_> {
-    /// Returns the address for the answer, if the sender waits for one.
+    /// Returns the return address, if the sender expects a response.
     pub(crate) fn return_address(&self, outbox: &Outbox) -> Option<ReturnAddress> {
         let route = route(&self.dest, &self.src);
         self.msg_id.map(|msg_id| ReturnAddress::new(outbox.clone(), route, &self.kind, msg_id))
     }
 }
 
-/// Returns the string in `json`, or `None` if it is another value.
+/// Decodes a JSON string. Returns `None` for any other JSON value.
 fn unquoted(json: &str) -> Option<Cow<'_, str>> {
     let inner = json.strip_prefix('"')?.strip_suffix('"')?;
     if inner.contains('\\') {

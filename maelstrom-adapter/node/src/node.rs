@@ -1,4 +1,4 @@
-//! The node, as handlers use it.
+//! The node handle that is passed to handlers.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -18,14 +18,14 @@ use crate::{
     scheduler::Scheduler,
 };
 
-/// How long [`Node::deliver`] waits before it sends a message again. It is enough for an answer over a slow
-/// link. Each wait is longer than the last, up to [`LAST_WAIT`].
-const FIRST_WAIT: Duration = Duration::from_millis(500);
-const LAST_WAIT: Duration = Duration::from_secs(2);
+/// The initial retransmission backoff for [`Node::deliver`], long enough for a round trip over a slow link.
+/// It doubles after each attempt, up to [`BACKOFF_MAX`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The node: its name, and methods for sending messages to others.
+/// A handle to the local node, for looking up node names and sending messages.
 ///
-/// This is a handle that is cheap to clone, for example for your own threads.
+/// The handle is cheap to clone, for example to pass it to another thread.
 #[derive(Clone)]
 pub struct Node {
     shared: Arc<Shared>,
@@ -43,10 +43,10 @@ struct Shared {
     inbox: OnceLock<Inbox>,
 }
 
-/// Handles a message from the node to itself, and calls the given function afterwards.
+/// Handles a message that the node sent to itself, and then invokes a completion callback.
 type Inbox = Box<dyn Fn(Node, String, Box<dyn FnOnce() + Send>) + Send + Sync>;
 
-/// The contents of `init`.
+/// The body of an `init` message.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Init {
     node_id: String,
@@ -63,11 +63,11 @@ impl Node {
         let mut sorted: Vec<&String> = names.iter().collect();
         sorted.sort_unstable();
         let problem = if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-            format!("node_ids names {:?} twice: give every node a name of its own", pair[0])
+            format!("node_ids contains {:?} twice; node names must be unique", pair[0])
         } else if names.iter().any(String::is_empty) {
-            "node_ids holds an empty name: give every node a name".to_owned()
+            "node_ids contains an empty name".to_owned()
         } else if !names.contains(&name) {
-            format!("node_id {name:?} is not among node_ids: list every node, this one too")
+            format!("node_id {name:?} is missing from node_ids")
         } else {
             let others = names.iter().filter(|other| **other != name).cloned().collect();
             let name: Arc<str> = name.into();
@@ -98,8 +98,8 @@ impl Node {
         &self.shared.others
     }
 
-    /// Returns the neighbours of this node in the topology of the workload `broadcast`. In other workloads,
-    /// and before the topology has arrived, these are all other nodes.
+    /// Returns this node's neighbors in the `broadcast` workload's topology. In other workloads, or before
+    /// the topology arrives, returns all other nodes.
     #[must_use]
     pub fn neighbours(&self) -> &[String] {
         self.shared.neighbours.get().unwrap_or(&self.shared.others)
@@ -111,9 +111,9 @@ impl Node {
         &self.sender
     }
 
-    /// Sends a message to another node, which may never arrive.
+    /// Sends a best-effort message to another node.
     ///
-    /// The other node's handler receives it like a request. The result of the handler is ignored.
+    /// The recipient handles the message like a request, but does not respond.
     ///
     /// ```
     /// # use serde_json::json;
@@ -126,46 +126,46 @@ impl Node {
     pub fn send(&self, to: &str, body: impl Serialize) {
         match self.line(to, &body, None) {
             Ok(line) => self.shared.outbox.push(&line),
-            Err(error) => notice(&format!("a message to {to} cannot be sent: {error}")),
+            Err(error) => notice(&format!("cannot send message to {to}: {error}")),
         }
     }
 
-    /// Sends a message to all [neighbours](Self::neighbours), except for the [sender](Self::sender) of the
-    /// message that is being handled.
+    /// Sends a message to all [neighbors](Self::neighbours) except the current message's
+    /// [sender](Self::sender).
     pub fn broadcast(&self, body: impl Serialize) {
         for neighbour in self.neighbours().iter().filter(|neighbour| **neighbour != *self.sender) {
             self.send(neighbour, &body);
         }
     }
 
-    /// Sends a message to another node, and repeats it until there is an answer. So it also arrives if the
-    /// network was partitioned for a while. Returns at once.
+    /// Sends a message to another node and retransmits it until it is acknowledged, so that it survives
+    /// temporary partitions. Returns immediately.
     ///
-    /// The other node may receive the message more than once. It acknowledges the message by returning `Ok`
-    /// from its handler. If it returns a definite error other than [`ErrorCode::TemporarilyUnavailable`], the
-    /// message is not sent again, because it would fail again. After any other error, it is.
+    /// The recipient may get the message more than once, and acknowledges it by returning `Ok` from its
+    /// handler. A definite error other than [`ErrorCode::TemporarilyUnavailable`] also stops retransmission,
+    /// because a retry would fail again. All other errors are retried.
     pub fn deliver(&self, to: &str, body: impl Serialize) {
         let msg_id = self.shared.calls.begin_delivery();
         match self.line(to, &body, Some(msg_id)) {
-            Ok(line) => send_until_answered(self.clone(), msg_id, line, FIRST_WAIT),
+            Ok(line) => send_until_answered(self.clone(), msg_id, line, INITIAL_BACKOFF),
             Err(error) => {
                 self.shared.calls.forget(msg_id);
-                notice(&format!("a message to {to} cannot be sent: {error}"));
+                notice(&format!("cannot send message to {to}: {error}"));
             }
         }
     }
 
-    /// Sends a request to another node or to one of Maelstrom's services, and waits for the answer. Other
-    /// threads handle requests in the meantime.
+    /// Sends a request to another node or a Maelstrom service, and blocks until the response arrives. Other
+    /// threads keep handling requests in the meantime.
     ///
     /// # Errors
-    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case,
-    /// the other node may have done what it was asked for, or not.
+    /// Returns the remote node's error, or [`ErrorCode::Timeout`]. After a timeout, the request may or may
+    /// not have taken effect.
     pub fn call<T: DeserializeOwned>(&self, to: &str, body: impl Serialize, timeout: Duration) -> Result<T> {
         self.ask(to, body, timeout).wait()
     }
 
-    /// Sends a request like [`call`](Self::call), but returns at once. Use the ticket to wait for the answer.
+    /// Like [`call`](Self::call), but returns immediately with a ticket for the response.
     pub fn ask<T: DeserializeOwned>(&self, to: &str, body: impl Serialize, timeout: Duration) -> Ticket<T> {
         let (msg_id, ticket) = self.shared.calls.begin(to, timeout);
         match self.line(to, &body, Some(msg_id)) {
@@ -190,14 +190,14 @@ impl Node {
         Ok(String::from_utf8(text).unwrap_or_default())
     }
 
-    /// Returns the queue for stdout, for messages that you write yourself: see [`raw`](crate::raw).
+    /// Returns the stdout queue, for sending pre-encoded messages. See [`raw`](crate::raw).
     #[must_use]
     pub fn outbox(&self) -> &Outbox {
         &self.shared.outbox
     }
 
-    /// Returns the same node with another `sender`, for the handling of a message.
-    pub(crate) fn asked_by(&self, sender: &str) -> Self {
+    /// Returns a handle for processing a message from `sender`.
+    pub(crate) fn with_sender(&self, sender: &str) -> Self {
         Self { shared: self.shared.clone(), sender: sender.into() }
     }
 
@@ -213,11 +213,11 @@ impl Node {
     /// Handles a message from the node to itself, and calls `then` afterwards.
     pub(crate) fn handle_own(&self, body: String, then: impl FnOnce() + Send + 'static) {
         if let Some(inbox) = self.shared.inbox.get() {
-            inbox(self.asked_by(self.name()), body, Box::new(then));
+            inbox(self.with_sender(self.name()), body, Box::new(then));
         }
     }
 
-    /// Stores the topology that a client has sent. Only the first one counts.
+    /// Stores the topology sent by a client. Later topologies are ignored.
     pub(crate) fn learn_topology(&self, body: &str) {
         #[derive(Deserialize)]
         struct Topology {
@@ -231,14 +231,13 @@ impl Node {
 
 fn send_until_answered(node: Node, msg_id: i64, line: Vec<u8>, wait: Duration) {
     if node.shared.calls.is_waiting(msg_id) {
-        // If the queue is full, the message is sent the next time.
+        // If the queue is full, leave the message to the next retransmission.
         node.outbox().push_unless_full(&line);
-        // Each wait is longer by a different amount, up to half. So if many messages were lost together, they
-        // are not all repeated at the same time.
-        let spread = wait * u32::try_from(msg_id % 256).unwrap_or_default() / 512;
-        let due = Instant::now() + wait + spread;
+        // Add up to 50% jitter, so that messages lost together are not all retransmitted at the same time.
+        let jitter = wait * u32::try_from(msg_id % 256).unwrap_or_default() / 512;
+        let due = Instant::now() + wait + jitter;
         let schedule = node.schedule().clone();
-        schedule.at(due, move || send_until_answered(node, msg_id, line, (wait * 2).min(LAST_WAIT)));
+        schedule.at(due, move || send_until_answered(node, msg_id, line, (wait * 2).min(BACKOFF_MAX)));
     }
 }
 

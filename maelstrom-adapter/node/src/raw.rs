@@ -1,16 +1,16 @@
-//! The interface below [`run`](crate::run), for nodes with their own threads. It passes on every message as
-//! it arrives.
+//! The low-level interface, for nodes that manage their own threads. Messages are passed to the handler as
+//! they arrive.
 //!
-//! [`run`](crate::run) uses this interface. The adapter of the Raft library Quorate uses it too: its nodes
-//! exchange thousands of messages per second that need no answer, and it answers a request when a majority of
-//! the nodes has it.
+//! [`run`](crate::run) is built on this interface. So is the adapter for the Quorate Raft library, whose
+//! nodes exchange thousands of one-way messages per second, and respond to a request only once it is
+//! replicated to a majority.
 //!
 //! ```
 //! use maelstrom::raw::{self, Handler, Message};
 //! use maelstrom::{Node, Result};
 //! use serde_json::json;
 //!
-//! /// Answers in a thread of its own.
+//! /// Responds from a separate thread.
 //! struct Echo;
 //!
 //! impl Handler for Echo {
@@ -31,7 +31,7 @@
 //!     r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#, "\n",
 //!     r#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":2,"echo":"hello"}}"#, "\n",
 //! );
-//! // A program passes `std::io::stdin()` and `std::io::stdout()`.
+//! // A real node passes `std::io::stdin()` and `std::io::stdout()`.
 //! raw::serve(Echo, input.as_bytes(), std::io::sink())?;
 //! # Ok::<(), maelstrom::Error>(())
 //! ```
@@ -54,56 +54,53 @@ pub use crate::io::stdout::Outbox;
 pub use crate::message::Message;
 pub use crate::reply::ReturnAddress;
 
-/// The maximum length of a line. Longer ones are skipped.
+/// The maximum input line length. Longer lines are skipped.
 pub const LINE_BYTES_MAX: usize = 64 << 20;
 
-/// The maximum size of the messages that are kept until `init` arrives.
+/// The maximum total size of the messages buffered until `init` arrives.
 const EARLY_BYTES_MAX: usize = 64 << 20;
 
-/// Handles the messages of a node. All methods are called by the thread that reads stdin. If one of them
-/// waits, all other messages wait too, including the answers to the node's own requests.
+/// Handles a node's messages. All methods run on the thread that reads stdin, so blocking in one delays all
+/// other messages, including responses to the node's own requests.
 pub trait Handler {
-    /// Whether the handler answers `init` itself if it returns `Ok`. Use this if the node has to wait for
-    /// something first.
+    /// Whether the handler responds to a successful `init` itself. Set this if the node must wait for
+    /// something before responding.
     const ANSWERS_INIT: bool = false;
 
-    /// Tells the node its name and the others. This is called once, before anything else. The library answers
-    /// `init` with the result.
+    /// Initializes the handler with the node's name and peers. Called once, before any other message is
+    /// delivered. The library responds to `init` with the result.
     ///
     /// # Errors
-    /// Return an error if the node cannot be what `init` says. Then it still has no name, and waits for
-    /// another `init`.
+    /// Return an error to reject `init`. The node then stays uninitialized and waits for another `init`.
     fn init(&mut self, node: &Node, init: &Message<'_>) -> Result;
 
-    /// Handles a message that is not an answer: a request, or a message from another node that needs no
-    /// answer.
+    /// Handles a request or a one-way message. Responses are not passed to this method.
     ///
-    /// Messages from other nodes may arrive before `init`. They are kept, and passed on after it.
+    /// Messages that arrive before `init` are buffered and delivered after it.
     fn receive(&mut self, message: &Message<'_>);
 
-    /// Is called after all messages that arrived together were passed on. Use it for work that is cheaper in
-    /// batches.
+    /// Called after each batch of messages that arrived together. Use it for work that is cheaper in batches.
     ///
     /// # Errors
-    /// Return an error if the node cannot continue. [`serve`] ends with this error.
+    /// Return an error if the node cannot continue. [`serve`] then returns that error.
     fn end_batch(&mut self) -> Result {
         Ok(())
     }
 
-    /// Is called when stdin has ended. Answers that are given before this returns are still written.
+    /// Called when stdin closes. Responses sent before this method returns are still written.
     fn end(&mut self) {}
 
-    /// Logs something, usually that an invalid line was dropped. By default, it is written to stderr.
+    /// Logs a diagnostic, usually about an invalid line that was dropped. Writes to stderr by default.
     fn notice(&mut self, text: &str) {
         crate::io::stderr::notice(text);
     }
 }
 
-/// Runs a node on two streams, such as stdin and stdout, until `input` ends.
+/// Runs a node on two streams, such as stdin and stdout, until `input` reaches EOF.
 ///
 /// # Errors
-/// Fails if reading or writing fails, or if the handler cannot continue. In this case, a thread may still be
-/// waiting for input.
+/// Fails on an I/O error, or if the handler cannot continue. The reader thread may then still be blocked on
+/// `input`.
 pub fn serve(
     handler: impl Handler + Send + 'static,
     input: impl Read + Send + 'static,
@@ -123,16 +120,16 @@ pub fn serve(
     spawn("stdin", move || reader.run(input))?;
     spawn("stdout", move || {
         let result = outbox.write_all_to(output);
-        // If the reader has already failed, nobody receives this.
+        // Ignore the error if the receiver is already gone.
         let _ = ended.send(Ending::Output(result));
     })?;
-    let mut outcome = Err(Error::new(ErrorCode::Crash, "the thread that reads requests has panicked"));
+    let mut outcome = Err(Error::new(ErrorCode::Crash, "the input thread panicked"));
     for ending in endings {
         match ending {
             Ending::Input(result) => outcome = result,
             Ending::Output(Ok(())) => break,
             Ending::Output(Err(error)) => {
-                outcome = Err(failure("writing replies failed", &error));
+                outcome = Err(failure("cannot write responses", &error));
                 break;
             }
         }
@@ -147,17 +144,17 @@ fn failure(what: &str, error: &io::Error) -> Error {
 
 pub(crate) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result {
     let thread = thread::Builder::new().name(name.to_owned()).spawn(body);
-    thread.map_err(|error| failure("the system gives no more threads", &error))?;
+    thread.map_err(|error| failure("cannot spawn thread", &error))?;
     Ok(())
 }
 
-/// The end of a thread, with its result.
+/// The exit result of the reader or writer thread.
 enum Ending {
     Input(Result),
     Output(io::Result<()>),
 }
 
-/// The thread that reads lines.
+/// The state of the thread that reads input lines.
 struct Reader<H> {
     handler: H,
     node: Option<Node>,
@@ -171,14 +168,14 @@ struct Reader<H> {
 
 impl<H: Handler> Reader<H> {
     fn run(mut self, input: impl Read) {
-        // This also works after a panic. It ends the writer, and so the process.
+        // Close the outbox even on panic, so that the writer thread and then the process exit.
         let _closing = CloseOnDrop(self.outbox.clone());
         let result = self.read_all(input);
         self.schedule.close();
         self.calls.close();
         self.reject_early();
         self.handler.end();
-        // If the writer has already failed, nobody receives this.
+        // The receiver is gone if the writer has already failed.
         let _ = self.ended.send(Ending::Input(result));
     }
 
@@ -187,11 +184,11 @@ impl<H: Handler> Reader<H> {
         let mut skipped = 0;
         loop {
             let is_open = lines.read_lines(|line| self.receive(line));
-            let is_open = is_open.map_err(|error| failure("reading requests failed", &error))?;
+            let is_open = is_open.map_err(|error| failure("cannot read requests", &error))?;
             self.handler.end_batch()?;
             if lines.skipped() > skipped {
                 skipped = lines.skipped();
-                self.handler.notice(&format!("a line of more than {LINE_BYTES_MAX} bytes -> skip it"));
+                self.handler.notice(&format!("skipping line longer than {LINE_BYTES_MAX} bytes"));
             }
             if !is_open {
                 return Ok(());
@@ -205,7 +202,7 @@ impl<H: Handler> Reader<H> {
         }
         let envelope = match Envelope::parse(line) {
             Ok(envelope) => envelope,
-            Err(error) => return self.drop_line(line, &format!("not a message: {error}")),
+            Err(error) => return self.drop_line(line, &format!("malformed message: {error}")),
         };
         if let Some(msg_id) = envelope.in_reply_to {
             let is_error = envelope.kind == "error";
@@ -218,16 +215,16 @@ impl<H: Handler> Reader<H> {
         }
         match &self.node {
             None if self.early.len() + line.len() > EARLY_BYTES_MAX => {
-                self.drop_line(line, "init has not come");
+                self.drop_line(line, "buffer full while waiting for init");
             }
             None => {
                 if self.early.is_empty() {
-                    self.handler.notice("a message is here before init -> keep it until init has come");
+                    self.handler.notice("buffering messages until init arrives");
                 }
                 self.early.extend_from_slice(line);
                 self.early.push(b'\n');
             }
-            Some(node) if node.name() != envelope.dest => self.drop_line(line, "a message for another node"),
+            Some(node) if node.name() != envelope.dest => self.drop_line(line, "addressed to another node"),
             Some(node) => {
                 if envelope.kind == "topology" {
                     node.learn_topology(envelope.body);
@@ -255,10 +252,11 @@ impl<H: Handler> Reader<H> {
         let init: Init = parse(&envelope.kind, envelope.body)?;
         let node = Node::new(init, self.outbox.clone(), self.calls.clone(), self.schedule.clone())?;
         match &self.node {
-            // The network may duplicate messages. The second copy changes nothing.
+            // The network may duplicate messages, so `init` is idempotent.
             Some(known) if (known.name(), known.names()) == (node.name(), node.names()) => Ok(()),
             Some(_) => {
-                let text = "this node was told before that it is another one: start a new process";
+                let text =
+                    "node is already initialized with a different node_id or node_ids; start a new process";
                 Err(Error::new(ErrorCode::MalformedRequest, text))
             }
             None => {
@@ -269,12 +267,12 @@ impl<H: Handler> Reader<H> {
         }
     }
 
-    /// Answers requests that were kept, because `init` has never arrived.
+    /// Rejects the requests that are still buffered because `init` never arrived.
     fn reject_early(&mut self) {
         for line in std::mem::take(&mut self.early).split(|byte| *byte == b'\n') {
             let address = Envelope::parse(line).ok().and_then(|early| early.return_address(&self.outbox));
             if let Some(address) = address {
-                let text = "this node does not know who it is: send init first";
+                let text = "node is not initialized; send init first";
                 address.answer::<()>(&Err(Error::new(ErrorCode::TemporarilyUnavailable, text)));
             }
         }
@@ -284,11 +282,11 @@ impl<H: Handler> Reader<H> {
         const LENGTH: usize = 200;
         let beginning = String::from_utf8_lossy(&line[..line.len().min(LENGTH)]);
         let end = if line.len() > LENGTH { "…" } else { "" };
-        self.handler.notice(&format!("{reason} -> drop the line {beginning}{end}"));
+        self.handler.notice(&format!("dropping line ({reason}): {beginning}{end}"));
     }
 }
 
-/// Closes the queue when its owner ends, even after a panic.
+/// Closes the outbox on drop, including during a panic.
 struct CloseOnDrop(Outbox);
 
 impl Drop for CloseOnDrop {

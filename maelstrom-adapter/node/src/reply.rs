@@ -1,4 +1,4 @@
-//! Answers to requests.
+//! Sends responses to requests.
 
 use std::time::{Duration, Instant};
 
@@ -13,22 +13,21 @@ use crate::{
     },
 };
 
-/// How long Maelstrom's clients wait for an answer. After that they are gone, and Maelstrom reports a message
-/// to them as an error. Clients of the workload `lin-kv` only wait for one second, or for ten times the
-/// latency of the network.
+/// The timeout of Maelstrom's clients. A client that timed out no longer exists, and Maelstrom reports
+/// messages to it as errors. `lin-kv` clients wait only one second, or ten times the network latency.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The address for the answer to a request. It can be stored, and used from any thread.
+/// A handle for responding to a request. It can be stored and used from any thread.
 #[derive(Clone, Debug)]
-#[must_use = "a client waits for the answer"]
+#[must_use = "the sender is waiting for a response"]
 pub struct ReturnAddress {
     outbox: Outbox,
-    /// `{"src":…,"dest":…,"body":`
+    /// The encoded message prefix: `{"src":…,"dest":…,"body":`.
     route: Box<[u8]>,
-    /// The type of the answer: that of the request, followed by `_ok`.
+    /// The response type: the request type followed by `_ok`.
     kind: Box<str>,
     in_reply_to: i64,
-    /// The time after which nobody waits for the answer any more.
+    /// The deadline after which the sender no longer waits for the response.
     end: Option<Instant>,
 }
 
@@ -38,36 +37,32 @@ impl ReturnAddress {
         Self { outbox, route: route.into(), kind, in_reply_to: msg_id, end: None }
     }
 
-    /// Returns the same address for a client, which only waits for a limited time.
-    pub(crate) fn of_client(self) -> Self {
+    /// Applies the default client timeout.
+    pub(crate) fn with_client_timeout(self) -> Self {
         self.with_timeout(CLIENT_TIMEOUT)
     }
 
-    /// Returns the same address for a sender that waits for this time from now. A later answer is not sent.
-    /// By default, clients wait for five seconds, and other nodes without a limit.
+    /// Sets how long from now the sender will wait. A later response is discarded. The default is five
+    /// seconds for clients, and unlimited for other nodes.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { end: Instant::now().checked_add(timeout), ..self }
     }
 
-    /// Sends the answer: an object with the fields that the request asks for, `()` if there are none, or an
-    /// error.
+    /// Sends the response: an object with the response fields, `()` if there are none, or an error.
     ///
-    /// `type` and `in_reply_to` are added, unless the object has them.
+    /// Sets `in_reply_to`, and adds `type` unless the object already has one.
     pub fn answer<T: Serialize>(&self, answer: &Result<T>) {
         if self.end.is_some_and(|end| Instant::now() >= end) {
-            notice(&format!(
-                "an answer of type {} is ready after the client has gone: it is not sent",
-                self.kind
-            ));
+            notice(&format!("dropping {} response because the client timed out", self.kind));
             return;
         }
-        // The line is not written directly to the queue, because the conversion runs code of the node, which
-        // could take a long time.
+        // Serialize outside the queue's lock, because the application's `Serialize` implementation could be
+        // slow.
         let mut line = self.route.to_vec();
         if let Err(error) = self.append(&mut line, answer) {
             let error = Error::from(error);
-            notice(&format!("the answer to a request cannot be sent: {error}"));
-            // An error can always be written.
+            notice(&format!("cannot send response: {error}"));
+            // Serializing an error cannot fail.
             let _ = self.append::<()>(&mut line, &Err(error));
         }
         line.extend_from_slice(b"}\n");
@@ -96,10 +91,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_not_sent_to_a_client_that_has_gone() {
+    fn response_is_dropped_after_client_timeout() {
         let outbox = Outbox::default();
         let address = ReturnAddress::new(outbox.clone(), b"{\"body\":".to_vec(), "read", 7);
-        address.clone().of_client().answer(&Ok(()));
+        address.clone().with_client_timeout().answer(&Ok(()));
         ReturnAddress { end: Some(Instant::now()), ..address }.answer(&Ok(()));
         outbox.close();
         let mut written = Vec::new();

@@ -1,4 +1,4 @@
-//! Requests to other nodes, and their answers.
+//! Tracks requests to other nodes and matches them with responses.
 
 use std::{
     collections::HashMap,
@@ -20,7 +20,7 @@ use crate::{
     sync::lock,
 };
 
-/// The requests that this node waits for.
+/// This node's in-flight requests.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     table: Mutex<Table>,
@@ -30,21 +30,21 @@ pub(crate) struct Calls {
 struct Table {
     last_id: i64,
     waiting: HashMap<i64, Requester>,
-    /// Whether stdin has ended, so that no answer can arrive any more.
+    /// Whether stdin is closed, so that no more responses can arrive.
     is_closed: bool,
 }
 
-/// What waits for an answer.
+/// The party waiting for a response.
 #[derive(Debug)]
 enum Requester {
-    /// The holder of a ticket.
+    /// A caller that holds a [`Ticket`].
     Ticket(Sender<Result<String>>),
-    /// Only the library, which sends the message again until there is an answer.
+    /// The retransmission loop of `Node::deliver`.
     Delivery,
 }
 
 impl Calls {
-    /// Assigns a number to a request.
+    /// Registers a request, and returns its message ID and ticket.
     pub(crate) fn begin<T>(self: &Arc<Self>, to: &str, timeout: Duration) -> (i64, Ticket<T>) {
         let (answer, answers) = mpsc::channel();
         let msg_id = self.insert(Requester::Ticket(answer));
@@ -61,32 +61,32 @@ impl Calls {
         (msg_id, ticket)
     }
 
-    /// Assigns a number to a message that is sent until there is an answer.
+    /// Registers a message that is retransmitted until acknowledged, and returns its ID.
     pub(crate) fn begin_delivery(&self) -> i64 {
         self.insert(Requester::Delivery)
     }
 
-    fn insert(&self, asker: Requester) -> i64 {
+    fn insert(&self, requester: Requester) -> i64 {
         let mut table = lock(&self.table);
         table.last_id += 1;
         let msg_id = table.last_id;
-        table.waiting.insert(msg_id, asker);
+        table.waiting.insert(msg_id, requester);
         if table.is_closed {
             table.give_up();
         }
         msg_id
     }
 
-    /// Handles an answer. It is dropped if nobody waits for it any more.
+    /// Handles a response, or drops it if the request is no longer pending.
     pub(crate) fn end(&self, msg_id: i64, answer: Result<String>) {
         let mut table = lock(&self.table);
-        let asker = table.waiting.remove(&msg_id);
-        match (asker, answer) {
+        let requester = table.waiting.remove(&msg_id);
+        match (requester, answer) {
             (Some(Requester::Delivery), Err(error)) if is_retryable(&error) => {
                 table.waiting.insert(msg_id, Requester::Delivery);
             }
             (Some(Requester::Delivery), Err(error)) => {
-                notice(&format!("a message was refused, and is not sent again: {error}"));
+                notice(&format!("message was rejected and will not be retransmitted: {error}"));
             }
             // The ticket may have been dropped.
             (Some(Requester::Ticket(ticket)), answer) => drop(ticket.send(answer)),
@@ -98,12 +98,12 @@ impl Calls {
         lock(&self.table).waiting.contains_key(&msg_id)
     }
 
-    /// Stops waiting for the answer to this request.
+    /// Stops waiting for the response to this request.
     pub(crate) fn forget(&self, msg_id: i64) {
         lock(&self.table).waiting.remove(&msg_id);
     }
 
-    /// Ends the wait for all open requests and for all later ones, because no more answers will arrive.
+    /// Fails all pending and future requests, because no more responses will arrive.
     pub(crate) fn close(&self) {
         let mut table = lock(&self.table);
         table.is_closed = true;
@@ -113,9 +113,9 @@ impl Calls {
 
 impl Table {
     fn give_up(&mut self) {
-        for (_, asker) in self.waiting.drain() {
-            if let Requester::Ticket(ticket) = asker {
-                let text = "the node's input has ended, so no answer can come";
+        for (_, requester) in self.waiting.drain() {
+            if let Requester::Ticket(ticket) = requester {
+                let text = "input closed before a response arrived";
                 // The ticket may have been dropped.
                 let _ = ticket.send(Err(Error::new(ErrorCode::Crash, text)));
             }
@@ -128,8 +128,8 @@ fn is_retryable(error: &Error) -> bool {
     !error.is_definite() || error.code() == ErrorCode::TemporarilyUnavailable
 }
 
-/// An answer that has not arrived yet.
-#[must_use = "the answer is lost with it"]
+/// A handle to a pending response.
+#[must_use = "dropping the ticket discards the response"]
 pub struct Ticket<T> {
     calls: Arc<Calls>,
     msg_id: i64,
@@ -141,17 +141,17 @@ pub struct Ticket<T> {
 }
 
 impl<T: DeserializeOwned> Ticket<T> {
-    /// Waits for the answer, up to the timeout that was given to [`ask`](crate::Node::ask).
+    /// Waits for the response, up to the timeout passed to [`ask`](crate::Node::ask).
     ///
     /// # Errors
-    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case,
-    /// the other node may have done what it was asked for, or not.
+    /// Returns the remote node's error, or [`ErrorCode::Timeout`]. After a timeout, the request may or may
+    /// not have taken effect.
     pub fn wait(self) -> Result<T> {
         let left = self.end.saturating_duration_since(Instant::now());
         match self.answers.recv_timeout(left) {
             Ok(answer) => read(&answer?),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                let text = format!("{} has not answered within {:?}", self.to, self.timeout);
+                let text = format!("{} did not respond within {:?}", self.to, self.timeout);
                 Err(Error::new(ErrorCode::Timeout, text))
             }
         }
@@ -160,7 +160,7 @@ impl<T: DeserializeOwned> Ticket<T> {
 
 fn read<T: DeserializeOwned>(answer: &str) -> Result<T> {
     match serde_json::from_str(answer) {
-        // `()` means that the answer has no fields, as in the results of handlers.
+        // As in handler results, `()` represents a response without fields.
         Err(_) if size_of::<T>() == 0 => Ok(serde_json::from_str("null")?),
         answer => Ok(answer?),
     }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_may_have_no_time_limit() {
+    fn maximum_timeout_does_not_overflow() {
         let calls = Arc::new(Calls::default());
         let (msg_id, ticket) = calls.begin::<serde_json::Value>("n2", Duration::MAX);
         calls.end(msg_id, Ok("{}".to_owned()));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_that_is_dropped_leaves_nothing_behind() {
+    fn dropping_ticket_removes_pending_request() {
         let calls = Arc::new(Calls::default());
         drop(calls.begin::<()>("n2", Duration::ZERO));
         assert!(lock(&calls.table).waiting.is_empty());

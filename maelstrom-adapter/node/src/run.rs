@@ -1,4 +1,4 @@
-//! Runs a node whose requests have types. Most programs use this.
+//! The high-level interface with typed requests, which most nodes use.
 
 use std::io::{self, Read, Write};
 use std::panic::{self, AssertUnwindSafe};
@@ -15,24 +15,25 @@ use crate::node::Node;
 use crate::raw::{self, Message, ReturnAddress};
 use crate::workers::Workers;
 
-/// How long handlers may continue after stdin has ended.
-const LAST_ANSWERS: Duration = Duration::from_secs(10);
+/// How long handlers may keep running after stdin closes.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a node until stdin ends. `handler` returns the answer to each request. Call this in `main`.
+/// Runs a node until stdin closes. `handler` returns the response to each request. Call this from `main`.
 ///
-/// `Q` is usually an enum with a variant for each `type` of message. The answer is an object with its fields,
-/// or `()` if there are none. `type` and `in_reply_to` are added.
+/// `Q` is usually an enum with one variant per message `type`. The handler returns an object with the
+/// response fields, or `()` if there are none. The library adds `type` and `in_reply_to`.
 ///
-/// - **Several messages are handled at the same time**, each in its own thread, and in no particular order.
-///   So a handler may wait without delaying others.
-/// - If a message does not match `Q`, the answer is [`ErrorCode::NotSupported`] or
-///   [`ErrorCode::MalformedRequest`]. If the handler panics, it is [`ErrorCode::Crash`].
-/// - The library answers `init` and `topology` itself. If `Q` has a variant for one of them, the handler
-///   receives it too. A variant `Init` is the place to start timers. It is handled before all other messages.
-/// - Messages without an answer ([`Node::send`]) are passed to the same handler. Its result is ignored.
+/// - **Messages are handled concurrently**, each on its own thread and in no particular order, so a handler
+///   may block without delaying others.
+/// - A message that does not match `Q` is rejected with [`ErrorCode::NotSupported`] or
+///   [`ErrorCode::MalformedRequest`]. If the handler panics, the response is [`ErrorCode::Crash`].
+/// - The library responds to `init` and `topology` itself. If `Q` has a variant for either, the handler
+///   receives that message too. An `Init` variant is handled before all other messages, so use it to start
+///   timers.
+/// - One-way messages ([`Node::send`]) go to the same handler, but no response is sent.
 ///
 /// # Errors
-/// Fails if stdin or stdout fails, or if the handler returns an error for `Init`.
+/// Fails on an I/O error on stdin or stdout.
 ///
 /// # Example
 ///
@@ -61,10 +62,10 @@ where
     run_on(io::stdin(), io::stdout(), handler)
 }
 
-/// Does the same as [`run`] with any two streams, for tests.
+/// Like [`run`], but with arbitrary streams. Useful for tests.
 ///
 /// # Errors
-/// Fails if a stream fails, or if the handler returns an error for `Init`.
+/// Fails on an I/O error on either stream.
 ///
 /// ```
 /// use maelstrom::{Node, Result};
@@ -92,7 +93,7 @@ where
     raw::serve(Typed { handle: Arc::new(handle), workers: Workers::default() }, input, output)
 }
 
-/// A message that has to be handled.
+/// A message waiting to be handled.
 struct Task {
     node: Node,
     kind: String,
@@ -104,16 +105,21 @@ impl Task {
     fn new(message: &Message<'_>) -> Self {
         let kind = message.kind().to_owned();
         let body = message.body().to_owned();
-        Self { node: message.node.asked_by(message.sender()), kind, body, address: message.return_address() }
+        Self {
+            node: message.node.with_sender(message.sender()),
+            kind,
+            body,
+            address: message.return_address(),
+        }
     }
 
     fn execute<Q: DeserializeOwned, A: Serialize>(self, handler: impl Fn(&Node, Q) -> Result<A>) {
         let answer = parse(&self.kind, &self.body).and_then(|request| {
-            // The panic message is on stderr. The client gets an error at once, so that it does not have to
-            // wait for its timeout.
+            // Turn a panic into an error response, so that the client does not have to time out. The panic
+            // message still goes to stderr.
             let answer = panic::catch_unwind(AssertUnwindSafe(|| handler(&self.node, request)));
             answer.unwrap_or_else(|_| {
-                Err(Error::new(ErrorCode::Crash, "the handler panicked: see the node's log"))
+                Err(Error::new(ErrorCode::Crash, "the handler panicked; see the node's log"))
             })
         });
         let is_of_protocol = self.kind == "init" || self.kind == "topology";
@@ -123,7 +129,9 @@ impl Task {
             }
             (Some(address), answer) => address.answer(&answer),
             (None, Ok(_)) => {}
-            (None, Err(error)) => notice(&format!("a message of {}: {error}", self.node.sender())),
+            (None, Err(error)) => {
+                notice(&format!("cannot handle message from {}: {error}", self.node.sender()))
+            }
         }
     }
 }
@@ -161,6 +169,6 @@ impl<H: Fn(Task) + Send + Sync + 'static> raw::Handler for Typed<H> {
     }
 
     fn end(&mut self) {
-        self.workers.finish(LAST_ANSWERS);
+        self.workers.finish(DRAIN_TIMEOUT);
     }
 }

@@ -1,4 +1,4 @@
-//! Does things later, in a separate thread.
+//! Runs delayed jobs on a timer thread.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +13,13 @@ use crate::{
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Returns the time `wait` after `from`, or a century after it if that is sooner. An `Instant` cannot express
-/// `Duration::MAX` from now.
+/// Returns `from + wait`, with `wait` capped at a century, because adding `Duration::MAX` would overflow an
+/// `Instant`.
 pub(crate) fn later(from: Instant, wait: Duration) -> Instant {
     from + wait.min(Duration::from_secs(100 * 365 * 24 * 3600))
 }
 
-/// Jobs with the times at which they are due. They must be short, because they run one after another. Clones
-/// share the same jobs.
+/// A queue of delayed jobs. Jobs run sequentially, so they must be short. Clones share the same queue.
 #[derive(Clone, Default)]
 pub(crate) struct Scheduler {
     shared: Arc<Shared>,
@@ -29,13 +28,13 @@ pub(crate) struct Scheduler {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Signals that there is a new job, or that the schedule was closed.
-    news: Condvar,
+    /// Signaled when a job is added or the scheduler is closed.
+    wakeup: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// The jobs, ordered by time. The number distinguishes jobs with the same time.
+    /// The jobs, ordered by due time, with a sequence number as a tiebreaker.
     jobs: BTreeMap<(Instant, u64), Job>,
     last_number: u64,
     has_thread: bool,
@@ -43,7 +42,7 @@ struct State {
 }
 
 impl Scheduler {
-    /// Runs `job` at that time, or immediately afterwards.
+    /// Runs `job` as soon as possible at or after `due`.
     pub(crate) fn at(&self, due: Instant, job: impl FnOnce() + Send + 'static) {
         let mut state = lock(&self.shared.state);
         if state.is_closed {
@@ -52,15 +51,16 @@ impl Scheduler {
         state.last_number += 1;
         let number = state.last_number;
         state.jobs.insert((due, number), Box::new(job));
-        let is_first = !std::mem::replace(&mut state.has_thread, true);
+        let is_first = !state.has_thread;
+        state.has_thread = true;
         drop(state);
-        self.shared.news.notify_one();
+        self.shared.wakeup.notify_one();
         if is_first {
             let schedule = self.clone();
             if let Err(error) = spawn("timers", move || schedule.work()) {
-                // The next job tries to start the thread again.
+                // Retry spawning the thread when the next job is scheduled.
                 lock(&self.shared.state).has_thread = false;
-                notice(&format!("timers stand still: {error}"));
+                notice(&format!("timers are not running: {error}"));
             }
         }
     }
@@ -78,9 +78,9 @@ impl Scheduler {
                 }
                 Some(entry) => {
                     let left = entry.key().0 - now;
-                    state = wait_for(&self.shared.news, state, left);
+                    state = wait_for(&self.shared.wakeup, state, left);
                 }
-                None => state = wait(&self.shared.news, state),
+                None => state = wait(&self.shared.wakeup, state),
             }
         }
     }
@@ -91,9 +91,9 @@ impl Scheduler {
         state.is_closed = true;
         let jobs = std::mem::take(&mut state.jobs);
         drop(state);
-        // The jobs are dropped without the lock, because their values may need it when they are dropped.
+        // Drop the jobs outside the lock, because their destructors may acquire it.
         drop(jobs);
-        self.shared.news.notify_all();
+        self.shared.wakeup.notify_all();
     }
 }
 

@@ -1,4 +1,4 @@
-//! The services that Maelstrom offers to nodes.
+//! Clients for Maelstrom's built-in services.
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +12,15 @@ use crate::{
     scheduler::later,
 };
 
-/// The default timeout for a service. A client of the workload `lin-kv` waits for one second, so the handler
-/// still has time to answer.
+/// The default timeout for service calls. `lin-kv` clients wait one second, so this leaves the handler time
+/// to respond.
 const TIMEOUT: Duration = Duration::from_millis(800);
 
-/// One of Maelstrom's key-value stores. Keys and values can be anything that can be written as JSON.
+/// A client for one of Maelstrom's key-value stores. Keys and values can be any type that serializes to JSON.
 ///
 /// # Errors
-/// All methods return the error of the service. After 800 ms, they return [`ErrorCode::Timeout`]. In this
-/// case, a write may take effect or not.
+/// All methods propagate the service's errors, and return [`ErrorCode::Timeout`] after 800 ms by default. A
+/// write that times out may or may not take effect.
 #[derive(Clone, Debug)]
 pub struct KeyValueStore {
     node: Node,
@@ -29,23 +29,21 @@ pub struct KeyValueStore {
 }
 
 impl Node {
-    /// Returns the store `lin-kv`, which is linearizable: every node sees the latest value.
+    /// Returns the linearizable `lin-kv` store, in which every node sees the latest value.
     #[must_use]
     pub fn lin_kv(&self) -> KeyValueStore {
         self.store("lin-kv")
     }
 
-    /// Returns the store `seq-kv`, which is sequentially consistent: all nodes see the same changes in the
-    /// same order, but **some see them later**. A read may return an old value long after another node has
-    /// written a new one.
+    /// Returns the sequentially consistent `seq-kv` store. All nodes see the same writes in the same order,
+    /// but **reads may be stale**, even long after another node's write.
     #[must_use]
     pub fn seq_kv(&self) -> KeyValueStore {
         self.store("seq-kv")
     }
 
-    /// Returns the store `lww-kv`, in which the last writer wins. It has several copies that exchange their
-    /// changes from time to time. If there are two concurrent writes, one of them is lost. A read may return
-    /// an old value after a newer one.
+    /// Returns the last-writer-wins `lww-kv` store, whose replicas exchange updates periodically. One of two
+    /// concurrent writes is lost, and a read may return an older value than a previous read did.
     #[must_use]
     pub fn lww_kv(&self) -> KeyValueStore {
         self.store("lww-kv")
@@ -55,8 +53,8 @@ impl Node {
         KeyValueStore { node: self.clone(), service, timeout: TIMEOUT }
     }
 
-    /// Returns a number from the timestamp oracle `lin-tso`. It is larger than all numbers that were returned
-    /// before to any node.
+    /// Returns a timestamp from the `lin-tso` oracle, greater than all timestamps previously returned to any
+    /// node.
     ///
     /// # Errors
     /// Returns [`ErrorCode::Timeout`] after 800 ms.
@@ -95,7 +93,7 @@ struct Found<T> {
 }
 
 impl KeyValueStore {
-    /// Returns the same store with another timeout.
+    /// Sets the timeout for requests to the store.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -115,24 +113,22 @@ impl KeyValueStore {
         self.call(Request::<_, (), _>::Write { key, value })
     }
 
-    /// Sets the value of a key to `to` if it is `from`. Otherwise, it returns
-    /// [`ErrorCode::PreconditionFailed`] or [`ErrorCode::KeyDoesNotExist`].
+    /// Sets a key's value to `to` if it equals `from`. Otherwise, returns [`ErrorCode::PreconditionFailed`]
+    /// or [`ErrorCode::KeyDoesNotExist`].
     pub fn cas(&self, key: impl Serialize, from: impl Serialize, to: impl Serialize) -> Result {
         self.call(Request::Cas { key, from, to, create_if_not_exists: false })
     }
 
-    /// Does the same as [`cas`](Self::cas), but also creates the key if it does not exist. `lww-kv` does not
-    /// support this.
+    /// Like [`cas`](Self::cas), but creates the key if it does not exist. Not supported by `lww-kv`.
     pub fn cas_or_create(&self, key: impl Serialize, from: impl Serialize, to: impl Serialize) -> Result {
         self.call(Request::Cas { key, from, to, create_if_not_exists: true })
     }
 
-    /// Replaces the value of a key by the result of `change`, and returns the new value. No concurrent write
-    /// is lost: if there is one, `change` is called again with the new value. If the key does not exist, it
-    /// is created, except in `lww-kv`.
+    /// Replaces a key's value with the result of `change`, and returns the new value. If a concurrent write
+    /// intervenes, `change` is retried with the latest value, so no update is lost. A missing key is created,
+    /// except in `lww-kv`.
     ///
-    /// If other nodes change the value again and again, this returns [`ErrorCode::TxnConflict`] and changes
-    /// nothing.
+    /// If conflicts persist until the timeout, returns [`ErrorCode::TxnConflict`] without changing the value.
     ///
     /// ```
     /// # fn example(node: &maelstrom::Node) -> maelstrom::Result {
@@ -154,7 +150,10 @@ impl KeyValueStore {
                 Err(error) if error.code() != ErrorCode::PreconditionFailed => return Err(error),
                 Err(_) if Instant::now() < end => {}
                 Err(_) => {
-                    return Err(Error::new(ErrorCode::TxnConflict, "others always changed the value first"));
+                    return Err(Error::new(
+                        ErrorCode::TxnConflict,
+                        "too many conflicting concurrent updates",
+                    ));
                 }
             }
         }

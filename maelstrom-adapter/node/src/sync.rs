@@ -1,4 +1,5 @@
-//! Locks that ignore poisoning. A panic does no harm here, because the protected data is always consistent.
+//! Lock helpers that ignore poisoning. This is safe because the protected data stays consistent even after a
+//! panic.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,15 +8,15 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn wait<'a, T>(news: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
-    news.wait(guard).unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn wait<'a, T>(wakeup: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
+    wakeup.wait(guard).unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does the same as [`wait`], but not longer than `timeout`.
+/// Like [`wait`], but with a timeout.
 pub(crate) fn wait_for<'a, T>(
-    news: &Condvar,
+    wakeup: &Condvar,
     guard: MutexGuard<'a, T>,
     timeout: Duration,
 ) -> MutexGuard<'a, T> {
-    news.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner).0
+    wakeup.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner).0
 }

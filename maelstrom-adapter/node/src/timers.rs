@@ -1,4 +1,4 @@
-//! Timers: messages that a node sends to itself later.
+//! Timers, implemented as delayed messages from a node to itself.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use crate::io::stderr::notice;
 use crate::{node::Node, scheduler::later};
 
 impl Node {
-    /// Passes a message from this node to its own handler, again and again.
+    /// Periodically delivers a message to this node's own handler.
     ///
-    /// The first one comes after `interval`. The next one is not sent before the handler has finished the
-    /// last one. Start timers when `init` arrives:
+    /// The timer first fires after `interval`, and does not fire again until the handler has returned. Start
+    /// timers when `init` arrives:
     ///
     /// ```
     /// use std::time::Duration;
@@ -43,7 +43,7 @@ impl Node {
         }
     }
 
-    /// Passes a message from this node to its own handler once, see [`every`](Self::every).
+    /// Delivers a message to this node's own handler once, after `delay`. See [`every`](Self::every).
     pub fn after(&self, delay: Duration, message: impl Serialize) {
         if let Some(body) = self.body_to_itself(&message) {
             let node = self.clone();
@@ -53,7 +53,7 @@ impl Node {
 
     fn body_to_itself(&self, message: &impl Serialize) -> Option<String> {
         let body = self.body(message);
-        body.inspect_err(|error| notice(&format!("a timer has no message: {error}"))).ok()
+        body.inspect_err(|error| notice(&format!("cannot start timer: {error}"))).ok()
     }
 }
 

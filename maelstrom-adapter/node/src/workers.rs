@@ -1,5 +1,4 @@
-//! The threads that handle messages. There are enough of them that a message does not have to wait for
-//! another one.
+//! The thread pool for handlers. It grows on demand, so that one message does not block another.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, mpsc};
@@ -10,12 +9,12 @@ use crate::{
     sync::{lock, wait, wait_for},
 };
 
-/// The maximum number of messages that are handled at the same time. Further ones have to wait.
+/// The maximum number of messages handled concurrently. Further messages are queued.
 const THREADS_MAX: usize = 1000;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Threads that run jobs. Clones share the same threads.
+/// A thread pool. Clones share the same threads.
 #[derive(Clone, Default)]
 pub(crate) struct Workers {
     shared: Arc<Shared>,
@@ -24,10 +23,10 @@ pub(crate) struct Workers {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Signals that there is a job.
+    /// Signaled when a job is queued.
     work: Condvar,
-    /// Signals that all threads are idle.
-    rest: Condvar,
+    /// Signaled when a thread becomes idle.
+    idle: Condvar,
 }
 
 #[derive(Default)]
@@ -35,12 +34,12 @@ struct State {
     jobs: VecDeque<Job>,
     threads: usize,
     idle: usize,
-    /// The jobs that wait until the first one is finished, while it is running.
+    /// The jobs held back until the initial job completes. `None` unless that job is running.
     held: Option<Vec<Job>>,
 }
 
 impl Workers {
-    /// Runs `job` in a thread. It begins at once, unless there are very many jobs.
+    /// Runs `job` on a pool thread. The job starts immediately unless the thread limit is reached.
     pub(crate) fn push(&self, job: impl FnOnce() + Send + 'static) {
         self.push_boxed(Box::new(job));
     }
@@ -60,18 +59,18 @@ impl Workers {
             drop(state);
             let workers = self.clone();
             if spawn("handler", move || workers.work()).is_err() {
-                // The job waits for one of the other threads.
+                // The job stays queued until an existing thread is free.
                 lock(&self.shared.state).threads -= 1;
             }
         }
     }
 
-    /// Runs `job` in a thread, and lets all later jobs wait until it is finished.
+    /// Runs `job` on a pool thread, and holds back all later jobs until it completes.
     pub(crate) fn begin_with(&self, job: impl FnOnce() + Send + 'static) {
         let workers = self.clone();
         let (begin, begun) = mpsc::channel();
         self.push(move || {
-            // This waits until later jobs are really held back.
+            // Wait until the caller has set `held`, or the held jobs would never be released.
             let _ = begun.recv();
             job();
             let held = lock(&workers.shared.state).held.take();
@@ -92,14 +91,14 @@ impl Workers {
                 state = lock(&self.shared.state);
             } else {
                 state.idle += 1;
-                self.shared.rest.notify_all();
+                self.shared.idle.notify_all();
                 state = wait(&self.shared.work, state);
                 state.idle -= 1;
             }
         }
     }
 
-    /// Waits until all jobs are finished, but not longer than `timeout`.
+    /// Waits up to `timeout` for all jobs to complete.
     pub(crate) fn finish(&self, timeout: Duration) {
         let end = Instant::now() + timeout;
         let mut state = lock(&self.shared.state);
@@ -108,7 +107,7 @@ impl Workers {
             if left.is_zero() {
                 return;
             }
-            state = wait_for(&self.shared.rest, state, left);
+            state = wait_for(&self.shared.idle, state, left);
         }
     }
 }

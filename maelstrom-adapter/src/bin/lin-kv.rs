@@ -1,13 +1,12 @@
-//! Maelstrom's workload `lin-kv`: a linearizable key-value store.
+//! Maelstrom's `lin-kv` workload: a linearizable key-value store.
 //!
-//! Linearizable means that every client sees the latest value, no matter which node it asks. A single node
-//! cannot guarantee this alone, because another node may have accepted a newer write. So the nodes first
-//! agree on one order of all requests, with the consensus protocol Raft, and then each of them executes the
-//! same requests in the same order. A majority of the nodes is enough for that. Nodes without a majority
-//! wait, and give no answer rather than an old one.
+//! Linearizability means that every client sees the latest value, whichever node it contacts. A node cannot
+//! guarantee this on its own, because another node may have accepted a newer write. The nodes therefore use
+//! the Raft consensus protocol to agree on a total order of requests, and each executes them in that order.
+//! This requires only a majority. A node that cannot reach a majority waits rather than return a stale value.
 //!
-//! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks
-//! a majority whether its state is current.
+//! Reads bypass the Raft log and are served by `query`. The node only confirms with a majority that its state
+//! is up to date.
 //!
 //! `cargo workbench test -w lin-kv --concurrency 2n --rate 100 --time-limit 30 --nemesis partition`
 
@@ -46,7 +45,7 @@ struct Store {
 
 impl Store {
     fn read(&self, key: &Value) -> Result<&Value> {
-        let missing = || Error::new(ErrorCode::KeyDoesNotExist, format!("there is no key {key}"));
+        let missing = || Error::new(ErrorCode::KeyDoesNotExist, format!("key {key} does not exist"));
         self.values.get(key).ok_or_else(missing)
     }
 }
@@ -65,7 +64,7 @@ impl Replicated for Store {
             Command::Cas { key, from, to, create_if_not_exists } => {
                 match self.read(&key) {
                     Ok(value) if *value != from => {
-                        let text = format!("the key {key} has the value {value}, not {from}");
+                        let text = format!("expected {from} for key {key}, found {value}");
                         return Err(Error::new(ErrorCode::PreconditionFailed, text));
                     }
                     Err(missing) if !create_if_not_exists => return Err(missing),

@@ -1,4 +1,4 @@
-//! Simulates nodes that send questions to each other, while some of the links are cut.
+//! Simulates nodes that exchange requests while some links are down.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_millis(250);
-/// The time between two questions.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The interval between requests.
+const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The messages that were necessary for an answer.
+/// The outcome of one request, and the number of messages that it took.
 #[derive(Default)]
 struct Exchange {
     is_answered: bool,
@@ -30,16 +30,17 @@ impl Cluster {
         Self { nodes, cut: cut.iter().copied().collect(), now: Duration::ZERO }
     }
 
-    /// Sends a message, including relay paths if the sender wants them. Returns how many copies arrive.
-    fn send(&mut self, from: usize, to: usize, is_question: bool, messages: &mut usize) -> usize {
-        let Route { through, heard_through } = self.nodes[from].on_send(to, is_question, self.now);
+    /// Sends a message directly and through any relays that the sender chooses. Returns how many copies
+    /// arrive.
+    fn send(&mut self, from: usize, to: usize, expects_response: bool, messages: &mut usize) -> usize {
+        let Route { through, heard_through } = self.nodes[from].on_send(to, expects_response, self.now);
         let mut arrivals = Vec::new();
         *messages += 1;
         if !self.cut.contains(&(from, to)) {
             arrivals.push(None);
         }
         for node in through {
-            assert!(node != from && node != to, "{node} cannot pass on what {from} says to {to}");
+            assert!(node != from && node != to, "{node} cannot relay messages from {from} to {to}");
             *messages += 1;
             if !self.cut.contains(&(from, node)) {
                 *messages += 1;
@@ -54,7 +55,7 @@ impl Cluster {
         arrivals.len()
     }
 
-    /// Sends a question from one node to another, which answers every copy that arrives.
+    /// Sends a request to a node, which responds to every copy that arrives.
     fn ask(&mut self, from: usize, to: usize) -> Exchange {
         let mut exchange = Exchange::default();
         for _ in 0..self.send(from, to, true, &mut exchange.messages) {
@@ -63,11 +64,12 @@ impl Cluster {
         exchange
     }
 
-    /// Lets a leader send questions to all others, again and again.
+    /// Runs `rounds` rounds of requests from `leader` to all other nodes, and returns the last round's
+    /// exchanges.
     fn lead(&mut self, leader: usize, rounds: usize) -> Vec<Exchange> {
         let mut last = Vec::new();
         for _ in 0..rounds {
-            self.now += PAUSE;
+            self.now += INTERVAL;
             let others = (0..self.nodes.len()).filter(|node| *node != leader);
             last = others.collect::<Vec<_>>().into_iter().map(|node| self.ask(leader, node)).collect();
         }
@@ -82,7 +84,7 @@ impl Cluster {
 
 proptest! {
     #[test]
-    fn nodes_with_a_common_neighbour_communicate_despite_cut_links(
+    fn common_neighbor_relays_around_cut_links(
         count in 3_usize..8,
         cut in prop::collection::vec((0_usize..8, 0_usize..8), 0..30),
     ) {
@@ -95,12 +97,12 @@ proptest! {
         cluster.cut.clear();
         cluster.lead(0, 12);
         let healed = cluster.lead(0, 1);
-        prop_assert!(healed.iter().all(|exchange| exchange.messages == 2), "detours go on after all links work again");
+        prop_assert!(healed.iter().all(|exchange| exchange.messages == 2), "relaying continues after all links recovered");
     }
 }
 
 #[test]
-fn while_all_links_work_messages_go_straight_and_nothing_is_added() {
+fn healthy_links_use_no_relays() {
     let mut cluster = Cluster::new(5, &[]);
     for _ in 0..50 {
         assert!(cluster.lead(2, 1).iter().all(|exchange| exchange.messages == 2));
@@ -109,22 +111,22 @@ fn while_all_links_work_messages_go_straight_and_nothing_is_added() {
 }
 
 #[test]
-fn slow_link_is_not_taken_for_a_cut_one_once_answers_arrive() {
+fn slow_link_stops_relaying_once_responses_arrive() {
     let mut relay = Relay::new(0, 5, TIMEOUT);
     let round_trip = 2 * TIMEOUT;
     assert_eq!(relay.on_send(1, true, Duration::ZERO), Route::default());
     assert_eq!(relay.on_send(1, true, TIMEOUT).through, [2, 3, 4]);
     for round in 0..20 {
-        let now = round_trip + round * PAUSE;
+        let now = round_trip + round * INTERVAL;
         relay.on_receive(1, None, None, now);
-        // Relayed copies of earlier answers must not keep the relay path in use.
+        // Relayed copies of earlier responses must not keep the relay path in use.
         relay.on_receive(1, Some(2), None, now);
         assert_eq!(relay.on_send(1, true, now), Route::default());
     }
 }
 
 #[test]
-fn one_node_is_enough_to_pass_messages_on() {
+fn relaying_settles_on_one_node() {
     let mut cluster = Cluster::new(5, &[(0, 1), (1, 0)]);
     cluster.lead(0, 10);
     let exchange = &cluster.lead(0, 1)[0];
@@ -144,14 +146,14 @@ fn relay_attempts_to_a_dead_node_back_off() {
     for _ in 0..10 {
         all += messages(cluster.lead(1, 1));
     }
-    // There are ten questions to the node that is down, one of them on relay paths. The other nodes get ten
-    // questions each, and answer them.
+    // The dead node is sent ten requests, one of which is also relayed. Each other node receives and responds
+    // to ten requests.
     assert_eq!(all, 10 + 3 * 2 + 10 * 3 * 2);
 }
 
 #[test]
-fn the_only_working_relay_is_found_in_a_large_cluster() {
-    // Only the last node is connected to both.
+fn sole_working_relay_is_found_in_large_cluster() {
+    // Node 0 can only send through the last node.
     let links: Vec<_> = (1..24).map(|node| (0, node)).collect();
     let mut cluster = Cluster::new(25, &links);
     let is_answered =

@@ -1,4 +1,4 @@
-//! Tests what nodes send to each other, and what they accept.
+//! Tests the encoding and validation of peer messages.
 
 use quorate_node::consensus::{Bytes, LogIndex, Membership, Proposal, Snapshot, SnapshotData, Term};
 
@@ -19,7 +19,7 @@ fn heartbeat(from: u64, to: u64) -> Envelope {
     Envelope { from: NodeId(from), to: NodeId(to), term: Term(3), message }
 }
 
-/// Returns the line that the node `a` writes to send this.
+/// Returns the line that node `a` writes to send `envelope`.
 fn line_of(envelope: &Envelope) -> String {
     let logger = Logger::root(slog::Discard, slog::o!());
     let mut transport = PeerTransport::new(links("a"), Outbox::default(), logger);
@@ -27,7 +27,7 @@ fn line_of(envelope: &Envelope) -> String {
     String::from_utf8(transport.lines).unwrap()
 }
 
-/// Returns how the node `own` handles a line from `sender`.
+/// Delivers a line from `sender` to node `own`, and returns the result.
 fn receive(line: &str, own: &str, sender: &str) -> Result<Arrival, String> {
     let (_, body) = line.split_once("\"body\":").unwrap();
     let body = body.trim_end().strip_suffix('}').unwrap();
@@ -35,7 +35,7 @@ fn receive(line: &str, own: &str, sender: &str) -> Result<Arrival, String> {
 }
 
 #[test]
-fn a_message_arrives_as_it_was_sent() {
+fn message_round_trips() {
     let line = line_of(&heartbeat(1, 2));
     let beginning = r#"{"src":"a","dest":"b\"","body":{"type":"heartbeat","term":3,"committed":7,"raft":""#;
     assert!(line.starts_with(beginning), "{line}");
@@ -44,7 +44,7 @@ fn a_message_arrives_as_it_was_sent() {
 }
 
 #[test]
-fn a_diagram_shows_what_a_message_says() {
+fn body_includes_summary_fields() {
     let said = |message: Message| {
         let line = line_of(&Envelope { message, ..heartbeat(1, 3) });
         let (_, said) = line.split_once("\"term\":3,").unwrap();
@@ -81,27 +81,30 @@ fn undecodable_message_is_an_error() {
 fn message_with_a_wrong_sender_or_receiver_is_an_error() {
     let line = line_of(&heartbeat(1, 3));
     assert_eq!(receive(&line, "c", "a"), Ok(Arrival::ForThisNode(heartbeat(1, 3))));
-    let stranger = |name: &str| Err(PeerError::Stranger { from: name.into() }.to_string());
-    assert_eq!(receive(&line, "c", "b\""), stranger("b\""));
-    assert_eq!(receive(&line, "c", "nobody"), stranger("nobody"));
+    let wrong_sender = |name: &str| Err(PeerError::WrongSender { from: name.into() }.to_string());
+    assert_eq!(receive(&line, "c", "b\""), wrong_sender("b\""));
+    assert_eq!(receive(&line, "c", "nobody"), wrong_sender("nobody"));
     assert_eq!(receive(&line, "b\"", "a"), Err(PeerError::Misdirected { to: "b\"".into() }.to_string()));
 }
 
 #[test]
-fn a_message_is_passed_on_once_and_keeps_its_sender() {
+fn message_is_relayed_once_with_original_sender() {
     let with = |line: &str, field: &str| line.replace(r#""raft":"#, &format!(r#"{field},"raft":"#));
     let line = with(&line_of(&heartbeat(1, 3)), r#""for":"c","heard_through":["b\""]"#);
-    let Ok(Arrival::ToPassOn(passed_on)) = receive(&line, "b\"", "a") else { panic!("{line}") };
-    let passed_on = String::from_utf8(passed_on).unwrap();
-    assert!(passed_on.starts_with(r#"{"src":"b\"","dest":"c""#), "{passed_on}");
-    assert!(passed_on.contains(r#""from":"a","heard_through":["b\""]"#), "{passed_on}");
-    assert_eq!(receive(&passed_on, "c", "b\""), Ok(Arrival::ForThisNode(heartbeat(1, 3))));
+    let Ok(Arrival::ToRelay(relayed)) = receive(&line, "b\"", "a") else { panic!("{line}") };
+    let relayed = String::from_utf8(relayed).unwrap();
+    assert!(relayed.starts_with(r#"{"src":"b\"","dest":"c""#), "{relayed}");
+    assert!(relayed.contains(r#""from":"a","heard_through":["b\""]"#), "{relayed}");
+    assert_eq!(receive(&relayed, "c", "b\""), Ok(Arrival::ForThisNode(heartbeat(1, 3))));
 
-    let again = with(&passed_on, r#""for":"c""#);
-    assert_eq!(receive(&again, "b\"", "c"), Err(PeerError::PassedOnTwice.to_string()));
-    let false_name = passed_on.replace(r#""from":"a""#, r#""from":"b\"""#);
-    assert_eq!(receive(&false_name, "c", "a"), Err(PeerError::Stranger { from: "b\"".into() }.to_string()));
-    assert!(receive(&passed_on, "a", "b\"").is_err(), "a node's own message comes back to it");
+    let again = with(&relayed, r#""for":"c""#);
+    assert_eq!(receive(&again, "b\"", "c"), Err(PeerError::RelayedTwice.to_string()));
+    let false_name = relayed.replace(r#""from":"a""#, r#""from":"b\"""#);
+    assert_eq!(
+        receive(&false_name, "c", "a"),
+        Err(PeerError::WrongSender { from: "b\"".into() }.to_string())
+    );
+    assert!(receive(&relayed, "a", "b\"").is_err(), "a node must reject its own message");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests what every replicated node does, with a state of the test in this process.
+//! Tests the behavior common to all replicated nodes, using an in-process counter state machine.
 
 use std::{
     io::{BufRead as _, BufReader, PipeWriter, Write as _, pipe},
@@ -13,7 +13,7 @@ use maelstrom_adapter::{NodeOptions, Replicated};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// If an answer takes longer than this, it will never arrive.
+/// How long to wait for a response before failing the test.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
@@ -22,11 +22,11 @@ enum Command {
     Add {
         delta: i64,
     },
-    /// Panics if the divisor is zero, after it has changed the counter.
+    /// Modifies the state, and then panics if the divisor is zero.
     DivideBy {
         divisor: i64,
     },
-    /// Takes longer than the clients of `lin-kv` wait. Those of all other workloads still wait.
+    /// Takes longer than the `lin-kv` client timeout, but less than the other workloads' timeout.
     Sleep {},
 }
 
@@ -96,7 +96,7 @@ impl Node {
         Self { input, output, thread }
     }
 
-    /// Makes this the node `n1` of a cluster with these members.
+    /// Initializes the node as `n1` in a cluster with the given members.
     fn init(&mut self, names: &[&str]) {
         let init = json!({ "type": "init", "node_id": "n1", "node_ids": names });
         assert_eq!(self.call(&init), json!({ "type": "init_ok" }));
@@ -127,7 +127,7 @@ impl Node {
         self.message_for("c1")["body"].take()
     }
 
-    /// Returns the body of the answer, without `in_reply_to`. Repeats the request while there is no leader.
+    /// Sends a request and returns the response body without `in_reply_to`. Retries while there is no leader.
     fn call(&mut self, body: &Value) -> Value {
         loop {
             self.ask(1, body);
@@ -139,7 +139,7 @@ impl Node {
         }
     }
 
-    /// Ends the input, and returns the messages that the test has not read.
+    /// Closes the input, and returns any unread messages.
     fn end(self) -> Vec<Value> {
         drop(self.input);
         self.thread.join().unwrap().unwrap();
@@ -148,7 +148,7 @@ impl Node {
 }
 
 #[test]
-fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
+fn custom_state_machine_survives_panicking_request() {
     let mut node = Node::start(&["--client-timeout-ms", "30000"]);
     node.init(&["n1"]);
     assert_eq!(node.call(&json!({ "type": "add", "delta": 7 })), json!({ "type": "add_ok" }));
@@ -156,7 +156,7 @@ fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
     assert_eq!(node.call(&json!({ "type": "divide_by", "divisor": 2 })), json!({ "type": "divide_by_ok" }));
     let error = json!({ "type": "error", "code": 14, "text": "nothing to add" });
     assert_eq!(node.call(&json!({ "type": "add", "delta": 0 })), error);
-    // The clients of the workload `broadcast` send it to every node.
+    // The `broadcast` workload sends `topology` to every node.
     assert_eq!(node.call(&json!({ "type": "topology", "topology": {} })), json!({ "type": "topology_ok" }));
     let read = json!({ "type": "read_ok", "value": 3, "changes": 3 });
     assert_eq!(node.call(&json!({ "type": "read" })), read);
@@ -184,7 +184,7 @@ fn slow_command_on_a_single_node_succeeds() {
 }
 
 #[test]
-fn answer_behind_a_slow_command_is_not_discarded() {
+fn response_after_slow_command_is_not_discarded() {
     let mut node = Node::start(&[]);
     node.init(&["n1"]);
     node.call(&json!({ "type": "add", "delta": 1 }));
@@ -196,7 +196,7 @@ fn answer_behind_a_slow_command_is_not_discarded() {
 }
 
 #[test]
-fn answer_is_not_sent_after_the_client_timeout() {
+fn response_is_not_sent_after_client_timeout() {
     let mut node = Node::start(&["--client-timeout-ms", "0"]);
     node.init(&["n1"]);
     node.ask(2, &json!({ "type": "add", "delta": 1 }));
@@ -204,7 +204,7 @@ fn answer_is_not_sent_after_the_client_timeout() {
 }
 
 #[test]
-fn node_that_is_cut_off_after_one_message_rejects_reads_as_soon_as_commands() {
+fn isolated_node_rejects_reads_and_commands_after_same_timeout() {
     let names = ["n1", "n2", "n3"];
     let mut peer = Node::start(&[]);
     let init = json!({ "type": "init", "msg_id": 1, "node_id": "n2", "node_ids": names });
@@ -214,7 +214,7 @@ fn node_that_is_cut_off_after_one_message_rejects_reads_as_soon_as_commands() {
     node.send(&peer.message_for("n1"));
     peer.end();
 
-    // All wait equally long, so they are refused in their order.
+    // Both requests have the same timeout, so they are rejected in order.
     let bodies = [json!({ "type": "read" }), json!({ "type": "add", "delta": 1 })];
     for (id, body) in (2..).zip(&bodies) {
         node.ask(id, body);
@@ -228,7 +228,7 @@ fn node_that_is_cut_off_after_one_message_rejects_reads_as_soon_as_commands() {
 }
 
 #[test]
-fn flags_that_contradict_each_other_are_rejected_at_once() {
+fn conflicting_flags_are_rejected_at_startup() {
     let options = CommandLine::parse_from(["counter", "--heartbeat-ticks", "99"]).options;
     let error = maelstrom_adapter::run_on(Counter::default(), options, std::io::empty(), std::io::sink());
     assert_eq!(error.unwrap_err().code(), ErrorCode::MalformedRequest);

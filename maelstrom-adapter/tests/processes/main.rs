@@ -1,9 +1,9 @@
 //! Tests nodes that run as separate processes.
 //!
-//! Most of these tests wait for time to pass or for another process. They are in one program, so that they
-//! wait at the same time.
+//! Most of these tests wait on timers or other processes. They share one test binary so that they run
+//! concurrently.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
+#![expect(clippy::unwrap_used, reason = "a test should fail if it cannot start a process")]
 
 mod counter;
 mod lin_kv;

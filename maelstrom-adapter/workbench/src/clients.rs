@@ -1,5 +1,5 @@
-//! The clients. Each has at most one open request. If the outcome of a request stays unknown, a new client
-//! replaces the old one.
+//! Simulated clients, each with at most one request in flight. A client is replaced when a request's outcome
+//! is unknown.
 
 use std::{
     collections::VecDeque,
@@ -11,13 +11,13 @@ use rand_pcg::Pcg64Mcg;
 
 use crate::network::wire::INIT_CLIENT;
 
-/// A request that was sent and not answered yet.
+/// An in-flight request.
 #[derive(Debug)]
 pub(crate) struct Outstanding<T> {
     pub(crate) row: usize,
     pub(crate) client: u32,
     pub(crate) sent: Instant,
-    /// What the caller wants to remember about it.
+    /// Caller-defined data attached to the request.
     pub(crate) what: T,
 }
 
@@ -28,11 +28,11 @@ pub(crate) struct Clients<T> {
     timeout: Duration,
     node_count: usize,
     rows: Vec<Row<T>>,
-    /// Rows without an open request, except for those whose node was killed.
+    /// Rows with no request in flight, excluding those whose node is down.
     idle: Vec<usize>,
-    /// The names of all clients so far, by their numbers.
+    /// Every client created so far, indexed by client number.
     names: Vec<Name>,
-    /// When requests time out, in the order of sending.
+    /// Request deadlines, in send order.
     timeouts: VecDeque<(Instant, u32, u64)>,
 }
 
@@ -46,13 +46,13 @@ struct Name {
     last_msg_id: u64,
 }
 
-/// How a reply was matched with a request.
+/// The result of matching a reply to a request.
 pub(crate) enum Matched<T> {
-    /// It is the answer to an open request.
+    /// The reply matches an in-flight request.
     Answer(Outstanding<T>),
-    /// It answers a request that has timed out, or was answered already.
+    /// The request already timed out or received a reply.
     Late,
-    /// It answers a request that was never sent.
+    /// The reply refers to a request that was never sent.
     Wrong(String),
 }
 
@@ -64,7 +64,7 @@ impl<T> Clients<T> {
             node_count,
             rows: Vec::new(),
             idle: Vec::new(),
-            // The first number belongs to the client that sends `init`.
+            // Client 0 is reserved for sending `init`.
             names: vec![Name { row: usize::MAX, last_msg_id: 1 }],
             timeouts: VecDeque::new(),
         };
@@ -81,31 +81,31 @@ impl<T> Clients<T> {
         u32::try_from(self.names.len() - 1).unwrap_or(u32::MAX)
     }
 
-    /// Returns the number of clients at any time.
+    /// Returns the number of concurrent clients.
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.rows.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns whether there is a client without an open request.
+    /// Returns whether any client is idle.
     pub(crate) fn any_idle(&self) -> bool {
         !self.idle.is_empty()
     }
 
-    /// Returns whether there is an open request.
+    /// Returns whether any request is in flight.
     pub(crate) fn any_outstanding(&self) -> bool {
         self.rows.iter().any(|row| row.outstanding.is_some())
     }
 
-    /// Stops the clients of a node that was killed, until the node is [back](Self::wake). Returns their open
-    /// requests, which will never be answered.
-    pub(crate) fn rest(&mut self, node: usize) -> Vec<Outstanding<T>> {
+    /// Suspends a killed node's clients until [`wake`](Self::wake) is called. Returns their in-flight
+    /// requests, which will never get a reply.
+    pub(crate) fn suspend(&mut self, node: usize) -> Vec<Outstanding<T>> {
         let node_count = self.node_count;
         self.idle.retain(|row| row % node_count != node);
         let rows = self.rows.iter_mut().skip(node).step_by(node_count);
         rows.filter_map(|row| row.outstanding.take()).collect()
     }
 
-    /// Lets the clients of a node continue.
+    /// Resumes a node's clients.
     pub(crate) fn wake(&mut self, node: usize) {
         let rows = (node..self.rows.len()).step_by(self.node_count);
         self.idle.extend(rows);
@@ -120,8 +120,7 @@ impl<T> Clients<T> {
         Some(self.idle.swap_remove(place))
     }
 
-    /// Records that the chosen client of `row` sends a request now. Returns its number and the id of the
-    /// message.
+    /// Records that the client in `row` sent a request. Returns the client number and the message ID.
     pub(crate) fn send(&mut self, row: usize, now: Instant, what: T) -> (u32, u64) {
         let client = self.rows[row].client;
         let name = &mut self.names[client as usize];
@@ -132,15 +131,13 @@ impl<T> Clients<T> {
         (client, msg_id)
     }
 
-    /// Finds the request that a reply answers. Its client is idle afterwards.
+    /// Matches a reply to its request and marks the client idle.
     pub(crate) fn answered(&mut self, client: u32, in_reply_to: u64) -> Matched<T> {
         let Some(name) = self.names.get(client as usize) else {
-            return Matched::Wrong(format!("wrote to c{client}, which does not exist"));
+            return Matched::Wrong(format!("sent a message to unknown client c{client}"));
         };
         if in_reply_to == 0 || in_reply_to > name.last_msg_id {
-            return Matched::Wrong(format!(
-                "replied to message {in_reply_to} of c{client}, which it never sent"
-            ));
+            return Matched::Wrong(format!("replied to message {in_reply_to}, which c{client} never sent"));
         }
         let is_current =
             client != INIT_CLIENT && self.rows[name.row].client == client && name.last_msg_id == in_reply_to;
@@ -157,12 +154,12 @@ impl<T> Clients<T> {
         }
     }
 
-    /// Gives the row a new client, because the outcome of its last request stays unknown.
+    /// Replaces the row's client after a request with an unknown outcome.
     pub(crate) fn replace(&mut self, row: usize) {
         self.rows[row].client = self.new_name(row);
     }
 
-    /// Returns the next request that has timed out. Its client is idle afterwards.
+    /// Returns the next timed-out request and marks its client idle.
     pub(crate) fn timed_out(&mut self, now: Instant) -> Option<Outstanding<T>> {
         while let Some((due, client, msg_id)) = self.timeouts.front().copied() {
             let name = &self.names[client as usize];
@@ -204,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_finds_its_request_once() {
+    fn reply_matches_request_only_once() {
         let now = Instant::now();
         let mut clients = one_client_that_sent(now);
         assert!(matches!(clients.answered(1, 1), Matched::Answer(Outstanding { what: 42, .. })));
@@ -233,7 +230,7 @@ mod tests {
         let busy = clients.draw_idle().unwrap();
         let (client, msg_id) = clients.send(busy, now, 42);
         let node = busy % 2;
-        let interrupted = clients.rest(node);
+        let interrupted = clients.suspend(node);
         assert_eq!(interrupted.iter().map(|outstanding| outstanding.row).collect::<Vec<_>>(), [busy]);
         clients.replace(busy);
         assert!(!clients.any_outstanding() && clients.timed_out(now + TIMEOUT).is_none());

@@ -1,89 +1,89 @@
-//! Errors that prevent a test from running. Errors of nodes are not here, because they belong to the verdict.
+//! Errors that prevent a test from running. Node failures during a run are reported in the verdict instead.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a test could not be run.
+/// An error that prevents a test from running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An option has an invalid value.
     #[error("{0}")]
     Usage(&'static str),
-    /// The program of `--bin` cannot be run.
-    #[error("--bin {}: {source}; give the path of an executable file", path.display())]
+    /// The binary specified with `--bin` cannot be run.
+    #[error("cannot run --bin {}: {source}; specify the path to an executable", path.display())]
     Binary {
         /// The given path.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The arguments of the nodes contain a directory with the data of an earlier run.
+    /// The node arguments specify a directory that contains data from an earlier run.
     #[error(
-        "{flag} {}: it holds the data of an earlier run, and clients would read old values; give a directory that is empty, or leave \
-         the flag out: with --data-dir-flag={flag} every node gets a new one",
+        "{flag} {} contains data from an earlier run, so clients would read stale values; replace this \
+         argument with the workbench option --data-dir-flag={flag} to give each node a fresh directory",
         path.display()
     )]
     UsedDirectory {
-        /// The option of the node's program.
+        /// The node's data directory flag.
         flag: String,
         /// The directory.
         path: PathBuf,
     },
     /// This project's own node could not be built.
-    #[error("building {node} failed ({reason}); repair the build, or give a node with --bin FILE")]
+    #[error("cannot build {node} ({reason}); use --bin FILE to test a prebuilt node")]
     Build {
-        /// The name of the node program.
+        /// The name of the node binary.
         node: String,
-        /// What went wrong.
+        /// The reason the build failed.
         reason: String,
     },
     /// A node could not be started.
-    #[error("starting node {node} failed: {source}; is the binary executable on this machine?")]
+    #[error("cannot start node {node}: {source}; check that the binary runs on this machine")]
     Start {
         /// The name of the node.
         node: String,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A node ended before it answered `init`.
-    #[error("node {node} ended before it answered init ({status}); the end of its stderr:\n{stderr}")]
+    /// A node exited before responding to `init`.
+    #[error("node {node} exited before responding to init ({status}); last lines of stderr:\n{stderr}")]
     EndedEarly {
         /// The name of the node.
         node: String,
         /// The exit status.
         status: String,
-        /// The last lines that it wrote to stderr.
+        /// The last lines of the node's stderr.
         stderr: String,
     },
-    /// A node did not answer `init`.
+    /// A node did not respond to `init` in time.
     #[error(
-        "node {node} did not answer init within {seconds} s; it must reply with init_ok on stdout. \
-         The end of its stderr:\n{stderr}"
+        "node {node} did not respond to init within {seconds} s (expected init_ok on stdout); last lines \
+         of stderr:\n{stderr}"
     )]
     NoInit {
         /// The name of the node.
         node: String,
-        /// How long the workbench has waited.
+        /// The timeout in seconds.
         seconds: u64,
-        /// The last lines that it wrote to stderr.
+        /// The last lines of the node's stderr.
         stderr: String,
     },
-    /// A node wrote something that is not a message before the test began.
-    #[error("{violation}; nodes write messages to stdout and everything else to stderr")]
+    /// A node wrote invalid output before the test started.
+    #[error("{violation}; nodes must write messages to stdout and all other output to stderr")]
     Protocol {
-        /// What was wrong.
+        /// A description of the protocol violation.
         violation: String,
     },
-    /// The records of the run could not be written.
-    #[error("writing {} failed: {source}; the workbench keeps its records in ./store", path.display())]
+    /// The run's result files could not be written.
+    #[error("cannot write {}: {source}; check that ./store is writable", path.display())]
     Store {
         /// The file or directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The report could not be printed.
-    #[error("printing the report failed: {0}")]
+    #[error("cannot print the report: {0}")]
     Print(#[from] io::Error),
 }

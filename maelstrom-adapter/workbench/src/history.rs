@@ -1,21 +1,20 @@
-//! The history of a run, as its clients saw it. The checkers use nothing else.
+//! The history of a run as observed by its clients. This is the checkers' only input.
 
-/// An operation, as its client saw it. `Q` is the type of the request, and `A` that of the answer. Every
-/// workload has its own types.
+/// An operation as observed by its client. `Q` and `A` are the workload's request and response types.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation<Q, A> {
-    /// The client. It has one request at a time. After an [unknown](Outcome::Unknown) outcome it sends no
-    /// more requests, and a new client replaces it.
+    /// The client number. A client has at most one request in flight, and is replaced by a new client after
+    /// an [unknown](Outcome::Unknown) outcome.
     pub client: u32,
-    /// The row of the client in the timeline. A new client gets the row of the one that it replaces.
+    /// The client's row in the timeline. A replacement client inherits its predecessor's row.
     pub row: u32,
-    /// The node that received the request. `n0` is 0.
+    /// The zero-based index of the node that received the request.
     pub node: u32,
     /// When the request was sent, in nanoseconds since the start of the run.
     pub call: u64,
-    /// When the outcome was known or the client gave up, in nanoseconds since the start of the run.
+    /// When the operation completed or the client gave up, in nanoseconds since the start of the run.
     pub end: u64,
-    /// Whether this was a final request, after all faults had ended and the nodes had had time to recover.
+    /// Whether this is a final request, sent after all faults healed and the recovery period elapsed.
     pub is_final: bool,
     /// The request.
     pub request: Q,
@@ -26,22 +25,22 @@ pub struct Operation<Q, A> {
 /// The outcome of an operation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome<A> {
-    /// It succeeded with this answer.
+    /// The operation succeeded with this response.
     Ok(A),
-    /// It definitely had no effect. The node has answered with an error that has this code.
+    /// The operation failed with this error code and definitely had no effect.
     Failed(i64),
-    /// It may have had an effect, may have one later, or may never have one.
+    /// The operation may or may not have taken effect, and may still take effect later.
     Unknown(UnknownReason),
 }
 
 /// Why the outcome of an operation is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownReason {
-    /// The node answered with this indefinite error.
+    /// The node responded with this indefinite error code.
     Error(i64),
-    /// There was no answer in time.
+    /// The request timed out.
     TimedOut,
-    /// The node was killed before it answered.
+    /// The node was killed before it responded.
     NodeKilled,
 }
 
@@ -53,11 +52,11 @@ pub(crate) fn is_definite(code: i64) -> bool {
 /// The error code for a key that does not exist.
 pub(crate) const KEY_DOES_NOT_EXIST: i64 = 20;
 
-/// The error code for a compare-and-swap that found another value.
+/// The error code for a compare-and-swap that did not find the expected value.
 pub(crate) const PRECONDITION_FAILED: i64 = 22;
 
 impl<A> Outcome<A> {
-    /// Converts the answer.
+    /// Maps the response.
     pub(crate) fn map<B>(&self, answer: impl FnOnce(&A) -> B) -> Outcome<B> {
         match self {
             Self::Ok(reply) => Outcome::Ok(answer(reply)),
@@ -66,7 +65,7 @@ impl<A> Outcome<A> {
         }
     }
 
-    /// Returns whether the node did what it was asked for: the operation succeeded, or its own condition was
+    /// Returns whether the node served the request: it succeeded, or failed only because its precondition was
     /// not met.
     pub(crate) fn is_served(&self) -> bool {
         matches!(self, Self::Ok(_) | Self::Failed(KEY_DOES_NOT_EXIST | PRECONDITION_FAILED))
@@ -74,7 +73,7 @@ impl<A> Outcome<A> {
 }
 
 impl<Q, A> Operation<Q, A> {
-    /// Converts the request and the answer.
+    /// Maps the request and the response.
     pub(crate) fn map<R, B>(
         &self,
         request: impl FnOnce(&Q) -> R,
@@ -92,7 +91,7 @@ impl<Q, A> Operation<Q, A> {
         }
     }
 
-    /// Returns the answer, if the operation succeeded.
+    /// Returns the response if the operation succeeded.
     pub fn answer(&self) -> Option<&A> {
         match &self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -109,19 +108,19 @@ impl<Q, A> Operation<Q, A> {
 /// The result of a checker.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Findings {
-    /// What violates the guarantees of the workload, beginning with the worst. A valid run has no problems.
+    /// Violations of the workload's guarantees, most severe first. Empty for a valid run.
     pub problems: Vec<Problem>,
-    /// Other useful information, such as how long a broadcast took. Each is a line of the report.
+    /// Additional report lines, such as broadcast latency.
     pub remarks: Vec<String>,
 }
 
-/// Answers that a correct system would not have given.
+/// A correctness violation found by a checker.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Problem {
-    /// The problem in one line, such as `key 3 is not linearizable`.
+    /// A one-line summary, such as `key 3 is not linearizable`.
     pub summary: String,
-    /// The operations that show the problem, and why they contradict each other. This may have many lines.
+    /// The offending operations and why they conflict. May span several lines.
     pub explanation: String,
-    /// The positions of these operations in the history. The timeline marks them.
+    /// History indices of the offending operations, which the timeline highlights.
     pub operations: Vec<usize>,
 }

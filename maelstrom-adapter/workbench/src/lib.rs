@@ -1,29 +1,26 @@
-//! The workbench: it runs node processes like Maelstrom does, with clients and faults, and checks the
-//! results.
+//! A Maelstrom-compatible test harness. It runs node processes under client load, injects faults and checks
+//! the results.
 //!
-//! Nodes are processes that exchange lines of JSON over stdin and stdout (Maelstrom, doc/protocol.md). The
-//! workbench simulates the network, the clients and the services, and causes the faults. It supports the
-//! workloads and the options of `maelstrom test`.
+//! Nodes are processes that exchange newline-delimited JSON over stdin and stdout (Maelstrom,
+//! doc/protocol.md). The workbench simulates the network, clients and services. It supports the workloads and
+//! options of `maelstrom test`.
 //!
-//! A run has a seed. The same seed gives the same operations and the same faults. But the timing of the
-//! processes depends on the machine, so a run cannot be repeated exactly.
+//! A run's seed determines its operations and faults. Process timing depends on the machine, however, so runs
+//! are not exactly reproducible.
 //!
-//! The parts of the program, in the order of a run:
+//! The modules, in the order a run uses them:
 //!
-//! - [`options`], `test`, `replay`, `node_binary`: what to run, how often, and how to run it again.
-//! - `pipes`, `process`: a node process. `cluster`: all nodes, with their restarts. `names`: the names of the
-//!   nodes.
-//! - `wire`: the lines that nodes write.
-//! - `initialize`, `run`: routes messages and controls the time. `run/lives`: nodes that are killed and
-//!   started again.
-//! - `network`, `partition`, `nemesis`: the faults. `services`: the services that nodes can use.
-//! - [`workload`], `adapter`, `clients`: the requests.
-//! - [`history`], `journal`, `record`, `statistics`: what happened. `checker`, `judge`: whether it was
-//!   correct.
-//! - `console`, `report`, `timeline`, `diagram`, `store`: the output and the files.
+//! - [`options`], `runner`: the command line, and the loop over tests.
+//! - `cluster`: node binaries, processes, names, initialization and restarts.
+//! - `network`: the wire format, the simulated network and the message journal.
+//! - `run`: message routing and scheduling.
+//! - `nemesis`: fault generation. `services`: the services available to nodes.
+//! - [`workload`], `clients`: request generation.
+//! - [`history`]: the recorded operations. `checker`: correctness checks.
+//! - `report`: statistics, console output, result files and the replay command.
 //!
-//! Clients have no threads. One thread routes all messages, and each node has three threads for its pipes, so
-//! that a node that does not read cannot block the others.
+//! Clients do not have their own threads. A single thread routes all messages, and each node has three I/O
+//! threads, so a node that stops reading cannot block the others.
 
 mod checker;
 mod clients;
@@ -47,15 +44,15 @@ use clap::Parser as _;
 pub use error::Error;
 use options::{Command, CommandLine};
 
-/// Runs the command line. The exit code is 0 if the verdict is valid, 1 if it is invalid, and 2 if there is
-/// none.
+/// Runs the command-line interface. The exit code is 0 if the verdict is valid, 1 if it is invalid, and 2 if
+/// the test could not be run.
 #[must_use]
 pub fn main() -> ExitCode {
     match CommandLine::parse().command {
         #[cfg(target_os = "linux")]
         Command::RunNode { command } => {
             let error = cluster::process::become_node(&command);
-            report::console::notice(&format!("running {} failed: {error}", command.join(" ")));
+            report::console::notice(&format!("cannot run {}: {error}", command.join(" ")));
             ExitCode::from(127)
         }
         Command::Test(options) => match runner::run(&options) {

@@ -1,4 +1,4 @@
-//! The workbench as a program. See the library.
+//! The `workbench` binary. The implementation is in the library.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Runs one or more tests, from the options to the verdicts.
+//! Runs one or more tests and reports their verdicts.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -45,12 +45,12 @@ pub(crate) fn run(options: &TestOptions) -> Result<bool, Error> {
 
 struct Verdict {
     is_valid: bool,
-    /// The verdict as text.
+    /// The verdict line from the report.
     line: String,
 }
 
-/// Returns an error if the arguments of the nodes contain a directory with data from an earlier run. The
-/// workbench itself uses a new directory for each test.
+/// Fails if the node arguments specify a directory that contains data from an earlier run. Directories
+/// created by the workbench are fresh for each test.
 fn reject_used_directory(options: &TestOptions) -> Result<(), Error> {
     let flag = options.data_dir_flag.as_deref().unwrap_or(DATA_DIRECTORY_FLAG);
     let mut arguments = options.node_arguments.iter();
@@ -72,7 +72,7 @@ fn reject_used_directory(options: &TestOptions) -> Result<(), Error> {
 fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdict, Error> {
     reject_used_directory(options)?;
     let store = Store::create(Path::new("store"), seed)?;
-    console::notice(&format!("seed {seed}, records in {}", store.directory().display()));
+    console::notice(&format!("seed {seed}, writing results to {}", store.directory().display()));
 
     let names = &program.names;
     let mut adapter = workload::adapter(options, names, run::random_stream(seed, 4));
@@ -80,14 +80,14 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
     let services = Services::new(run::random_stream(seed, 6));
     let mut network = Network::new(options, names.clone(), services, run::random_stream(seed, 1));
     if let Err(error) = init::initialize(&mut cluster, &mut network) {
-        // This makes sure that the logs of the nodes are complete.
+        // Shut down cleanly so that the node logs are complete.
         cluster.shut_down();
         return Err(error);
     }
     let finished = run::run(options, seed, &mut cluster, &mut network, &mut *adapter);
     cluster.shut_down();
 
-    // The records are written before the check, which can take a long time.
+    // Save the history first, because checking it can take a long time.
     let journal = &network.journal;
     store.save("history.jsonl", |out| store::write_history(&finished, &*adapter, names, out))?;
     store.save("messages.html", |out| diagram::write_diagram(&finished, journal, names, out))?;
@@ -109,8 +109,8 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
     Ok(Verdict { is_valid, line: verdict.trim_start_matches("verdict: ").to_owned() })
 }
 
-/// Returns a random seed. The standard library gets the seeds of its hash tables from the operating system.
+/// Returns a random seed, using the OS entropy that the standard library obtains for hash maps.
 fn random_seed() -> u64 {
-    // A short number is easier to copy, and there are enough of them.
+    // Nine digits are enough, and easier to copy than a full `u64`.
     RandomState::new().build_hasher().finish() % 1_000_000_000
 }

@@ -1,7 +1,7 @@
-//! A cluster in which the first node does everything, and the others forward their requests to it.
+//! A cluster in which the first node handles all requests and the others forward to it.
 //!
-//! So it is correct without any algorithm, even on a slow machine. It does not survive faults, and is not
-//! tested with any.
+//! This design is trivially correct, even on a slow machine. It is not fault-tolerant and is not tested with
+//! faults.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -10,11 +10,11 @@ use maelstrom::Node;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// How long a node waits for the first one. Clients wait for one second.
+/// The timeout for forwarded requests. Clients wait for one second.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a node. The first one changes its state with `serve`, one request at a time. If `are_apart` is true,
-/// each node does so alone, and does not know what the others do.
+/// Runs a node. The first node applies requests to its state with `serve`, one at a time. If `are_apart` is
+/// true, every node serves requests from its own independent state instead.
 pub(crate) fn run<S, Q>(
     are_apart: bool,
     serve: impl Fn(&mut S, Q) -> maelstrom::Result<Value> + Send + Sync + 'static,
@@ -25,14 +25,14 @@ where
 {
     let state = Mutex::new(S::default());
     maelstrom::run(move |node, request| {
-        pass_on(node, request, are_apart, |request| {
+        forward(node, request, are_apart, |request| {
             serve(&mut state.lock().unwrap_or_else(PoisonError::into_inner), request)
         })
     })
 }
 
-/// Lets the first node answer a request. If this is the first node, it calls `serve`.
-pub(crate) fn pass_on<Q: DeserializeOwned>(
+/// Forwards a request to the first node, or calls `serve` if this is the first node.
+pub(crate) fn forward<Q: DeserializeOwned>(
     node: &Node,
     request: Value,
     are_apart: bool,

@@ -9,13 +9,13 @@ use crate::central;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
-    /// The nodes do not exchange anything.
+    /// Nodes do not replicate their state.
     KeepsToItself,
-    /// An addition that is sent again counts twice.
+    /// Additions are applied twice, as if retried without deduplication.
     CountsTwice,
     /// The counter never decreases.
     NeverShrinks,
-    /// Some additions are refused, but count anyway.
+    /// Some additions are rejected but still applied.
     AddsWhatItRejects,
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn run(bug: Option<Bug>) -> maelstrom::Result {
                 Some(Bug::KeepsToItself | Bug::AddsWhatItRejects) | None => delta,
             };
             if bug == Some(Bug::AddsWhatItRejects) && delta > 2 {
-                return Err(Error::new(ErrorCode::TemporarilyUnavailable, "that is too much for now"));
+                return Err(Error::new(ErrorCode::TemporarilyUnavailable, "delta too large"));
             }
             Ok(json!({}))
         }

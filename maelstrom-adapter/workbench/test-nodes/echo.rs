@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
-    /// Answers with the text of the previous request.
+    /// Responds with the previous request's payload.
     OneBehind,
-    /// Answers in capital letters.
+    /// Responds in uppercase.
     Shouts,
 }
 

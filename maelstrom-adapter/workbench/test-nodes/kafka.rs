@@ -14,9 +14,9 @@ pub(crate) enum Bug {
     ReusesOffsets,
     /// Some messages are lost when the next one arrives.
     LosesMessages,
-    /// A message that is sent again is in the log twice.
+    /// Messages are appended twice, as if retried without deduplication.
     RepeatsItself,
-    /// Polls begin after the requested offset.
+    /// Polls start after the requested offset.
     SkipsOne,
 }
 
@@ -41,7 +41,7 @@ enum Request {
 
 #[derive(Default)]
 struct State {
-    /// The position of a lost message is empty.
+    /// The messages in each log. Lost messages are `None`.
     logs: BTreeMap<String, Vec<Option<u32>>>,
     committed: BTreeMap<String, usize>,
 }

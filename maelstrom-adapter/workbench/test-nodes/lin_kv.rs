@@ -13,13 +13,13 @@ use crate::central;
 pub(crate) enum Bug {
     /// Each node has its own store.
     KeepsToItself,
-    /// Some reads are answered from an old copy.
+    /// Some reads are served from a stale copy.
     StaleReads,
     /// Some writes are acknowledged without being executed.
     LosesWrites,
-    /// A compare-and-swap does not compare.
+    /// Compare-and-swap skips the comparison.
     OnlySets,
-    /// Reads and compare-and-swaps are refused.
+    /// Reads and compare-and-swaps are rejected.
     OnlyWrites,
 }
 
@@ -50,7 +50,7 @@ impl State {
         }
         match request {
             Request::Read { .. } | Request::Cas { .. } if bug == Some(Bug::OnlyWrites) => {
-                Err(Error::new(ErrorCode::TemporarilyUnavailable, "not now"))
+                Err(Error::new(ErrorCode::TemporarilyUnavailable, "temporarily unavailable"))
             }
             Request::Read { key } => {
                 let is_stale = bug == Some(Bug::StaleReads) && self.requests.is_multiple_of(2);
@@ -66,7 +66,10 @@ impl State {
             Request::Cas { key, from, to } => {
                 let value = self.store.get_mut(&key.to_string()).ok_or_else(missing)?;
                 if *value != from && bug != Some(Bug::OnlySets) {
-                    return Err(Error::new(ErrorCode::PreconditionFailed, format!("it is {value}")));
+                    return Err(Error::new(
+                        ErrorCode::PreconditionFailed,
+                        format!("current value is {value}"),
+                    ));
                 }
                 *value = to;
                 Ok(json!({}))
@@ -76,5 +79,5 @@ impl State {
 }
 
 fn missing() -> Error {
-    Error::new(ErrorCode::KeyDoesNotExist, "there is no such key")
+    Error::new(ErrorCode::KeyDoesNotExist, "key does not exist")
 }

@@ -1,8 +1,8 @@
-//! Nodes for the tests of the workbench. There is one for each workload. It is correct by default, and can
-//! have one of several known bugs.
+//! Nodes for testing the workbench, one per workload. Each is correct by default and has several bugs that
+//! can be enabled.
 //!
-//! For example, `test-node kafka --bug loses-messages` runs such a node, and `test-node kafka --help` lists
-//! its bugs.
+//! For example, `test-node kafka --bug loses-messages` runs a buggy node, and `test-node kafka --help` lists
+//! the available bugs.
 
 mod central;
 mod counter;
@@ -33,7 +33,7 @@ enum Node {
 
 #[derive(Args)]
 struct Flaw<B: ValueEnum + Send + Sync + 'static> {
-    /// The bug of the node [default: none].
+    /// The bug to enable [default: none].
     #[arg(long, value_enum)]
     bug: Option<B>,
 }

@@ -8,11 +8,11 @@ use crate::central;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
-    /// The nodes do not exchange anything.
+    /// Nodes do not replicate their state.
     KeepsToItself,
-    /// There is only room for a few elements.
+    /// Only the most recent elements are retained.
     ForgetsOldOnes,
-    /// An element that is sent again is in the set twice.
+    /// Elements are added twice, as if retried without deduplication.
     RepeatsItself,
 }
 
@@ -27,7 +27,7 @@ enum Request {
     Read {},
 }
 
-/// Runs the node. It answers reads with the elements in this field.
+/// Runs the node. Read replies list the elements under `field`.
 pub(crate) fn run(field: &'static str, bug: Option<Bug>) -> maelstrom::Result {
     const ROOM: usize = 10;
     central::run(bug == Some(Bug::KeepsToItself), move |elements: &mut Vec<u32>, request| match request {

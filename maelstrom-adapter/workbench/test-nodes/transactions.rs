@@ -13,27 +13,26 @@ use crate::central;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
-    /// Read-only transactions are answered from an old copy.
+    /// Read-only transactions are served from a stale copy.
     StaleReads,
-    /// Some transactions are aborted, but their writes stay.
+    /// Some transactions are aborted without rolling back their writes.
     ForgetsToRollBack,
     /// Executes half of a transaction, then another transaction, and then the rest.
     Interleaves,
-    /// Commits transactions even if others have changed what they have read, as long as they write other
-    /// keys.
+    /// Detects only write-write conflicts, so a transaction commits even if its read set changed.
     IgnoresReads,
-    /// Overwrites new values of other transactions with results that are based on old ones.
+    /// Overwrites concurrent transactions' writes with results computed from stale values.
     LosesUpdates,
 }
 
-/// The type of the keys' values.
+/// The type of value stored under each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Lists,
     Registers,
 }
 
-/// The function, the key and the value.
+/// `(function, key, value)`.
 type Step = (String, u32, Value);
 
 #[derive(Deserialize)]
@@ -42,14 +41,14 @@ enum Request {
     Txn { txn: Vec<Step> },
 }
 
-/// All values of each key, the latest one last.
+/// All values written to each key, oldest first.
 type Values = BTreeMap<u32, Vec<Value>>;
 
 #[derive(Default)]
 struct State {
     values: Values,
     copy: Values,
-    /// How many transactions have ended.
+    /// The number of completed transactions.
     ended: u64,
     is_one_waiting: bool,
 }
@@ -64,15 +63,15 @@ struct Database {
 pub(crate) fn run(kind: Kind, bug: Option<Bug>) -> maelstrom::Result {
     let database = Database { kind, bug, state: Mutex::default(), has_ended: Condvar::new() };
     maelstrom::run(move |node, request| {
-        central::pass_on(node, request, false, |Request::Txn { mut txn }| {
-            database.carry_out(&mut txn)?;
+        central::forward(node, request, false, |Request::Txn { mut txn }| {
+            database.execute(&mut txn)?;
             Ok(json!({ "txn": txn }))
         })
     })
 }
 
 impl Database {
-    fn carry_out(&self, txn: &mut [Step]) -> maelstrom::Result {
+    fn execute(&self, txn: &mut [Step]) -> maelstrom::Result {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match self.bug {
             None => self.apply(&mut state.values, txn),
@@ -127,12 +126,13 @@ impl Database {
         }
     }
 
-    /// Waits until another transaction has ended, so that both run at the same time. Only one transaction
-    /// waits.
+    /// Waits for another transaction to complete, forcing the two to overlap. At most one transaction waits
+    /// at a time.
     fn let_another_pass<'a>(&self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        if std::mem::replace(&mut state.is_one_waiting, true) {
+        if state.is_one_waiting {
             return state;
         }
+        state.is_one_waiting = true;
         let ended = state.ended;
         let wait = self
             .has_ended
@@ -148,5 +148,5 @@ fn is_read((function, ..): &Step) -> bool {
 }
 
 fn conflict() -> Error {
-    Error::new(ErrorCode::TxnConflict, "another transaction was quicker")
+    Error::new(ErrorCode::TxnConflict, "conflict with a concurrent transaction")
 }

@@ -9,9 +9,9 @@ use serde_json::json;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bug {
-    /// All nodes count from the same number.
+    /// Uses a local counter without the node name, so IDs collide across nodes.
     OnlyCounts,
-    /// Uses the current second as a unique number.
+    /// Assumes that the current time in seconds is unique.
     TrustsTheClock,
 }
 

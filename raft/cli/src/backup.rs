@@ -35,7 +35,9 @@ fn open(file: &Path) -> Result<Backup, RecoveryError> {
 
 pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     if is_stdio(file) && io::stdout().is_terminal() {
-        return Err(Failure::Usage("cannot write a binary backup to a terminal; redirect the output to a file".to_owned()));
+        return Err(Failure::Usage(
+            "cannot write a binary backup to a terminal; redirect the output to a file".to_owned(),
+        ));
     }
     let admin = options.admin()?;
     match wait(options, if is_stdio(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {

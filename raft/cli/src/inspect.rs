@@ -49,7 +49,8 @@ pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
     let outside =
         inspection.log.as_ref().ok().and_then(|log| corruption_outside_log(directory, log.incarnation));
     let is_corrupt = inspection.is_corrupt() || outside.is_some();
-    let report = Report { is_corrupt, corruption_outside_log: outside, states: states(directory), inspection };
+    let report =
+        Report { is_corrupt, corruption_outside_log: outside, states: states(directory), inspection };
     if json { print_json(&report) } else { print(report.to_string().trim_end()) }?;
     if is_corrupt { Err(Failure::Unhealthy) } else { Ok(()) }
 }
@@ -124,7 +125,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &GroupReport) -> fmt::Result {
     group.corrupt.iter().try_for_each(|&CorruptEntries { first, last, is_unconfirmed, .. }| {
         let entries =
             if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
-        let cause = if is_unconfirmed { " (in the last write, which may have been torn by a crash)" } else { "" };
+        let cause =
+            if is_unconfirmed { " (in the last write, which may have been torn by a crash)" } else { "" };
         writeln!(f, "  CORRUPT: {entries}{cause}")
     })
 }

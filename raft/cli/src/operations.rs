@@ -79,8 +79,10 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
     Ok(Some(match command {
         OperationCommand::Remove { server } => {
             let after = afterwards(&admin.status()?, server);
-            format!("{server} will be permanently removed from the cluster and cannot rejoin with its \
-                 data.{after}")
+            format!(
+                "{server} will be permanently removed from the cluster and cannot rejoin with its \
+                 data.{after}"
+            )
         }
         OperationCommand::Replace { old, new, group: None } => {
             let status = admin.status()?;

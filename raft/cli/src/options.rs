@@ -71,9 +71,7 @@ impl Options {
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if self.servers.is_empty() {
-            return usage(
-                "no server specified; use --server or set QUORATE_SERVER",
-            );
+            return usage("no server specified; use --server or set QUORATE_SERVER");
         }
         if let Some(wrong) = self.servers.iter().find(|server| !is_address(server)) {
             return usage(&invalid_address(wrong));
@@ -82,7 +80,9 @@ impl Options {
             None => Admin::builder(&self.servers),
             Some(Ok(id)) => Admin::builder(&self.servers).cluster_id(id),
             Some(Err(_)) => {
-                return usage("invalid --cluster-id: expected the 16 hexadecimal digits shown by `quorate status`");
+                return usage(
+                    "invalid --cluster-id: expected the 16 hexadecimal digits shown by `quorate status`",
+                );
             }
         };
         let builder = match (&self.secret_file, &self.authority, &self.certificate, &self.key) {

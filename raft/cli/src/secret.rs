@@ -18,12 +18,12 @@ use crate::{failure::Failure, terminal::print};
 pub(crate) enum SecretCommand {
     /// Create a new secret for the servers of a cluster
     New {
-        /// Output file, readable only by its owner
+        /// Output file. On Unix, only its owner can read it
         file: PathBuf,
     },
     /// Derive a role's secret from a more privileged one. The result is deterministic
     Derive {
-        /// Output file, readable only by its owner
+        /// Output file. On Unix, only its owner can read it
         file: PathBuf,
         /// A client can access the state machines of all groups. An admin can also use this CLI
         #[arg(long, value_parser = role())]

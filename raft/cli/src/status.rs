@@ -114,8 +114,11 @@ pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
     });
     let table = table(["server", "role", ">matched", ">behind", ">last heard", "state"], rows);
     let has_problem = leader.is_none() || failure.is_some();
-    let hint =
-        if has_problem { "\n\n! the group has no leader or has failed; run `quorate status` for details" } else { "" };
+    let hint = if has_problem {
+        "\n\n! the group has no leader or has failed; run `quorate status` for details"
+    } else {
+        ""
+    };
     if json { print_json(&members) } else { print(format_args!("{table}{hint}")) }
 }
 

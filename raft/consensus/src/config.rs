@@ -171,7 +171,7 @@ pub enum ConfigError {
         "election_ticks ({election_ticks}) must be greater than heartbeat_ticks ({heartbeat_ticks}), \
          typically by a factor of 10"
     )]
-    ElectionNotAfterHeartbeat {
+    ElectionTimeoutTooShort {
         /// The configured value.
         election_ticks: u32,
         /// The configured value.
@@ -179,7 +179,7 @@ pub enum ConfigError {
     },
 }
 
-crate::debug_with_message!(ConfigError: ZeroId, Zero, LeaseWithoutCheckQuorum, ElectionNotAfterHeartbeat);
+crate::debug_with_message!(ConfigError: ZeroId, Zero, LeaseWithoutCheckQuorum, ElectionTimeoutTooShort);
 
 impl Config {
     /// Creates a default configuration. Never reuse a [`seed`](Self::seed), except in tests.
@@ -255,7 +255,7 @@ impl Config {
         let election_ticks = self.election_ticks;
         let heartbeat_ticks = self.heartbeat_ticks;
         if election_ticks <= heartbeat_ticks {
-            return Err(ConfigError::ElectionNotAfterHeartbeat { election_ticks, heartbeat_ticks });
+            return Err(ConfigError::ElectionTimeoutTooShort { election_ticks, heartbeat_ticks });
         }
         Ok(())
     }
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(valid.validate(), Ok(()));
         assert_eq!(Config { id: NodeId(0), ..valid }.validate(), Err(ConfigError::ZeroId));
         let too_short = Config { election_ticks: 1, ..valid }.validate();
-        assert!(matches!(too_short, Err(ConfigError::ElectionNotAfterHeartbeat { .. })));
+        assert!(matches!(too_short, Err(ConfigError::ElectionTimeoutTooShort { .. })));
         // Regression test for known bug F3.
         let without_check_quorum = Config { lease_reads: true, check_quorum: false, ..valid }.validate();
         assert_eq!(without_check_quorum, Err(ConfigError::LeaseWithoutCheckQuorum));

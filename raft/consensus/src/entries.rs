@@ -39,7 +39,9 @@ struct Many {
 
 /// The entries have non-consecutive indexes or a decreasing term.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("entry {after} cannot follow entry {before}: indexes must be consecutive and terms must not decrease")]
+#[error(
+    "entry {after} cannot follow entry {before}: indexes must be consecutive and terms must not decrease"
+)]
 pub struct NotContiguous {
     before: EntryId,
     after: EntryId,
@@ -296,7 +298,10 @@ mod tests {
         assert_eq!(entries.slice(LogIndex(6), LogIndex(99)).to_string(), "[6@1 7@2]");
         assert_eq!(entries.slice(LogIndex(1), LogIndex(5)).to_string(), "[5@1]");
         assert!(entries.slice(LogIndex(8), LogIndex(9)).is_empty());
-        assert!(entries.slice(LogIndex(1), LogIndex(4)).is_empty(), "a range before the first entry must be empty");
+        assert!(
+            entries.slice(LogIndex(1), LogIndex(4)).is_empty(),
+            "a range before the first entry must be empty"
+        );
         assert_eq!(
             entries.slice(LogIndex(6), LogIndex(7)).slice(LogIndex(7), LogIndex(7)).to_string(),
             "[7@2]"

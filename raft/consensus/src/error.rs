@@ -73,16 +73,14 @@ pub enum NewError {
     },
     /// The term or the last index is implausibly large.
     #[error("storage is corrupt: term {term} or last index {last} is out of range")]
-    BeyondLast {
+    Overflow {
         /// The term in the hard state.
         term: Term,
         /// The index of the last entry.
         last: LogIndex,
     },
     /// The log has an entry with a higher term than the hard state.
-    #[error(
-        "the hard state was lost: its term is {term}, but the log ends in term {last_term}"
-    )]
+    #[error("the hard state was lost: its term is {term}, but the log ends in term {last_term}")]
     TermBehindLog {
         /// The term in the hard state.
         term: Term,
@@ -93,7 +91,7 @@ pub enum NewError {
 
 crate::debug_with_message! {
     NewError: Config, Storage, Usage, CommitBeyondLog, AppliedBeyondLog, SnapshotMissing, SnapshotOutsideLog,
-    BeyondLast, TermBehindLog
+    Overflow, TermBehindLog
 }
 
 /// An error producing a [`Ready`](super::Ready) or a [snapshot](super::RawNode::create_snapshot). If `ready`
@@ -127,9 +125,7 @@ pub enum UsageError {
         number: u64,
     },
     /// A `Ready` was advanced twice, advanced on the wrong node, or reported before the node produced it.
-    #[error(
-        "unexpected Ready {number}; advance each Ready exactly once, on the node that produced it"
-    )]
+    #[error("unexpected Ready {number}; advance each Ready exactly once, on the node that produced it")]
     UnexpectedReady {
         /// The number of the offending `Ready`.
         number: u64,
@@ -317,7 +313,7 @@ fn known(leader: Option<NodeId>) -> String {
 pub enum ReadError {
     /// Lease reads are disabled.
     #[error("lease reads are disabled; set lease_reads on every node to enable them")]
-    LeaseReadsOff,
+    LeaseReadsDisabled,
     /// No leader is known: an election is in progress, or this node is partitioned.
     #[error("no leader is known; retry after an election timeout")]
     NoLeader,
@@ -329,7 +325,7 @@ pub enum ReadError {
     },
 }
 
-crate::debug_with_message!(ReadError: LeaseReadsOff, NoLeader, Busy);
+crate::debug_with_message!(ReadError: LeaseReadsDisabled, NoLeader, Busy);
 
 /// The reason a node cannot start an election.
 #[derive(thiserror::Error)]
@@ -349,9 +345,7 @@ pub enum CampaignError {
     #[error("the leader may still hold a lease; retry after an election timeout")]
     BoundByLease,
     /// This node's storage has lost acknowledged entries, and possibly votes.
-    #[error(
-        "this node has lost acknowledged entries and is waiting for a leader to retransmit them"
-    )]
+    #[error("this node has lost acknowledged entries and is waiting for a leader to retransmit them")]
     LostEntries,
     /// A snapshot from the leader is being written.
     #[error("a snapshot is being installed; retry once it is durable")]
@@ -379,7 +373,9 @@ crate::debug_with_message! {
 #[non_exhaustive]
 pub enum StepError {
     /// The message is for another node, or comes from this node itself.
-    #[error("message from node {from} to node {to} was delivered to node {id}; check the transport's addresses")]
+    #[error(
+        "message from node {from} to node {to} was delivered to node {id}; check the transport's addresses"
+    )]
     Misdirected {
         /// The sender.
         from: NodeId,
@@ -390,7 +386,7 @@ pub enum StepError {
     },
     /// The message's term is implausibly large.
     #[error("node {from} sent out-of-range term {term}: its hard state is corrupt")]
-    BeyondLastTerm {
+    TermOverflow {
         /// The sender.
         from: NodeId,
         /// The value in the message.
@@ -503,7 +499,7 @@ pub enum StepError {
 }
 
 crate::debug_with_message! {
-    StepError: Misdirected, BeyondLastTerm, MalformedSnapshot, SnapshotWithoutVoters, SecondLeader,
+    StepError: Misdirected, TermOverflow, MalformedSnapshot, SnapshotWithoutVoters, SecondLeader,
     OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedLogDiverged, FollowerLogDiverged, CommitBeyondLog,
     Storage
 }

@@ -47,7 +47,11 @@ impl StateBeforeCall {
         // Every change of the term, the vote, the role or the leader sets `state_changed`. Otherwise, the
         // next `Ready` would not contain it.
         let is_same = (self.leadership, self.vote) == (raft.leadership(), raft.vote);
-        assert!(is_same || raft.state_changed, "state changed from {:?} without setting state_changed", self.leadership);
+        assert!(
+            is_same || raft.state_changed,
+            "state changed from {:?} without setting state_changed",
+            self.leadership
+        );
         check_state(raft);
         match &raft.role {
             Role::Follower { leader } => assert!(*leader != Some(raft.id), "node {} follows itself", raft.id),
@@ -128,10 +132,14 @@ pub(super) fn check_state(raft: &Raft) {
     // No entry has a later term than the node itself.
     let last = log.last_id();
     assert!(last.term <= term, "last entry {last} is ahead of current term {term}");
-    assert!(term <= Term::LAST, "term {term} exceeds the maximum");
+    assert!(term <= Term::MAX, "term {term} exceeds the maximum");
     let verified = raft.matched_prefix.verified;
     assert!(verified <= last.index, "verified index {verified} is beyond last entry {last}");
-    assert!(raft.settled <= log.applying(), "membership change {} is settled but not in effect", raft.settled);
+    assert!(
+        raft.settled <= log.applying(),
+        "membership change {} is settled but not in effect",
+        raft.settled
+    );
 
     assert!(
         raft.election_timer <= now,
@@ -142,10 +150,7 @@ pub(super) fn check_state(raft: &Raft) {
     let shortest = raft.config.election_ticks;
     let timeout = raft.election_timeout;
     assert!(timeout >= shortest, "election timeout {timeout} is below the minimum {shortest}");
-    assert!(
-        timeout / 2 < shortest,
-        "election timeout {timeout} is at least twice the minimum {shortest}"
-    );
+    assert!(timeout / 2 < shortest, "election timeout {timeout} is at least twice the minimum {shortest}");
     let write = raft.vote_write.unwrap_or_default();
     let next = log.next_write();
     assert!(write <= next, "vote is in write {write}, beyond next write {next}");
@@ -201,7 +206,11 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     assert!(after == released, "uncommitted_after is {after}, expected {released}");
     assert!(after < last.index || bytes == 0, "uncommitted_bytes is {bytes}, but no entry follows {after}");
 
-    assert!(leader.heartbeat_sent <= raft.now, "last heartbeat is in the future: {:?}", leader.heartbeat_sent);
+    assert!(
+        leader.heartbeat_sent <= raft.now,
+        "last heartbeat is in the future: {:?}",
+        leader.heartbeat_sent
+    );
     let next = leader.heartbeat_sent + raft.config.heartbeat_ticks;
     assert!(raft.now < next, "heartbeat due at {next:?} is still unsent at {:?}", raft.now);
     // §8: reads are deferred only until the leader commits an entry in its term, and so learns the true
@@ -262,7 +271,10 @@ pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
     }
     check_independence(raft, ready);
     for envelope in &ready.messages {
-        assert!(!is_promise(&envelope.message), "{envelope} is sent before the state it depends on is durable");
+        assert!(
+            !is_promise(&envelope.message),
+            "{envelope} is sent before the state it depends on is durable"
+        );
         check_message(raft, envelope);
     }
     for envelope in raft.outbox.held_for(number) {

@@ -220,7 +220,7 @@ pub enum Message {
 impl Message {
     /// Whether this is a leader-to-follower message that identifies its sender as the leader of its term.
     #[must_use]
-    pub const fn shows_leader(&self) -> bool {
+    pub const fn is_from_leader(&self) -> bool {
         match self {
             Self::AppendRequest { .. }
             | Self::VerifyMatch { .. }

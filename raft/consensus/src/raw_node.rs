@@ -725,10 +725,7 @@ impl RawNode {
     #[cold]
     fn fail(&mut self, error: UsageError) {
         if self.usage_error.is_none() {
-            error!(
-                self.raft.logger,
-                "stopping this node because the application misused the API: {error}"
-            );
+            error!(self.raft.logger, "stopping this node because the application misused the API: {error}");
             self.usage_error = Some(Box::new(error));
             self.may_have_ready = true;
         }

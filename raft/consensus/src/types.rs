@@ -56,13 +56,13 @@ impl Term {
 
     /// The maximum valid term. No cluster ever reaches it, so a higher term in a message or on disk indicates
     /// corruption.
-    pub const LAST: Self = Self(u64::MAX - 1);
+    pub const MAX: Self = Self(u64::MAX - 1);
 
     /// The maximum amount by which one message can raise a node's term.
     ///
     /// A correct node never needs such a large step, since it falls behind by only one term per missed
     /// election. A faulty peer sending a million bogus terms per second would still need eight years to reach
-    /// [`LAST`](Self::LAST).
+    /// [`MAX`](Self::MAX).
     pub const STEP_MAX: u64 = 1 << 16;
 
     /// The term after this one.
@@ -78,7 +78,7 @@ impl LogIndex {
 
     /// The maximum valid index. Messages with a higher index are rejected, so that incrementing an index
     /// cannot overflow.
-    pub const LAST: Self = Self(u64::MAX / 2);
+    pub const MAX: Self = Self(u64::MAX / 2);
 
     /// The position after this one.
     #[must_use]

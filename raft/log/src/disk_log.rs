@@ -188,7 +188,8 @@ impl DiskLog {
         if writer.groups.removed(group) >= Some(replica) {
             return Ok(());
         }
-        let rejection = "the log holds a different replica of this group; start each server with its own directory";
+        let rejection =
+            "the log holds a different replica of this group; start each server with its own directory";
         require(held_replica(&writer, group).is_none_or(|held| held == replica), rejection)?;
         writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
         if let Some(log) = held {

@@ -285,7 +285,10 @@ impl LogRepair for DiskLog {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
         let hard_state = log.state.read().hard_state;
-        require(!log.is_open() && first > hard_state.commit, "cannot discard entries that are committed or belong to an open group")?;
+        require(
+            !log.is_open() && first > hard_state.commit,
+            "cannot discard entries that are committed or belong to an open group",
+        )?;
         writer.write_alone(|writer| {
             writer.stage(GroupFrame::new(log.id, hard_state, Change::Truncate(first)), [].iter())
         })
@@ -328,7 +331,10 @@ impl LogRepair for DiskLog {
             let is_next = |before: EntryId, entry: &Entry| {
                 Some(entry.id).filter(|id| id.index == before.index.next() && id.term >= before.term)
             };
-            require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing between the snapshot and the end of the log")?;
+            require(
+                entries.iter().try_fold(last, is_next) == Some(end),
+                "an entry is missing between the snapshot and the end of the log",
+            )?;
         }
         if last != EntryId::ZERO {
             group.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;

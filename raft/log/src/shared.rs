@@ -67,9 +67,7 @@ impl Shared {
         match self.failure.get() {
             None => Ok(()),
             Some(failure) => {
-                let message = format!(
-                    "the log is unusable after an earlier error: {failure}"
-                );
+                let message = format!("the log is unusable after an earlier error: {failure}");
                 Err(io::Error::other(message).into())
             }
         }

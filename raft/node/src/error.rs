@@ -43,8 +43,7 @@ pub enum StartError {
     /// Restore the state machine's latest data, or reset the node so that it recovers from its peers.
     #[error(
         "the state machine has lost data: its applied index is {applied}, but the log is compacted up to \
-         index {log}; unless its latest data can be restored, rebuild this node from its peers (for a \
-         server: move its directory aside and start it with `join` and `take_over`)"
+         index {log}; rebuild this node from its peers (see `docs/guide/recovery.md`)"
     )]
     StateLost {
         /// The state machine's applied index.
@@ -57,11 +56,10 @@ pub enum StartError {
     /// Restore both from the same point in time, or reset the node so that it recovers from its peers.
     #[error(
         "the state machine's data does not belong to this log: its last applied entry (index {applied}) is \
-         not in the log (last index {log}), so one of them is stale or from another node; unless a \
-         matching pair can be restored, rebuild this node from its peers (for a server: move its directory \
-         aside and start it with `join` and `take_over`)"
+         not in the log (last index {log}), so one of them is stale or from another node; rebuild \
+         this node from its peers (see `docs/guide/recovery.md`)"
     )]
-    StateOfAnotherLog {
+    StateLogMismatch {
         /// The state machine's applied index.
         applied: LogIndex,
         /// The index of the last entry in the log.
@@ -117,7 +115,7 @@ pub enum StartError {
 }
 
 quorate_consensus::debug_with_message! {
-    StartError: Options, Core, Storage, Restore, State, StateLost, StateOfAnotherLog, StorageLost,
+    StartError: Options, Core, Storage, Restore, State, StateLost, StateLogMismatch, StorageLost,
     MessageTooLarge, RequestTimeoutTooShort, Versioned, Thread
 }
 
@@ -332,8 +330,10 @@ impl StateError {
 
 /// The error for a snapshot that the state machine could not restore.
 #[derive(thiserror::Error)]
-#[error("the snapshot cannot be restored ({reason}); if its format is incompatible, run a version that can \
-     read it")]
+#[error(
+    "the snapshot cannot be restored ({reason}); if its format is incompatible, run a version that can \
+     read it"
+)]
 pub struct RestoreError {
     reason: BoxError,
 }

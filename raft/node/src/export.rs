@@ -34,7 +34,9 @@ pub enum ImportError {
     #[error("the storage is not empty; use fresh storage for each node of the new cluster")]
     StorageNotEmpty,
     /// The export contains no entry, or no voter was given.
-    #[error("the export or the voter list is empty; an import needs at least one applied entry and one voter")]
+    #[error(
+        "the export or the voter list is empty; an import needs at least one applied entry and one voter"
+    )]
     Empty,
     /// This voter's ID is 0 or belongs to a member of the old cluster.
     #[error("{0} cannot be a new voter; choose nonzero IDs that the old cluster never used")]

@@ -51,7 +51,8 @@ pub enum ServerError {
     /// usual cause is restoring the same backup on several machines. The directory is unchanged.
     #[error(
         "this server would start a second cluster: its configured peer {address} already belongs to \
-         cluster {cluster:016x}; join that cluster with a new directory"
+         cluster {cluster:016x}; join that cluster with a new directory (if a separate cluster is \
+         intended, remove that address from `cluster` or `join`)"
     )]
     RivalCluster {
         /// The address of the other server.
@@ -256,20 +257,18 @@ pub enum JoinError {
         "cannot create the cluster with {address} because a server's directory was emptied during \
          bootstrap; stop all initial members, empty their directories, and restart them"
     )]
-    MemberEmptied {
+    MemberDataLost {
         /// The address of the other server.
         address: String,
     },
     /// An initial member was started with `join`.
     #[error("{address} is waiting to join an existing cluster; start all initial members with the same list")]
-    MemberJoins {
+    InitialMemberJoining {
         /// The address of the other server.
         address: String,
     },
     /// The clocks of two initial members differ too much.
-    #[error(
-        "the clocks of this machine and {address} are {apart:.0?} apart; synchronize both with NTP"
-    )]
+    #[error("the clocks of this machine and {address} are {apart:.0?} apart; synchronize both with NTP")]
     ClockSkew {
         /// The address of the other server.
         address: String,
@@ -305,7 +304,7 @@ pub enum JoinError {
 }
 
 quorate_consensus::debug_with_message! {
-    JoinError: ListChanged, ClusterExists, DataLost, MemberEmptied, MemberJoins, ClockSkew, AddressTaken,
+    JoinError: ListChanged, ClusterExists, DataLost, MemberDataLost, InitialMemberJoining, ClockSkew, AddressTaken,
     Rejected, Handshake
 }
 

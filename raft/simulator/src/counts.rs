@@ -1,4 +1,4 @@
-//! Counts what a simulation has exercised. A test that exercises nothing proves nothing.
+//! Coverage counters, which show what a simulation actually exercised.
 
 use std::{collections::BTreeMap, fmt, ops::AddAssign};
 
@@ -10,14 +10,14 @@ macro_rules! counts {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
         pub enum Count {
-            $(#[doc = concat!("How often: ", $text, ".")] $name,)*
+            $(#[doc = concat!("Number of ", $text, ".")] $name,)*
         }
 
         impl Count {
-            /// All of them, in the order in which they are printed.
+            /// All counters, in display order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Returns a description.
+            /// Returns the counter's display name.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -30,69 +30,69 @@ macro_rules! counts {
 
 counts! {
     Leaders = "leaders elected",
-    GroupsCreated = "groups that began later",
+    GroupsCreated = "groups created after startup",
     GroupsRemoved = "groups removed",
-    Guards = "guards of leadership held",
+    Guards = "leadership guards held",
     Commits = "entries committed",
     SnapshotsInstalled = "snapshots installed",
     ConfChanges = "membership changes",
     JointConfigurations = "joint configurations",
-    Transfers = "leadership transfers done",
-    Commands = "commands applied for clients",
-    CommandsTimed = "commands timed beside a slow follower",
+    Transfers = "leadership transfers completed",
+    Commands = "client commands applied",
+    CommandsTimed = "commands timed while a follower was slow",
     CommandsUnknown = "commands whose outcome is unknown",
-    CommandsRejected = "commands refused",
-    RequestsForbidden = "requests of a hostile client refused",
+    CommandsRejected = "commands rejected",
+    RequestsForbidden = "hostile client requests rejected",
     ReadsLinearizable = "linearizable reads",
     ReadsLease = "lease reads",
     ReadsLocal = "local reads",
-    ReadsRejected = "reads refused",
+    ReadsRejected = "reads rejected",
     EntriesSent = "entries sent to followers",
-    EntriesSentAgain = "entries sent to a follower again",
+    EntriesSentAgain = "entries retransmitted to followers",
     MessagesLost = "messages lost",
-    MessagesDoubled = "messages doubled",
-    MessagesOvertaken = "messages overtaken",
-    ClustersCreated = "clusters created by servers",
-    BitsFlipped = "bits flipped in the files of servers",
+    MessagesDuplicated = "messages duplicated",
+    MessagesReordered = "messages reordered",
+    ClustersCreated = "clusters bootstrapped",
+    BitsFlipped = "bits flipped in server files",
     PagesZeroed = "pages overwritten with zeros",
     PagesMisplaced = "pages overwritten with other pages",
-    PagesUnreadable = "pages that cannot be read",
-    EntriesCorrupt = "entries that damage has made unreadable",
-    SnapshotsCorrupt = "snapshots that damage has made unreadable",
-    LogsEvacuated = "running logs that have survived the loss of both copies of a record",
+    PagesUnreadable = "pages made unreadable",
+    EntriesCorrupt = "entries made unreadable by corruption",
+    SnapshotsCorrupt = "snapshots made unreadable by corruption",
+    LogsEvacuated = "open logs that survived losing both copies of a record",
     RestartsAfterRepairs = "servers restarted after a repair",
-    CorruptionUndone = "damage taken back, because later faults had made it too much",
+    CorruptionUndone = "corruptions reverted because later faults made them unrecoverable",
     AllCopiesReplaced = "entries without an intact copy that running servers replaced",
     WaitsForCopy = "groups that waited for the only intact copy of an entry",
-    AdviceTaken = "servers started again as their error advised",
+    AdviceTaken = "servers restarted as their error message advised",
     ServersJoined = "servers that joined a cluster",
-    WaitsForLostVoter = "runs ended, because a torn write needed a voter that had lost its data",
-    FailuresTolerated = "servers killed because the status allowed it",
-    ForeignServers = "servers of another cluster at a known address",
+    WaitsForLostVoter = "runs ended because a torn write needed a voter that lost its data",
+    FailuresTolerated = "servers killed to verify the reported fault tolerance",
+    ForeignServers = "servers from another cluster at a known address",
     ReplicasMoved = "replicas moved",
     BackupsRestored = "backups restored",
-    ServersReplaced = "servers that took the place of one whose data were lost",
+    ServersReplaced = "servers replaced after data loss",
     ServersRemoved = "servers removed",
-    AddressesRotated = "rotations of addresses among servers",
+    AddressesRotated = "address rotations among servers",
     ReadReplicasJoined = "read replicas joined",
     Promotions = "read replicas promoted",
     Demotions = "voters demoted",
-    Disasters = "disasters after which the survivors went on",
-    OldServersReturned = "servers that came back with the data of an earlier cluster",
-    OperationsRepeated = "operations repeated on another server",
-    ConnectionsBroken = "connections of clients broken",
-    GreedyClients = "greedy clients that caused evictions of sessions",
-    Pipelines = "programs whose many outstanding requests ended in time",
+    Disasters = "disaster recoveries",
+    OldServersReturned = "servers that returned with data from an earlier cluster",
+    OperationsRetried = "operations retried on another server",
+    ConnectionsBroken = "client connections broken",
+    GreedyClients = "greedy clients that caused session evictions",
+    Pipelines = "request pipelines completed in time",
     Comparisons = "groups whose digests were compared",
-    DifferencesFound = "commands that were not deterministic, and were found",
-    Rebuilds = "wrong replicas rebuilt",
+    DifferencesFound = "nondeterministic commands detected",
+    Rebuilds = "diverged replicas rebuilt",
     Skips = "failed commands skipped",
-    SkipsRejected = "skips refused because a server had applied the command",
-    TimersCorrected = "failed timers corrected by a new program",
-    ChangesTold = "changes told to clients that waited for them",
+    SkipsRejected = "skips rejected because a server had applied the command",
+    TimersCorrected = "timer failures fixed by a new binary",
+    ChangesDelivered = "changes delivered to watching clients",
 }
 
-/// How often each [`Count`] has happened, and how often each kind of action was executed or skipped.
+/// How many times each [`Count`] event occurred, and how many times each action kind was executed or skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     events: BTreeMap<Count, u64>,
@@ -110,7 +110,7 @@ impl Counts {
         *self.events.entry(what).or_default() += times;
     }
 
-    /// Returns how often it has happened.
+    /// Returns how many times the event occurred.
     #[must_use]
     pub fn of(&self, what: Count) -> u64 {
         self.events.get(&what).copied().unwrap_or_default()
@@ -121,14 +121,14 @@ impl Counts {
         *self.actions.entry((action.kind(), skipped)).or_default() += 1;
     }
 
-    /// Returns each [kind](Action::kind) of action with a reason for skipping it, and how often that has
-    /// happened. Actions that were executed have no reason.
+    /// Returns tuples of action [kind](Action::kind), skip reason and count. The reason is `None` for
+    /// executed actions.
     pub fn actions(&self) -> impl Iterator<Item = (&str, Option<&'static str>, u64)> {
         self.actions.iter().map(|((kind, skipped), times)| (kind.as_str(), *skipped, *times))
     }
 
-    /// Returns how many actions were executed whose [kind](Action::kind) begins with this text, such as
-    /// `Fault Crash`.
+    /// Returns the number of executed actions whose [kind](Action::kind) starts with the given prefix, such
+    /// as `Fault Crash`.
     #[must_use]
     pub fn executed(&self, kind: &str) -> u64 {
         self.actions()
@@ -137,7 +137,7 @@ impl Counts {
             .sum()
     }
 
-    /// Returns how many actions were executed, besides the operations of admins.
+    /// Returns the number of executed actions, excluding admin operations.
     #[must_use]
     pub fn faults(&self) -> u64 {
         self.executed("") - self.executed("Admin")

@@ -1,5 +1,4 @@
-//! A simulation with a violation: what was violated, the smallest plan that shows it, and how to run it
-//! again.
+//! Failure reports: the violation, the smallest plan that reproduces it, and the replay command.
 
 use std::{
     env, fmt, fs,
@@ -19,33 +18,33 @@ use super::{
     violation::Violation,
 };
 
-/// How many smaller plans are tried at most, and how much processor time this may take.
+/// The shrinking budget, in runs and CPU time.
 const RUNS: u64 = 2000;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// How often a plan is run again in the hope that a violation repeats which does not depend on the seed alone.
+/// How many times to rerun a plan to reproduce a nondeterministic violation.
 const ATTEMPTS: usize = 5;
 
-const NOT_REPRODUCIBLE: &str = "this failure does not repeat exactly, so something does not depend on the seed alone. Look in the state \
-    and the workload for `SystemTime`, `Instant`, random numbers, the order of a `HashMap`, statics and threads";
+const NOT_REPRODUCIBLE: &str = "this failure is not exactly reproducible from its seed; check the state machine and the workload for \
+     `SystemTime`, `Instant`, random numbers, `HashMap` iteration order, statics and threads";
 
 /// A simulation in which a guarantee was violated.
 pub struct Failure {
-    /// The violation, as the smallest plan shows it.
+    /// The violation caused by the shrunk plan.
     pub violation: Violation,
-    /// The complete plan of the seed.
+    /// The plan before shrinking.
     pub original: Plan,
-    /// The smallest plan that was found to cause the violation.
+    /// The smallest plan found that causes the violation.
     pub plan: Plan,
     /// How many smaller plans were tried.
     pub runs: u64,
-    /// Whether the time for shrinking has run out, so that there may be a smaller plan.
+    /// Whether shrinking timed out, in which case a smaller plan may exist.
     pub is_cut_short: bool,
-    /// Whether the same plan has caused exactly the same violation again.
+    /// Whether rerunning the plan reproduced exactly the same violation.
     pub is_repeatable: bool,
-    /// The report of the smallest plan, with its trace.
+    /// The report for the shrunk plan, including its trace.
     pub report: Report,
-    /// Where the plans and the trace were written, if that was possible.
+    /// The directory that contains the plans and the trace, if they could be written.
     pub directory: Option<PathBuf>,
 }
 
@@ -57,7 +56,7 @@ impl Failure {
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
         // Limit CPU time rather than elapsed time, so that a busy machine shrinks the plan just as far.
         let until = thread_cpu_time() + SHRINK_TIME_MAX;
-        // A search among plans that all go well would use up the whole time.
+        // Skip shrinking if the failure does not reproduce, because it would only exhaust the time budget.
         let repeated = (0..ATTEMPTS).find_map(|_| FailedRun::from_report(run(&original, false)));
         let repeats = repeated.is_some();
         let activity = repeated.map(|failed| failed.activity).unwrap_or_default();
@@ -76,7 +75,7 @@ impl Failure {
             report = run(&shrunk.plan, true);
         }
         let violation = report.violation.get_or_insert_with(|| {
-            let message = format!("once the plan went well, and once not: {once}");
+            let message = format!("the same plan passed in one run and failed in another: {once}");
             Violation { guarantee: Violation::DETERMINISM, message, ..once }
         });
         let violation = violation.clone();
@@ -91,8 +90,8 @@ impl Failure {
         self
     }
 
-    /// Writes the plans (`plan.json`, `original.json`) and what happened (`trace.html`, `trace.txt`) to
-    /// a directory.
+    /// Writes the plans (`plan.json`, `original.json`) and the trace (`trace.html`, `trace.txt`) to a
+    /// directory.
     ///
     /// # Errors
     /// Fails if the directory cannot be written.
@@ -183,17 +182,17 @@ impl Failure {
         if self.is_cut_short {
             writeln!(
                 f,
-                "  shrinking has stopped after {SHRINK_TIME_MAX:?}: with an optimized build it gets further"
+                "  shrinking timed out after {SHRINK_TIME_MAX:?}; use an optimized build to shrink further"
             )?;
         }
         let what = match (left, plan.network.lost + plan.clients.lost) {
             (0, 0) => "no fault is needed",
-            (0, _) => "only connections have to break",
-            _ => "it needs the faults above, or some of them",
+            (0, _) => "only broken connections are needed",
+            _ => "some or all of the faults above are needed",
         };
         writeln!(f, "  servers: {}, clients: {}; {what}", plan.voters, plan.clients.count)?;
         match &self.directory {
-            Some(directory) => writeln!(f, "  look at it: {}", directory.join("trace.html").display()),
+            Some(directory) => writeln!(f, "  trace: {}", directory.join("trace.html").display()),
             None => Ok(()),
         }
     }

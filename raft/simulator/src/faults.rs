@@ -2,7 +2,7 @@
 
 use super::plan::{Action, Fault, NetworkConditions, Plan};
 
-/// The kinds of faults that may happen to a cluster. By default, all of them may happen:
+/// The fault categories to inject into a cluster. All are enabled by default:
 ///
 /// ```
 /// # use quorate_simulator::Faults;
@@ -11,27 +11,26 @@ use super::plan::{Action, Fault, NetworkConditions, Plan};
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Faults {
-    /// Links are slow or cut, connections break, and servers of other clusters answer at known addresses.
+    /// Slow links, partitions, broken connections, and servers from other clusters at known addresses.
     pub network: bool,
-    /// Processes are killed, lose power, are paused, get no file descriptors, have slow state machines, and
-    /// are upgraded.
+    /// Process kills, power failures, pauses, file descriptor exhaustion, slow state machines, and upgrades.
     pub processes: bool,
-    /// Disks are slow, full or lost, fail, are damaged, and are restored from an old backup.
+    /// Slow, full, lost, failing or corrupt disks, and restores from a stale backup.
     pub disks: bool,
-    /// Clocks run too fast or too slowly, jump, and stop.
+    /// Clock drift, clock jumps, and stopped clocks.
     pub clocks: bool,
-    /// Operators change the membership and transfer leadership, at inconvenient times.
+    /// Membership changes and leadership transfers at inconvenient times.
     pub operators: bool,
 }
 
 impl Faults {
-    /// Returns all kinds of faults.
+    /// Enables all fault categories.
     #[must_use]
     pub const fn all() -> Self {
         Self { network: true, processes: true, disks: true, clocks: true, operators: true }
     }
 
-    /// Returns no faults.
+    /// Disables all fault categories.
     #[must_use]
     pub const fn none() -> Self {
         Self { network: false, processes: false, disks: false, clocks: false, operators: false }

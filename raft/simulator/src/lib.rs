@@ -1,30 +1,29 @@
-//! A deterministic simulator: it runs whole clusters in one thread, with faults that depend only on a seed.
+//! A deterministic simulator that runs whole clusters on one thread, with seeded fault injection.
 //!
-//! Use it in the tests of what you build on Quorate. It is not needed in production:
+//! Use it to test applications built on Quorate. It is not needed in production:
 //!
 //! ```toml
 //! [dev-dependencies]
 //! quorate-simulator = { path = "../quorate/raft/simulator" } # in your clone
 //! ```
 //!
-//! The simulator runs real servers and real clients, and simulates time, threads, the network, disks and
-//! clocks. To simulate your own state, implement a workload: it defines what clients do, and what must always
-//! be true. See [`typed`] for an example.
+//! The simulator runs real servers and clients, and simulates time, threads, the network, disks and clocks.
+//! To test your own state machine, implement a workload, which defines the client behavior and the invariants
+//! to check. See [`typed`] for an example.
 //!
-//! If a guarantee of Raft or of the workload is violated, [`Simulation`] searches for the smallest plan that
-//! still causes it, and writes a web page that shows what happened. See `docs/guide/testing.md` for more.
+//! If a Raft or workload guarantee is violated, [`Simulation`] shrinks the plan to the smallest one that
+//! still fails, and writes an HTML trace. See `docs/guide/testing.md` for details.
 //!
-//! - [`plan`] describes as data what happens in a simulation. [`trace`] is a readable record of what has
-//!   happened.
-//! - [`os`] is a simulated operating system, on which real servers and clients run from a seed.
-//! - The crate `linearizability` checks histories, also those of your own tests.
-//! - [`disk`] is the in-memory file system of the simulated machines. It loses unsynced data, tears writes
-//!   and returns errors when a test tells it to. You can also use it alone, for any code that uses
+//! - [`plan`] describes a simulation as data. [`trace`] is a human-readable record of a run.
+//! - [`os`] is a simulated operating system that runs real servers and clients deterministically.
+//! - The `linearizability` crate checks histories, including ones recorded by your own tests.
+//! - [`disk`] is the simulated machines' in-memory file system. It loses unsynced data, tears writes and
+//!   returns errors on demand. It also works standalone, with any code that uses
 //!   [`FileSystem`](quorate::log::FileSystem).
 //!
-//! A simulation does not read the clock, runs on one thread, and takes all randomness from the seed. So the
-//! same calls with the same seed cause the same faults. There is one exception: the time for making a failed
-//! plan smaller is limited by a clock.
+//! A simulation never reads a real clock, runs on one thread, and derives all randomness from the seed, so
+//! the same calls with the same seed cause the same faults. The only exception is shrinking, whose time limit
+//! uses a real clock.
 
 mod checker;
 mod counts;

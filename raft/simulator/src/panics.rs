@@ -1,4 +1,4 @@
-//! Catches panics of the simulated code. They count as violations, and are not printed.
+//! Catches panics in simulated code, so that they are reported as violations instead of being printed.
 
 use std::{
     cell::{Cell, RefCell},

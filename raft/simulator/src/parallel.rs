@@ -1,4 +1,4 @@
-//! Runs several simulations at the same time, each on a thread of its own.
+//! Runs simulations in parallel, one per thread.
 
 use std::{
     collections::VecDeque,
@@ -26,7 +26,7 @@ const JOBS: &str = "QUORATE_JOBS";
 static RUNNING: Mutex<u64> = Mutex::new(0);
 static HAS_ENDED: Condvar = Condvar::new();
 
-/// The right to keep one core busy.
+/// A permit to run one simulation.
 pub(crate) struct Job(());
 
 impl Job {
@@ -49,8 +49,8 @@ impl Drop for Job {
     }
 }
 
-/// Executes plans until one causes a violation. Returns the first such plan in their order, even if a later
-/// one has failed sooner. Each workload is created on the thread that runs it.
+/// Executes plans until one causes a violation. Returns the first failing plan in input order, even if a
+/// later one failed sooner. Each workload is created on the thread that runs it.
 #[track_caller]
 pub(crate) fn run_all(
     plans: impl Iterator<Item = Plan>,
@@ -89,7 +89,7 @@ pub(crate) fn run_all(
     Ok(checked)
 }
 
-/// A line on the terminal, if there is one. Dropping this removes the line.
+/// A progress line, shown only on a terminal and cleared on drop.
 pub(crate) struct Progress {
     is_shown: bool,
 }

@@ -1,4 +1,4 @@
-//! Random numbers from a seed.
+//! Seeded random number generation.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use rand_pcg::Pcg64Mcg;
 
 /// A deterministic random number generator: the same seed always gives the same numbers.
 ///
-/// A simulation has several generators, one for each purpose. So if something is removed from a plan, the
-/// random numbers everywhere else stay the same, and the plan can be made smaller.
+/// A simulation uses a separate generator for each purpose. Removing part of a plan therefore leaves the
+/// other random streams unchanged, which makes shrinking possible.
 #[derive(Clone, Debug)]
 pub struct Random(Pcg64Mcg);
 
@@ -41,7 +41,7 @@ impl Random {
         Duration::from_micros(micros(least) + self.0.random_range(0..=micros(most - least)))
     }
 
-    /// Returns true with a probability of `chances` in a thousand.
+    /// Returns `true` with probability `chances / 1000`.
     pub fn per_mille(&mut self, chances: u32) -> bool {
         chances > 0 && self.0.random_range(0..1000) < chances
     }
@@ -51,7 +51,7 @@ impl Random {
         from.choose(&mut self.0)
     }
 
-    /// Returns any number.
+    /// Returns a uniformly random `u64`.
     pub fn number(&mut self) -> u64 {
         self.0.random()
     }

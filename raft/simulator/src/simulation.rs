@@ -1,4 +1,4 @@
-//! Runs simulations, from a seed to the report.
+//! Configures and runs simulations.
 
 use std::{env, panic::panic_any, time::Duration};
 
@@ -22,11 +22,11 @@ const SEEDS: &str = "QUORATE_SEEDS";
 
 /// A simulated cluster with your own state machine and clients.
 ///
-/// The seed decides everything that is random: the faults and their times, how long everything takes, and
-/// what clients do. Two runs with the same seed are identical, provided that the workload and its state
-/// machine are [deterministic](quorate::node::StateMachine).
+/// The seed determines all randomness: the fault schedule, all latencies, and client behavior. Two runs with
+/// the same seed are identical, provided that the workload and its state machine are
+/// [deterministic](quorate::node::StateMachine).
 #[derive(Clone, Debug)]
-#[must_use = "it does nothing until it is run"]
+#[must_use = "a simulation does nothing until it is run"]
 pub struct Simulation {
     seed: u64,
     nodes: Option<u64>,
@@ -41,7 +41,7 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Creates the simulation for this seed, with the profile [`Mixed`](Profile::Mixed).
+    /// Creates a simulation with this seed and the [`Mixed`](Profile::Mixed) profile.
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -57,67 +57,68 @@ impl Simulation {
         }
     }
 
-    /// Sets how many nodes create the cluster. By default, the profile and the seed decide.
+    /// Sets the initial cluster size. By default, it depends on the profile and the seed.
     pub fn nodes(mut self, nodes: u64) -> Self {
         self.nodes = Some(nodes);
         self
     }
 
-    /// Sets the kind of plan. With the default [`Mixed`](Profile::Mixed), plans have only faults and transfers of
-    /// leadership. The other profiles also test more of the library, and take longer.
+    /// Sets the profile. The default, [`Mixed`](Profile::Mixed), only generates faults and leadership
+    /// transfers. The other profiles exercise more of the library and take longer.
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
         self
     }
 
-    /// Sets which kinds of faults may happen.
+    /// Sets which fault categories are injected.
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
     }
 
-    /// Sets the length of the fault phase, in which faults happen. The seed draws 8 to 20 s. A shorter phase
-    /// leaves out the later faults. A longer one adds neither faults nor requests, so run more seeds instead.
+    /// Sets the length of the phase in which faults are injected. The default is 8 to 20 s, depending on the
+    /// seed. A shorter phase drops the later faults. A longer one adds neither faults nor requests, so run
+    /// more seeds instead.
     pub fn fault_phase(mut self, fault_phase: Duration) -> Self {
         self.fault_phase = Some(fault_phase);
         self
     }
 
-    /// Sets the number of clients of each group.
+    /// Sets the number of clients per group.
     pub fn clients(mut self, clients: usize) -> Self {
         self.clients = Some(clients);
         self
     }
 
-    /// Sets the number of further Raft groups besides the first one, on the machines of all initial members.
-    /// They exist from the beginning to the end, with every profile. By default, the profile and the seed
-    /// decide whether there are further groups, and these may be created and removed during the fault phase.
+    /// Sets the number of additional Raft groups. They are placed on all initial members and exist for the
+    /// whole run, in every profile. By default, the profile and the seed determine whether there are
+    /// additional groups, and those may be created and removed during the fault phase.
     ///
-    /// [`for_another_group`](crate::typed::TypedWorkload::for_another_group) creates the workload of each
-    /// further group. If these workloads need to know about each other, they can share an `Rc`.
+    /// [`for_another_group`](crate::typed::TypedWorkload::for_another_group) creates the workload for each
+    /// additional group. Workloads can share state through an `Rc`.
     pub fn groups(mut self, groups: usize) -> Self {
         self.groups = Some(groups);
         self
     }
 
-    /// Has operators take a backup under load, and restore it a little later. The workload
-    /// [is told](crate::typed::TypedWorkload::on_restore) that acknowledged commands may be lost.
+    /// Takes a backup under load and restores it shortly afterward. The workload [is
+    /// notified](crate::typed::TypedWorkload::on_restore) that acknowledged commands may be lost.
     pub fn restores(mut self) -> Self {
         self.restores = true;
         self
     }
 
-    /// Also tries some commands of a [typed](crate::typed) workload with extreme arguments: numbers at the
-    /// limits of their types, and empty or odd texts and lists. A panic is a violation, because such a
-    /// command would halt all replicas. They are applied to a copy of the state, so the workload sees nothing
-    /// of them. Usually only one field changes, so that the command keeps the ids that it needs.
+    /// Also tries some of a [typed](crate::typed) workload's commands with extreme arguments: numbers at the
+    /// limits of their types, and empty or unusual strings and lists. A panic is a violation, because such a
+    /// command would halt all replicas. The mutated commands are applied to a copy of the state machine, so
+    /// they do not affect the workload. Usually only one field is mutated, so that the command's IDs stay
+    /// valid.
     pub fn extreme_arguments(mut self) -> Self {
         self.extreme_arguments = true;
         self
     }
 
-    /// Executes this plan instead, and ignores all other settings. It may be the plan of a failure, or one
-    /// that you have written.
+    /// Uses this plan and ignores all other settings. The plan can come from a failure or be written by hand.
     pub fn plan(mut self, plan: Plan) -> Self {
         self.plan = Some(plan);
         self
@@ -148,14 +149,14 @@ impl Simulation {
         plan
     }
 
-    /// Runs the simulation once. If it causes a violation, runs it some more times, each time with a new
-    /// workload, to find the smallest plan that causes it.
+    /// Runs the simulation. On a violation, shrinks the plan by rerunning it, with a new workload for each
+    /// run.
     ///
     /// # Errors
-    /// Returns a [`Failure`] if a guarantee of Raft or of the workload is violated.
+    /// Returns a [`Failure`] if a Raft or workload guarantee is violated.
     ///
     /// # Panics
-    /// Panics if the plan cannot be executed, for example because its fault phase lasts for days.
+    /// Panics if the plan is invalid, for example because its fault phase lasts for days.
     #[track_caller]
     pub fn try_run(&self, workload: impl Fn() -> Typed) -> Result<Report, Box<Failure>> {
         let plan = self.to_valid_plan();
@@ -168,25 +169,25 @@ impl Simulation {
         }
     }
 
-    /// Does the same as [`try_run`](Self::try_run), for a test.
+    /// Like [`try_run`](Self::try_run), but panics on failure, for use in tests.
     ///
     /// # Panics
-    /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it,
-    /// and how to run it again. Also panics if the plan cannot be executed.
+    /// Panics if the plan is invalid or a guarantee is violated. For a violation, the message names the
+    /// guarantee, and shows the smallest failing plan and how to reproduce it.
     #[track_caller]
     pub fn run(&self, workload: impl Fn() -> Typed) -> Report {
         or_fail(self.try_run(workload))
     }
 
-    /// Runs one simulation for each seed, each with its own workload. Shows its progress on a terminal.
+    /// Runs one simulation per seed, each with its own workload. Shows progress if stderr is a terminal.
     ///
-    /// All tests of a process together run as many simulations at a time as the machine has cores, or as
-    /// `QUORATE_JOBS` says. Each workload is created on the thread that runs it, so it need not be `Send`. Only the
-    /// first failing seed is reported, so the result does not depend on that number.
+    /// Simulations run in parallel, with a process-wide limit of `QUORATE_JOBS` (by default, the number of
+    /// cores). Each workload is created on the thread that runs it, so it need not be `Send`. Only the first
+    /// failing seed is reported, so the result does not depend on the parallelism.
     ///
-    /// Two environment variables choose other seeds, without a change of the test. `QUORATE_SEED=7` runs only
-    /// the seed 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from that one or the
-    /// first of `seeds` on. So a test can be short while you work, and thorough at night.
+    /// Two environment variables override the seeds. `QUORATE_SEED=7` runs only seed 7, to reproduce a
+    /// failure. `QUORATE_SEEDS=1000` runs 1000 consecutive seeds, starting at `QUORATE_SEED` or the first of
+    /// `seeds`. The same test can thus be quick during development and thorough in a nightly run.
     ///
     /// # Panics
     /// Panics like [`run`](Self::run), and also if one of these variables is not a number.
@@ -199,13 +200,13 @@ impl Simulation {
         or_fail(Self::try_check(seeds, settings, workload))
     }
 
-    /// Does the same as [`check`](Self::check), for a program.
+    /// Like [`check`](Self::check), but returns the failure instead of panicking.
     ///
     /// # Errors
     /// Returns the [`Failure`] of the first seed that causes a violation.
     ///
     /// # Panics
-    /// Panics if a plan cannot be executed, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
+    /// Panics if a plan is invalid, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
     #[track_caller]
     pub fn try_check(
         seeds: impl IntoIterator<Item = u64>,
@@ -219,13 +220,13 @@ impl Simulation {
         }
     }
 
-    /// Returns the first of these seeds that causes a violation, and the violation. Use this in a test that
-    /// plants a bug, to show that the simulation finds it. It does not search for the smallest plan, and
-    /// takes much less time than [`try_check`](Self::try_check). It ignores `QUORATE_SEED` and
-    /// `QUORATE_SEEDS`, because other seeds may miss the bug.
+    /// Returns the first seed that causes a violation, along with the violation. Use this to verify that the
+    /// simulation detects a planted bug. It skips shrinking, so it is much faster than
+    /// [`try_check`](Self::try_check). It ignores `QUORATE_SEED` and `QUORATE_SEEDS`, because other seeds may
+    /// miss the bug.
     ///
     /// # Panics
-    /// Panics if a plan cannot be executed.
+    /// Panics if a plan is invalid.
     #[track_caller]
     pub fn first_violation(
         seeds: impl IntoIterator<Item = u64>,
@@ -243,20 +244,20 @@ impl Simulation {
         let valid = plan.and_then(|plan| plan.validate().map(|()| plan));
         match valid {
             Ok(plan) => plan,
-            Err(error) => fail(&format!("this simulation cannot be run: {error}")),
+            Err(error) => fail(&format!("invalid simulation plan: {error}")),
         }
     }
 }
 
-/// Makes a failed plan smaller, and stores it with its trace.
+/// Shrinks a failed plan and stores it with its trace.
 fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> Box<Failure> {
     let (_job, progress) = (Job::wait(), Progress::new());
-    progress.show(&format!("seed {} has failed: looking for a smaller plan", plan.seed));
+    progress.show(&format!("seed {} failed; shrinking the plan", plan.seed));
     let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
     Box::new(Failure::explain(plan, violation, &again).keep())
 }
 
-/// Fails the test at the line of its call. A closure would name this file instead.
+/// Fails the test at the caller's location. A closure would report this file instead.
 #[track_caller]
 fn or_fail<T>(result: Result<T, Box<Failure>>) -> T {
     match result {
@@ -265,8 +266,8 @@ fn or_fail<T>(result: Result<T, Box<Failure>>) -> T {
     }
 }
 
-/// Returns `count` seeds from `from` on. Without `from`, they begin with the first of `seeds`. Without both,
-/// they are `seeds`.
+/// Returns `count` consecutive seeds starting at `from`, which defaults to the first of `seeds`. Returns
+/// `seeds` if neither is set.
 fn selected(
     seeds: impl IntoIterator<Item = u64>,
     from: Option<u64>,
@@ -300,13 +301,13 @@ pub(super) fn fail(message: &str) -> ! {
 /// The result of a simulation.
 #[derive(Debug)]
 pub struct Report {
-    /// How much simulated time has passed.
+    /// The elapsed simulated time.
     pub simulated: Duration,
-    /// What happened, and how often.
+    /// Event and action counts.
     pub counts: Counts,
-    /// How many requests clients have sent.
+    /// The number of client requests sent.
     pub requests: u64,
-    /// What happened, in order, if a trace was recorded.
+    /// The event trace. It only contains records if recording was enabled.
     pub trace: Trace,
     /// The violation, if there was one.
     pub violation: Option<Violation>,
@@ -315,7 +316,7 @@ pub struct Report {
 /// Executes a plan. A panic in the workload or its state machine violates the guarantee
 /// [`Violation::NO_PANIC`].
 ///
-/// With `None`, the clients use the simulator's own state, which tests only the library.
+/// If `workload` is `None`, uses the simulator's built-in state machine, which tests only the library.
 #[must_use]
 pub fn run(plan: Plan, workload: impl Into<Option<Typed>>, keeps_records: bool) -> Report {
     let workloads = workload.into().map(|workload| workload.for_groups(plan.groups.len()));
@@ -389,7 +390,7 @@ mod tests {
         assert!(text.contains("is more than 100"), "{text}");
         assert!(text.contains("QUORATE_SEED=3 cargo test -p quorate-simulator simulation::"), "{text}");
         assert!(!failure.report.trace.records().is_empty());
-        assert!(failure.is_repeatable && !text.contains("does not repeat"), "{text}");
+        assert!(failure.is_repeatable && !text.contains("not exactly reproducible"), "{text}");
         for words in
             ["client 0 calls ", "the failing step, on n1: the command ", "`state` was ", "no fault is needed"]
         {
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_stops_at_the_first_seed_that_fails_and_counts_the_others() {
+    fn check_counts_passing_seeds_and_stops_at_first_failure() {
         let checked = Simulation::check(1..=5, short, bounded::<{ u64::MAX }>);
         assert_eq!(checked.seeds, 5);
         assert!(checked.requests > 0 && checked.simulated >= Duration::from_secs(5), "{checked}");
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_failing_seed_is_reported_although_a_later_one_fails_sooner() {
+    fn first_failing_seed_is_reported_regardless_of_timing() {
         let late_and_early = |simulation: Simulation| {
             let mut plan = short(simulation).fault_phase(Duration::from_secs(10)).to_plan();
             plan.clients.pause = Duration::from_millis(if plan.seed == 1 { 500 } else { 1 });
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_runs_the_seeds_of_the_test_or_those_that_are_asked_for() {
+    fn environment_overrides_seed_selection() {
         let runs = |only, count| selected([3, 4, 9], only, count).collect::<Vec<_>>();
         assert_eq!(runs(None, None), [3, 4, 9]);
         assert_eq!(runs(None, Some(5)), [3, 4, 5, 6, 7]);
@@ -450,19 +451,19 @@ mod tests {
         assert_eq!(failure.violation.guarantee, Violation::DETERMINISM);
         assert!(failure.violation.message.contains("just so"), "{failure}");
         let text = failure.to_string();
-        assert!(text.contains("does not repeat") && text.contains("`SystemTime`"), "{text}");
-        assert_eq!(failure.runs, 0, "it has searched for a plan that fails again");
+        assert!(text.contains("not exactly reproducible") && text.contains("`SystemTime`"), "{text}");
+        assert_eq!(failure.runs, 0, "an unreproducible failure must not be shrunk");
     }
 
     #[test]
-    #[should_panic(expected = "this simulation cannot be run: ")]
+    #[should_panic(expected = "invalid simulation plan: ")]
     fn invalid_plan_is_rejected() {
         Simulation::new(1).fault_phase(Duration::from_secs(1_000_000)).run(bounded::<0>);
     }
 
     #[test]
     #[should_panic(expected = "nodes is 0")]
-    fn a_cluster_without_nodes_is_rejected() {
+    fn cluster_without_nodes_is_rejected() {
         Simulation::new(1).nodes(0).run(bounded::<0>);
     }
 
@@ -542,7 +543,7 @@ mod tests {
     /// users' own types too. With `arbitrary_precision`, a number in an internally tagged enum cannot be read
     /// as `f64`.
     #[test]
-    fn numbers_in_enums_of_users_can_be_read() {
+    fn floats_in_internally_tagged_enums_deserialize() {
         #[derive(serde::Deserialize, PartialEq, Debug)]
         #[serde(tag = "kind")]
         enum Shape {

@@ -4,16 +4,16 @@ use std::{fmt, time::Duration};
 
 use super::{counts::Counts, simulation::Report};
 
-/// A summary of many simulations without a violation.
+/// Totals for a set of simulations that all passed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CheckSummary {
     /// How many simulations were run.
     pub seeds: u64,
-    /// The simulated time of all of them together.
+    /// The total simulated time.
     pub simulated: Duration,
-    /// How many requests clients have sent.
+    /// The number of client requests sent.
     pub requests: u64,
-    /// What happened, and how often.
+    /// Event and action counts.
     pub counts: Counts,
 }
 
@@ -26,7 +26,7 @@ impl CheckSummary {
     }
 }
 
-/// Writes one line. The counts have the details.
+/// Formats a one-line summary. See `counts` for details.
 impl fmt::Display for CheckSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seeds, requests, counts, .. } = self;

@@ -4,19 +4,18 @@ use std::{fmt, time::Duration};
 
 use quorate::{NodeId, admin::MAIN_GROUP, internals::env::group::describe_group};
 
-/// A guarantee that was violated, with the time and the place.
+/// A violated guarantee, including when and where it was detected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The name of the guarantee, for example `election safety` or `log matching`. It stays the same when the
-    /// plan is made smaller.
+    /// The name of the guarantee, for example `election safety` or `log matching`. Shrinking preserves it.
     pub guarantee: &'static str,
-    /// What was seen.
+    /// A description of the observed behavior.
     pub message: String,
-    /// The time since the beginning.
+    /// The time since the start of the simulation.
     pub at: Duration,
-    /// The name of the group: `main`, or `g1`, `g2` and so on for the [further ones](crate::plan::Plan::groups).
+    /// The group name: `main`, or `g1`, `g2` and so on for [named groups](crate::plan::Plan::groups).
     pub group: String,
-    /// The server, if the violation concerns the Raft node of a single one.
+    /// The server, if the violation is specific to one Raft node.
     pub node: Option<NodeId>,
 }
 
@@ -31,7 +30,7 @@ impl Violation {
     pub(crate) const EQUAL_STATES: &str = "equality of states";
 }
 
-/// What was seen when a guarantee was violated. With time and place, it becomes a [`Violation`].
+/// A [`Violation`] without its time and location.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BrokenGuarantee {
     pub(crate) guarantee: &'static str,

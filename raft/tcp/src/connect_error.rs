@@ -42,9 +42,8 @@ impl ConnectError {
     /// Returns the error for a node that is not the expected one.
     pub fn other_node(found: Option<NodeId>, expected: NodeId) -> Self {
         let found = found.map_or("a new server".to_owned(), |node| node.to_string());
-        ConnectionRefusal::OtherNode.error(format!(
-            "found {found} where {expected} was expected; correct the address or the node ID"
-        ))
+        ConnectionRefusal::OtherNode
+            .error(format!("found {found} where {expected} was expected; correct the address or the node ID"))
     }
 
     /// Returns the error for a handshake response that refuses the connection with `code`.

@@ -92,9 +92,7 @@ pub enum FrameError {
     #[error("the connection broke: {0}")]
     Broken(io::Error),
     /// The frame is larger than the limit.
-    #[error(
-        "a frame of {bytes} bytes exceeds the limit of {max}; raise max_message_bytes on the receiver"
-    )]
+    #[error("a frame of {bytes} bytes exceeds the limit of {max}; raise max_message_bytes on the receiver")]
     TooLarge {
         /// The size in the frame's header.
         bytes: usize,

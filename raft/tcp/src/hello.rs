@@ -228,8 +228,7 @@ pub(super) fn read_first_bytes(
 }
 
 pub(super) fn wrong_protocol() -> ConnectError {
-    ConnectionRefusal::WrongProtocol
-        .error("the peer does not speak the Quorate protocol; check the address")
+    ConnectionRefusal::WrongProtocol.error("the peer does not speak the Quorate protocol; check the address")
 }
 
 #[cfg(test)]

@@ -33,8 +33,7 @@ impl MetricSource for TcpMetrics {
         let Some(status) = shared.options.credential_status() else { return };
         let help = "Number of times the secret or certificates were replaced since startup";
         out.counter("quorate_credentials_reloads", help, status.reloads);
-        let help =
-            "1 while the secret or certificate files are unusable and the previous credentials remain in \
+        let help = "1 while the secret or certificate files are unusable and the previous credentials remain in \
              use";
         out.gauge("quorate_credentials_reload_failed", help, status.error.is_some().into());
         if let Some(expiry) = status.expiry {
@@ -55,9 +54,7 @@ fn collect_peers(shared: &Shared, out: &mut Encoder<'_>) {
     gauge("quorate_tcp_connected", "1 if the outgoing connection to the peer is up", |peer| {
         peer.is_connected().into()
     });
-    gauge("quorate_tcp_queued_messages", "Messages queued for the peer", |peer| {
-        peer.queue.lock().length().0
-    });
+    gauge("quorate_tcp_queued_messages", "Messages queued for the peer", |peer| peer.queue.lock().length().0);
     gauge("quorate_tcp_queued_bytes", "Total size of the messages queued for the peer", |peer| {
         peer.queue.lock().length().1
     });

@@ -205,10 +205,7 @@ impl TcpOptions {
         }
         #[cfg(feature = "tls")]
         if self.secret.is_some() && self.tls.is_some() {
-            return Err(TcpOptionsError {
-                name: "secret",
-                problem: "and tls cannot both be set",
-            });
+            return Err(TcpOptionsError { name: "secret", problem: "and tls cannot both be set" });
         }
         if self.secret.as_ref().is_some_and(|secret| secret.role() != Role::Server) {
             let problem = "is an admin or client secret, but a server needs the cluster's secret";
@@ -240,10 +237,7 @@ mod tests {
         let usual = TcpOptions::default().fitted(Some(1024));
         assert_eq!((usual.max_connections, usual.max_unauthenticated()), (128, 64));
         let silent = TcpOptions { timeout: Duration::from_nanos(1), ..TcpOptions::default() };
-        assert_eq!(
-            silent.validate().unwrap_err().to_string(),
-            "timeout must be at least 10 ms"
-        );
+        assert_eq!(silent.validate().unwrap_err().to_string(), "timeout must be at least 10 ms");
         assert_eq!(TcpOptions::default().setup_timeout(), Duration::from_secs(2));
         let huge = TcpOptions { max_message_bytes: 1 << 32, ..TcpOptions::default() };
         assert!(huge.validate().is_err());

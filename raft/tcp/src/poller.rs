@@ -123,11 +123,7 @@ impl PollerThread {
             if let Err(error) = self.poller.poll(&mut events, Some(wake_at.instant() - now.instant()))
                 && error.kind() != ErrorKind::Interrupted
             {
-                event!(
-                    shared.conditions,
-                    "poll_failed",
-                    "cannot poll peer connections, retrying: {error}"
-                );
+                event!(shared.conditions, "poll_failed", "cannot poll peer connections, retrying: {error}");
                 shared.threads.sleep(shared.options.overrides.max_backoff);
             }
             for event in &events {

@@ -122,7 +122,9 @@ impl ConnectionRefusal {
                 "another process is running with the same ID and data, possibly from a copy of this node's \
                  directory; stop one of the two"
             }
-            Self::Role => "the secret or certificate does not have the server role; give this node server credentials",
+            Self::Role => {
+                "the secret or certificate does not have the server role; give this node server credentials"
+            }
             Self::Secret => {
                 "the secrets do not match; use the same secret on all servers, and derive admin and client \
                  secrets from it"

@@ -1,4 +1,4 @@
-//! All calls of a node.
+//! The calls that the fuzzer can make on a node.
 
 use std::{collections::VecDeque, fmt};
 
@@ -35,7 +35,7 @@ pub(crate) enum Call {
     Drive(Drive),
 }
 
-/// The part of the node's driver.
+/// An action by the node's driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Drive {
     /// Takes `Ready`s, without writing them.
@@ -44,9 +44,10 @@ pub(crate) enum Drive {
     Write(usize),
     /// Finishes this number of jobs of the state machine, and reports them together.
     Apply(usize),
-    /// Does everything, until nothing is left.
+    /// Processes all pending work.
     Settle,
-    /// Does everything, and lets all other nodes give positive answers, so many times.
+    /// Runs the given number of rounds in which all pending work is processed and all peers respond
+    /// positively.
     Converse(u64),
     Compact(u64),
     /// Makes one of the mistakes that the node must notice.

@@ -15,11 +15,11 @@ use super::{
 
 /// Creates a node with a disk that fails or returns wrong results, and makes calls. `data` decides both.
 ///
-/// If `is_told` is true, each call is printed before it is made.
+/// If `is_verbose` is true, each call is printed before it is made.
 ///
 /// # Panics
 /// Panics if the node panics, or would be in an endless loop.
-pub fn lying_disk(data: &[u8], is_told: bool) {
+pub fn lying_disk(data: &[u8], is_verbose: bool) {
     let mut choices = Choices::of(data);
     let config = config(&mut choices);
     let writer = disk(&mut choices);
@@ -30,7 +30,7 @@ pub fn lying_disk(data: &[u8], is_told: bool) {
         let mut known = Known::of(&node.status(), &writer);
         known.written = written;
         let call = Call::next(&mut choices, &known, &mut sent);
-        if is_told {
+        if is_verbose {
             eprintln!("{call}");
         }
         match call.make(&mut node) {

@@ -1,4 +1,4 @@
-//! Fuzzes the ports of real servers from the first byte of a connection.
+//! Fuzzes real servers from the first byte of a connection, including the handshake.
 
 use std::{
     io::{ErrorKind, Read as _, Write as _},

@@ -1,7 +1,7 @@
-//! The fuzz targets: they read any bytes as calls of a node from outside, or as what a caller sends to a server.
+//! The fuzz targets. Each interprets arbitrary bytes as calls to a node or as network input to a server.
 //!
-//! `cargo test` and the fuzzer in `tests/fuzz` use the same functions. Each function must return for any bytes;
-//! otherwise it has found a bug. Except for [`Port`] and [`Handshakes`], the same bytes always have the same effect.
+//! `cargo test` and the fuzzer in `tests/fuzz` share these functions. A panic or hang on any input is a bug.
+//! All targets except [`Port`] and [`Handshakes`] are deterministic.
 
 #![expect(
     clippy::expect_used,

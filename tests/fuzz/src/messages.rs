@@ -1,4 +1,4 @@
-//! Messages of other nodes: arbitrary ones, and the answers of a correct node.
+//! Generates peer messages: arbitrary ones, and the responses that a correct node would send.
 
 use bytes::Bytes;
 use quorate::{
@@ -13,7 +13,7 @@ use quorate::{
 use super::choices::Choices;
 use harness::envelope;
 
-/// What other nodes would know about this node.
+/// The parts of the node's state that are used to generate plausible inputs.
 pub(crate) struct Known {
     pub(crate) id: u64,
     pub(crate) term: u64,

@@ -1,4 +1,4 @@
-//! Fuzzes the port of a real server, with the secret of a client.
+//! Fuzzes a real server's port, authenticated with a client secret.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ const LAST: u64 = 1;
 const RESPONSES: [&str; 9] =
     ["Applied", "Read", "Topology", "Group", "NoGroup", "NoReplica", "Rejected", "Unknown", "Failed"];
 
-/// A state that records what the library has told it. Its commands do nothing.
+/// A state machine that records the log time and epoch. Its commands do nothing.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Recorder {
     time: Duration,
@@ -55,7 +55,7 @@ pub struct Port {
     address: String,
     credential: TcpOptions,
     started: Instant,
-    /// What no client may change.
+    /// A description of the server state that clients must not be able to change.
     protected: String,
     _directory: TempDir,
 }

@@ -1,4 +1,4 @@
-//! The initial state of a node: its configuration, and the contents of its disk.
+//! Generates a node's configuration and initial disk contents.
 
 use quorate::{
     NodeId,

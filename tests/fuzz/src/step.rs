@@ -25,27 +25,27 @@ const TURNS_MAX: usize = 1000;
 
 /// Creates a node and makes calls, and checks its state after each of them. `data` decides both.
 ///
-/// If `is_told` is true, each call is printed before it is made.
+/// If `is_verbose` is true, each call is printed before it is made.
 ///
 /// # Panics
 /// Panics if the state of the node is invalid, or if the node itself panics.
-pub fn step(data: &[u8], is_told: bool) {
+pub fn step(data: &[u8], is_verbose: bool) {
     let mut choices = Choices::of(data);
     let config = config(&mut choices);
     let io_mode = if choices.coin() { IoMode::OnRequest } else { IoMode::AtOnce };
     let disk = disk(&mut choices);
-    if is_told {
+    if is_verbose {
         eprintln!("{config:#?}, {io_mode:?}, {:?}, {}", disk.initial_state(), entries_of(&disk));
     }
     let mut world = World::around(Node::new(config, disk, io_mode));
     while !choices.are_over() {
         let call = Call::next(&mut choices, &world.known(), &mut world.sent);
-        if is_told {
+        if is_verbose {
             eprintln!("{call}");
         }
         world.make(call);
         world.check();
-        if is_told {
+        if is_verbose {
             world.tell();
         }
     }
@@ -111,7 +111,7 @@ impl World {
         matches!(started, Err(NewError::Usage(UsageError::UnreadableChange { .. })))
     }
 
-    /// Goes on with a new node, after a false change of membership from a leader has stopped this one.
+    /// Replaces a node that stopped because a leader sent an invalid membership change.
     fn replace_node(&mut self) {
         self.node.wipe();
         self.node.restart();

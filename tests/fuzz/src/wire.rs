@@ -1,4 +1,4 @@
-//! Fuzzes the decoder of messages.
+//! Fuzzes the message decoder.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate::consensus::{
@@ -8,9 +8,8 @@ use quorate::consensus::{
 
 use super::{choices::Choices, messages::Known};
 
-/// Decodes `data` as a message and as a change of membership in each of its forms, and also uses it to create a
-/// message. If something can be decoded, it must be the same after it is encoded and decoded again, and it must not be
-/// larger than its bytes.
+/// Decodes `data` as a message and as each format of membership change, and also uses it to generate a
+/// message. Anything that decodes must round-trip, and must not be larger than its encoding.
 ///
 /// # Panics
 /// Panics if this is not true.

@@ -14,12 +14,12 @@ pub struct Cluster {
     pub network: Network,
     /// Messages of these kinds are lost when they are sent.
     pub(crate) lost_kinds: Vec<&'static str>,
-    /// The errors with which nodes refused messages, in order.
+    /// The errors with which nodes rejected messages, in order.
     pub rejected: Vec<StepError>,
 }
 
 impl Cluster {
-    /// No scenario needs so many turns. If a cluster still sends messages after them, it never stops.
+    /// A cluster that is still sending messages after this many turns is assumed to be livelocked.
     const TURNS_MAX: usize = 20_000;
 
     /// Creates `count` voters with empty logs.
@@ -40,7 +40,7 @@ impl Cluster {
         Self::with_logs_and_config(logs, |_| {})
     }
 
-    /// Does the same, and `change` can modify the configuration of each node.
+    /// Like [`with_logs`](Self::with_logs), but `change` can modify each node's configuration.
     pub fn with_logs_and_config(logs: &[&[u64]], change: impl FnMut(&mut Config)) -> Self {
         let voters = (1_u64..).zip(logs).map(|(id, _)| NodeId(id));
         Self::build(&Membership::of_voters(voters), 0, change, |disk, position| {
@@ -104,25 +104,25 @@ impl Cluster {
         self.at(id).status()
     }
 
-    /// Returns its term.
+    /// Returns a node's term.
     #[must_use]
     pub fn term(&self, id: u64) -> u64 {
         self.status(id).hard_state.term.0
     }
 
-    /// Returns its commit index.
+    /// Returns a node's commit index.
     #[must_use]
     pub fn committed(&self, id: u64) -> u64 {
         self.status(id).hard_state.commit.0
     }
 
-    /// Returns its role.
+    /// Returns a node's role.
     #[must_use]
     pub fn role(&self, id: u64) -> StateRole {
         self.status(id).role
     }
 
-    /// Returns whether it is a leader.
+    /// Returns whether a node is a leader.
     #[must_use]
     pub fn leads(&self, id: u64) -> bool {
         self.at(id).leads()
@@ -134,13 +134,13 @@ impl Cluster {
         self.ids().filter(|id| self.leads(*id)).max_by_key(|id| self.term(*id))
     }
 
-    /// Returns the commands that its state machine has applied since the last start, oldest first.
+    /// Returns the commands that a node applied since its last start, oldest first.
     #[must_use]
     pub fn applied(&self, id: u64) -> Vec<String> {
         self.at(id).machine.commands()
     }
 
-    /// Returns the terms of the entries on its disk, oldest first.
+    /// Returns the terms of the entries on a node's disk, oldest first.
     ///
     /// # Panics
     /// Panics if the disk is inconsistent.
@@ -151,7 +151,7 @@ impl Cluster {
         (first.0..=last.0).map(|index| disk.term(LogIndex(index)).unwrap().0).collect()
     }
 
-    /// Returns the last entry on its disk.
+    /// Returns the last entry on a node's disk.
     ///
     /// # Panics
     /// Panics if the disk is inconsistent.
@@ -229,7 +229,7 @@ impl Cluster {
     /// Proposes a command at a node. The messages are on the network afterwards.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn propose(&mut self, id: u64, text: &str) -> Proposed {
         self.on(id, |raw| raw.propose(command(text))).expect("the proposal is taken")
     }
@@ -237,7 +237,7 @@ impl Cluster {
     /// Begins a read at a node.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn read(&mut self, id: u64) -> ReadId {
         self.on(id, RawNode::read_index).expect("the read is taken")
     }

@@ -1,4 +1,4 @@
-//! Simulates faults and delays of links, messages, processes and disks.
+//! Injects faults and delays into links, messages, processes and disks.
 
 use quorate_consensus::{HardState, LogIndex, NodeId, Storage, Term};
 

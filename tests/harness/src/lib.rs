@@ -1,10 +1,10 @@
 //! The common test harness: nodes whose disks, state machines and network are controlled by the test.
 //!
-//! A [`Node`] is a `RawNode` with a disk and a state machine. It handles its `Ready`s
-//! at once, or one step at a time when the test says so ([`IoMode`]), so that a crash can happen during writes. A
-//! [`Cluster`] has several nodes, with a network that only does what the test wants.
+//! A [`Node`] is a `RawNode` with a disk and a state machine. It processes its `Ready`s either immediately or
+//! step by step under the test's control ([`IoMode`]), so that it can crash with writes in flight. A
+//! [`Cluster`] connects several nodes with a network that delivers messages only on request.
 //!
-//! There are no random numbers and no clocks.
+//! The harness uses no randomness and no clocks.
 
 #![expect(
     clippy::unwrap_used,
@@ -50,7 +50,7 @@ pub fn run_after(before: u64, terms: &[u64]) -> Entries {
 /// Replaces the entries up to `last` on a disk by a snapshot with its initial members.
 ///
 /// # Panics
-/// Panics if the disk refuses it.
+/// Panics if the disk rejects it.
 pub fn compact(disk: &MemStorage, last: EntryId) {
     let membership = disk.initial_state().unwrap().membership;
     disk.clone().compact(Snapshot { last, membership, data: command("state").into() }, 0).unwrap();

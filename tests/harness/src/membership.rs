@@ -1,4 +1,4 @@
-//! Changes the membership of a cluster.
+//! Helpers for membership changes.
 
 use quorate_consensus::{
     ChangeStep, ConfChange, ConfChangeError, Config, EntryId, EntryKind, LogIndex, MemStorage, Membership,
@@ -33,7 +33,7 @@ impl Cluster {
         Self::with_spares_and_config(voters, spares, |_| {})
     }
 
-    /// Does the same, and `change` can modify the configuration of each node.
+    /// Like [`with_spares`](Self::with_spares), but `change` can modify each node's configuration.
     pub fn with_spares_and_config(voters: u64, spares: u64, change: impl FnMut(&mut Config)) -> Self {
         Self::build(&Membership::of_voters((1..=voters).map(NodeId)), spares, change, |_, _| {})
     }
@@ -46,7 +46,7 @@ impl Cluster {
     /// Proposes a change at a node. The messages are on the network afterwards.
     ///
     /// # Errors
-    /// Returns why the node refuses it.
+    /// Fails if the node rejects the change.
     pub fn try_change(&mut self, id: u64, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
         self.on(id, |raw| raw.propose_conf_change(change))
     }
@@ -55,7 +55,7 @@ impl Cluster {
     /// leader leaves by itself.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn change(&mut self, id: u64, steps: impl IntoIterator<Item = ChangeStep>) -> EntryId {
         self.try_change(id, &ConfChange::of(steps, Transition::Auto)).expect("the change is taken")
     }
@@ -63,7 +63,7 @@ impl Cluster {
     /// Makes a change with one step, and delivers all messages.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn change_by(&mut self, id: u64, step: ChangeStep) {
         self.change(id, [step]);
         self.settle();
@@ -72,7 +72,7 @@ impl Cluster {
     /// Proposes a change through a joint configuration that lasts until [`leave_joint`](Self::leave_joint).
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn enter_joint(&mut self, id: u64, steps: impl IntoIterator<Item = ChangeStep>) -> EntryId {
         self.try_change(id, &ConfChange::of(steps, Transition::Explicit)).expect("the change is taken")
     }
@@ -80,7 +80,7 @@ impl Cluster {
     /// Proposes to leave the joint configuration.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn leave_joint(&mut self, id: u64) -> EntryId {
         self.try_change(id, &ConfChange::leave_joint()).expect("the change is taken")
     }
@@ -91,7 +91,7 @@ impl Cluster {
         self.status(id).membership.to_string()
     }
 
-    /// Returns the indexes of changes of membership in the log on a node's disk.
+    /// Returns the indexes of membership changes in the log on a node's disk.
     ///
     /// # Panics
     /// Panics if the disk is inconsistent.

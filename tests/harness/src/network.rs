@@ -1,4 +1,4 @@
-//! The network, with the messages on it and the links that are cut.
+//! The simulated network: in-flight messages and cut links.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! One node with its disk and its state machine, and the effect of a crash on them.
+//! A node with its disk and state machine, including crash simulation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -76,7 +76,7 @@ pub struct Node {
     pub verifications: Vec<Verification>,
     /// The results of forwarded proposals, in order.
     pub forwards: Vec<Forward>,
-    /// The results of transfers of leadership, in order.
+    /// The results of leadership transfers, in order.
     pub transfers: Vec<Transfer>,
 }
 
@@ -84,7 +84,7 @@ impl Node {
     /// Creates a node that starts with the contents of `disk`.
     ///
     /// # Panics
-    /// Panics if the core refuses it.
+    /// Panics if the core rejects it.
     #[must_use]
     pub fn new(config: Config, disk: MemStorage, io_mode: IoMode) -> Self {
         let mut node = Self {
@@ -193,11 +193,11 @@ impl Node {
     /// # Panics
     /// Panics if there are unfinished jobs.
     pub fn set_io_mode(&mut self, io_mode: IoMode) {
-        assert!(!self.is_busy(), "the pace changes between Readys");
+        assert!(!self.is_busy(), "cannot change the I/O mode while work is pending");
         self.io_mode = io_mode;
     }
 
-    /// Returns the last entry up to which the core has put all changes of membership in effect.
+    /// Returns the last entry up to which the core has put all membership changes in effect.
     #[must_use]
     pub fn changes_applied(&self) -> LogIndex {
         self.memberships.keys().copied().fold(self.dispatched, LogIndex::max)
@@ -221,16 +221,16 @@ impl Node {
         self.disk.initial_state().map(|state| state.snapshot_index).unwrap_or_default()
     }
 
-    /// Takes one `Ready` and handles it as far as the pace allows. Returns the messages that can be sent now, or `None`
-    /// if there is no `Ready`.
+    /// Takes one `Ready` and processes it as far as the node's [`IoMode`] allows. Returns the messages that
+    /// can be sent now, or `None` if there is no `Ready`.
     ///
     /// # Panics
-    /// Panics if the core cannot read its log, if a write is refused, or if a read comes before its entries.
+    /// Panics if the core cannot read its log, if a write is rejected, or if a read comes before its entries.
     pub fn take_ready(&mut self, observe: impl FnMut(&Ready)) -> Option<Vec<Envelope>> {
         self.try_take_ready(self.io_mode, observe).expect("the log can be read")
     }
 
-    /// Does the same, and uses `io_mode` for this one `Ready`.
+    /// Like [`take_ready`](Self::take_ready), but uses `io_mode` for this `Ready`.
     ///
     /// # Errors
     /// Returns the error of [`RawNode::ready`].
@@ -446,7 +446,7 @@ impl Node {
     /// Restarts the node. The state machine was only in memory, so it begins empty.
     ///
     /// # Panics
-    /// Panics if the core refuses the contents of the disk.
+    /// Panics if the core rejects the contents of the disk.
     pub fn restart(&mut self) {
         self.machine = Machine::default();
         self.restart_with_machine();
@@ -455,7 +455,7 @@ impl Node {
     /// Restarts the node with a durable state machine, which has the state in [`machine`](Self::machine).
     ///
     /// # Panics
-    /// Panics if the core refuses the contents of the disk.
+    /// Panics if the core rejects the contents of the disk.
     pub fn restart_with_machine(&mut self) {
         self.lives += 1;
         // Each start uses another seed.
@@ -463,10 +463,10 @@ impl Node {
         self.restart_with_logger(seed, discard_logger());
     }
 
-    /// Does the same with this seed, and the core logs its decisions to `logger`.
+    /// Like [`restart_with_machine`](Self::restart_with_machine), but with the given seed and logger.
     ///
     /// # Panics
-    /// Panics if the core refuses the contents of the disk.
+    /// Panics if the core rejects the contents of the disk.
     pub fn restart_with_logger(&mut self, seed: u64, logger: Logger) {
         let config = Config { seed, applied: self.machine.index(), ..self.config.clone() };
         let raw = RawNode::new(config, self.disk.clone(), logger).expect("the disk is sound");
@@ -478,7 +478,7 @@ impl Node {
     /// Takes a snapshot of the state machine, and removes the entries that it contains, except for the last `keep`.
     ///
     /// # Panics
-    /// Panics if the disk refuses it.
+    /// Panics if the disk rejects it.
     pub fn compact(&mut self, keep: u64) {
         let (last, data) = (self.machine.last(), self.machine.to_bytes());
         let Some(raw) = &self.raw else { return };
@@ -487,10 +487,11 @@ impl Node {
         }
     }
 
-    /// Does the same with the state after the entry at `index`, which may be older than the current state.
+    /// Like [`compact`](Self::compact), but snapshots the state as of `index`, which may be older than the
+    /// current state.
     ///
     /// # Panics
-    /// Panics if the node has not applied this entry, or if the disk refuses the snapshot.
+    /// Panics if the node has not applied this entry, or if the disk rejects the snapshot.
     pub fn compact_to(&mut self, index: LogIndex, keep: u64) {
         assert!(index <= self.machine.index(), "entry {index} is not applied");
         let machine = self.machine_at(index);

@@ -1,4 +1,5 @@
-//! Reports failures that depend on a seed: a single message says what is wrong, where, and how to repeat it.
+//! Reports seed-dependent failures in a single message with the error, its location, and a command to
+//! reproduce it.
 
 use std::{
     cell::RefCell,
@@ -34,8 +35,8 @@ pub fn seeds(usual: u64) -> Range<u64> {
     first..first + count
 }
 
-/// Calls `play`. If that panics, the test fails with a single message: that of the panic with its location, and
-/// `command`, which repeats it.
+/// Calls `play`. If it panics, the test fails with a single message that contains the panic, its location,
+/// and the `command` to reproduce it.
 ///
 /// If a single seed is repeated with `QUORATE_SEED`, the test fails in the usual way, so that `RUST_BACKTRACE` works.
 ///

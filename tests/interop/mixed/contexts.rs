@@ -1,9 +1,9 @@
-//! Entries keep their type, content and context, whichever library appends them or passes them on.
+//! Entries keep their type, data and context, regardless of which library appends or replicates them.
 
 use interop::{Cluster, Kind, Program, Settings};
 use quorate_consensus::{ChangeStep, ConfChange, NodeId};
 
-use super::{each_leader, hand_over};
+use super::{each_leader, transfer_to};
 
 /// Returns contexts that resemble those which this library writes itself.
 fn contexts() -> Vec<Vec<u8>> {
@@ -39,7 +39,7 @@ fn command_keeps_its_context() {
     }
 }
 
-/// Programs of raft-rs cannot tell such a proposal from a no-op, so it must not become a command.
+/// raft-rs applications cannot tell an empty proposal from a no-op, so it must not become a command.
 #[test]
 fn proposal_without_data_and_context_stays_empty() {
     let mut cluster = Cluster::with_program("ott", Program::ANY_CONTEXT);
@@ -52,7 +52,7 @@ fn proposal_without_data_and_context_stays_empty() {
 /// This is why the guide turns `forward_proposals` off.
 #[test]
 #[should_panic(expected = "is not the id of a request")]
-fn plain_proposal_on_our_follower_stops_a_program_that_decodes_contexts() {
+fn forwarded_proposal_breaks_application_that_decodes_contexts() {
     let mut cluster = Cluster::with_settings("tot", |_, kind| {
         let program = if kind == Kind::Ours { Program::ANY_CONTEXT } else { Program::V1 };
         Settings { program, ..Settings::default() }
@@ -61,9 +61,9 @@ fn plain_proposal_on_our_follower_stops_a_program_that_decodes_contexts() {
     cluster.propose(2, "a");
 }
 
-/// n3 gets from our leader what a leader of raft-rs has appended.
+/// A Quorate leader replicates to n3 the entries that a raft-rs leader appended.
 #[test]
-fn entries_of_raft_rs_are_passed_on_unchanged() {
+fn raft_rs_entries_are_replicated_unchanged() {
     for uses_v2 in [false, true] {
         let mut cluster = Cluster::with_program("tot", Program { uses_v2, has_request_ids: true });
         cluster.elect(1);
@@ -74,7 +74,7 @@ fn entries_of_raft_rs_are_passed_on_unchanged() {
         for context in contexts() {
             assert!(cluster.on(1, |node| node.propose_with_context(&context, "")));
         }
-        hand_over(&mut cluster, 2);
+        transfer_to(&mut cluster, 2);
         cluster.network.heal();
         cluster.pass(5);
         cluster.assert_agreement(cluster.ids());

@@ -1,4 +1,4 @@
-//! Elections with both kinds of nodes: votes and pre-votes.
+//! Votes and pre-votes in mixed clusters.
 
 use interop::{Cluster, Settings};
 
@@ -6,7 +6,7 @@ use super::{each_leader, each_pair};
 
 /// Nodes of either kind are elected with votes of both, for every combination of election settings.
 #[test]
-fn election_of_either_kind() {
+fn either_library_can_be_elected() {
     for (mixture, leader) in each_leader(3).chain(each_leader(5)) {
         for ways in 0..16_u32 {
             let mut cluster = Cluster::with_settings(&mixture, |_, kind| {
@@ -37,7 +37,7 @@ fn election_by_timeout() {
 
 /// A node with an older log is refused by nodes of either kind, and one with a newer log wins.
 #[test]
-fn vote_rejected_to_shorter_log() {
+fn candidate_with_shorter_log_is_rejected() {
     for mixture in ["oto", "tot"] {
         let mut cluster = Cluster::with_logs(mixture, &[&[1, 1], &[1, 1, 2], &[1, 1, 2]]);
         cluster.on(1, |node| node.campaign());
@@ -132,7 +132,7 @@ fn election_priority_works_across_implementations() {
 
 /// A node of either kind still has its term and its vote after a restart, and follows the leader.
 #[test]
-fn restart_of_either_kind() {
+fn either_library_rejoins_after_restart() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);

@@ -1,4 +1,4 @@
-//! Proposals that followers of either kind forward to leaders of either kind.
+//! Proposal forwarding between Quorate and raft-rs nodes.
 
 use interop::{Cluster, Kind, Program};
 
@@ -6,7 +6,7 @@ use super::{each_leader, one_of};
 
 /// A proposal at any node is applied on all nodes, once.
 #[test]
-fn proposal_at_any_node() {
+fn proposal_on_any_node_is_applied_once() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::with_program(&mixture, Program::ANY_CONTEXT);
         cluster.elect(leader);
@@ -24,7 +24,7 @@ fn proposal_at_any_node() {
 
 /// A follower of ours recognizes its own proposal in the log of a leader of raft-rs.
 #[test]
-fn forward_is_recognized_in_their_log() {
+fn forward_is_recognized_in_raft_rs_log() {
     let mut cluster = Cluster::with_program("oto", Program::ANY_CONTEXT);
     cluster.elect(2);
     cluster.on(1, |node| ["a", "b", ""].iter().for_each(|text| assert!(node.propose(text))));
@@ -36,7 +36,7 @@ fn forward_is_recognized_in_their_log() {
 
 /// If the network duplicates a proposal, a leader of ours appends it once. A leader of raft-rs ignores the id.
 #[test]
-fn doubled_forward_is_appended_once_by_ours() {
+fn duplicate_forward_is_deduplicated_by_quorate_leader() {
     for (mixture, times) in [("oot", 1), ("too", 2)] {
         let mut cluster = Cluster::with_program(mixture, Program::ANY_CONTEXT);
         cluster.elect(1);

@@ -1,6 +1,6 @@
-//! Tests that clusters with nodes of this library and of raft-rs work like clusters of one kind.
+//! Tests that mixed clusters of Quorate and raft-rs nodes behave like homogeneous ones.
 //!
-//! Unless a test says otherwise, it runs for every mixture of three nodes, and with each of them as the leader.
+//! Unless noted otherwise, each test runs for every three-node mix, with each node as the leader.
 
 #![expect(
     clippy::unwrap_used,
@@ -40,7 +40,7 @@ fn each_pair() -> impl Iterator<Item = (Cluster, u64, u64)> {
 }
 
 /// Transfers leadership to `to`.
-fn hand_over(cluster: &mut Cluster, to: u64) {
+fn transfer_to(cluster: &mut Cluster, to: u64) {
     let leader = cluster.leader().unwrap();
     cluster.on(leader, |node| node.transfer(to));
     cluster.pass(2);

@@ -1,4 +1,4 @@
-//! Changes of membership: nodes of either kind can propose them, and both kinds apply them in the same way.
+//! Membership changes: either library can propose them, and both apply them identically.
 
 use interop::{Cluster, Kind, Members, Program, Settings};
 use quorate_consensus::{ChangeStep, ConfChange, NodeId, Transition};
@@ -52,7 +52,7 @@ fn simple_changes() {
 
 /// Several steps at once go through a joint configuration, which the leader leaves by itself.
 #[test]
-fn joint_changes_left_by_the_leader() {
+fn joint_configuration_is_left_automatically() {
     let steps = [AddVoter(id(4)), AddVoter(id(5)), Remove(id(2)), AddLearner(id(3))];
     for transition in [Transition::Auto, Transition::Implicit] {
         for mut cluster in each_cluster(Program::V2) {
@@ -65,9 +65,9 @@ fn joint_changes_left_by_the_leader() {
     }
 }
 
-/// On request, this also happens with a single step. An explicit joint configuration only ends on request.
+/// An explicit joint configuration is left only on request.
 #[test]
-fn joint_changes_left_on_request() {
+fn explicit_joint_configuration_is_left_on_request() {
     for mut cluster in each_cluster(Program::V2) {
         cluster.change(1, &ConfChange::of([AddVoter(id(4)), AddLearner(id(2))], Transition::Explicit));
         cluster.pass(20);
@@ -83,7 +83,7 @@ fn joint_changes_left_on_request() {
 
 /// A leader of one kind crashes during the joint configuration, and a leader of the other kind leaves it.
 #[test]
-fn joint_left_by_a_leader_of_the_other_kind() {
+fn joint_configuration_is_left_by_other_library() {
     for mixture in ["otto", "toot"] {
         let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
@@ -129,7 +129,7 @@ fn change_carries_its_context() {
 
 /// A follower of raft-rs forwards a simple and a joint change, and a leader of ours accepts it.
 #[test]
-fn change_forwarded_by_theirs() {
+fn change_forwarded_by_raft_rs_is_accepted() {
     let mut cluster = Cluster::with_spares("oottt", &[1, 2, 3], Program::V2);
     cluster.elect(1);
     cluster.change(3, &ConfChange::single(AddVoter(id(4))));
@@ -142,7 +142,7 @@ fn change_forwarded_by_theirs() {
 
 /// A leader of ours removes itself and steps down, and the nodes of raft-rs continue.
 #[test]
-fn leader_of_ours_removes_itself() {
+fn quorate_leader_removes_itself() {
     for mixture in ["ott", "oto"] {
         let mut cluster = Cluster::of(mixture);
         cluster.elect(1);
@@ -158,7 +158,7 @@ fn leader_of_ours_removes_itself() {
 
 /// A leader of raft-rs that is removed steps down if its application makes it do so, and our nodes continue.
 #[test]
-fn leader_of_theirs_is_removed() {
+fn raft_rs_leader_removes_itself() {
     for mixture in ["too", "tot"] {
         let mut cluster = Cluster::of(mixture);
         cluster.elect(1);
@@ -190,7 +190,7 @@ fn invalid_conf_change_has_no_effect() {
 /// A step with node 0 is ignored by both kinds, and the other steps of the same change are applied. A leader of ours
 /// does not accept such a change.
 #[test]
-fn step_of_node_0_is_skipped() {
+fn change_step_for_node_0_is_skipped() {
     let mut ours = Cluster::of("oot");
     ours.elect(1);
     assert!(!ours.on(1, |node| node.change(&ConfChange::single(Remove(id(0))))));
@@ -246,7 +246,7 @@ fn node_with_empty_storage_learns_the_members_through_raft_rs() {
 
 /// raft-rs panics if it is the only voter, and gets `TimeoutNow` before it has written all of its entries.
 #[test]
-fn leader_of_ours_leaves_a_single_voter_under_load() {
+fn quorate_leader_transfers_to_sole_raft_rs_voter_under_load() {
     let mut cluster = Cluster::of("ot");
     cluster.elect(1);
     assert!(cluster.on(1, |node| node.change(&ConfChange::single(Remove(id(1))))));

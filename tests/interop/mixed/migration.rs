@@ -1,4 +1,4 @@
-//! Whole migrations, as `docs/guide/from_raft_rs.md` describes them.
+//! End-to-end migrations, as described in `docs/guide/from_raft_rs.md`.
 
 use std::collections::BTreeSet;
 

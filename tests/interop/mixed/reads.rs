@@ -1,5 +1,4 @@
-//! Linearizable reads with leaders of either kind. The cluster itself checks that no answer has an index that is too
-//! low.
+//! Linearizable reads with either library as the leader. The harness checks that no read index is stale.
 
 use interop::Cluster;
 
@@ -7,7 +6,7 @@ use super::{each_leader, each_pair};
 
 /// A read at any node sees everything that was applied before it began.
 #[test]
-fn read_at_any_node() {
+fn read_on_any_node_is_linearizable() {
     for (mixture, leader) in each_leader(3).chain(each_leader(5)) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -23,7 +22,7 @@ fn read_at_any_node() {
 
 /// Concurrent reads of several nodes share heartbeats, and each gets its own answer.
 #[test]
-fn reads_of_all_nodes_at_once() {
+fn concurrent_reads_on_all_nodes_complete() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -39,7 +38,7 @@ fn reads_of_all_nodes_at_once() {
 
 /// A leader that was replaced and does not know it answers no reads, neither its own nor those of others.
 #[test]
-fn read_at_replaced_leader_is_not_answered() {
+fn read_on_deposed_leader_is_not_served() {
     for (mut cluster, leader, other) in each_pair() {
         cluster.elect(leader);
         cluster.isolate(leader);
@@ -68,7 +67,7 @@ fn read_at_replaced_leader_is_not_answered() {
 
 /// Duplicate requests and answers do no harm.
 #[test]
-fn doubled_read_is_answered_once() {
+fn duplicate_read_completes_once() {
     for (mut cluster, leader, other) in each_pair() {
         cluster.elect(leader);
         cluster.propose(leader, "a");
@@ -86,7 +85,7 @@ fn doubled_read_is_answered_once() {
 /// If a read begins before the leader has committed an entry of its term, it may be answered late, or be lost, but it
 /// is not answered wrongly.
 #[test]
-fn read_before_the_first_commit() {
+fn read_before_first_commit_is_not_stale() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.on(leader, |node| node.campaign());

@@ -13,7 +13,7 @@ fn count(cluster: &Cluster, from: usize, to: u64, kind: MessageType) -> usize {
 
 /// Proposals that are made together arrive together and in order, on nodes of either kind.
 #[test]
-fn batches_reach_everybody() {
+fn batches_replicate_to_all_nodes() {
     for (mixture, leader) in each_leader(3).chain(each_leader(5)) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -61,7 +61,7 @@ fn commit_notice_is_answered_once() {
 
 /// A follower that was away gets everything that it lacks, in many small messages and within the window.
 #[test]
-fn far_behind_in_many_messages() {
+fn lagging_follower_catches_up_in_small_appends() {
     for mixture in ["oto", "ott", "too", "tot"] {
         let mut cluster = Cluster::with_settings(mixture, |_, _| Settings {
             max_message_bytes: 64,
@@ -177,9 +177,9 @@ fn uncommitted_tail_is_replaced() {
     }
 }
 
-/// An empty command is a command for our nodes, and an empty command for those of raft-rs.
+/// Both libraries treat an empty command as a command, not as a no-op.
 #[test]
-fn command_of_no_bytes() {
+fn empty_command_is_replicated() {
     let mut cluster = Cluster::with_program("oto", Program::ANY_CONTEXT);
     cluster.elect(1);
     cluster.propose(1, "");
@@ -190,7 +190,7 @@ fn command_of_no_bytes() {
 
 /// Entries that a leader of one kind has replicated are committed by the next leader of the other kind.
 #[test]
-fn entries_of_earlier_leaders_are_committed_by_either() {
+fn either_library_commits_entries_from_earlier_terms() {
     for mixture in ["oto", "tot"] {
         let mut cluster = Cluster::with_logs(mixture, &[&[1, 1, 2], &[1, 1, 2], &[1]]);
         for leader in [1, 2] {
@@ -209,7 +209,7 @@ fn entries_of_earlier_leaders_are_committed_by_either() {
 /// With `batch_append`, raft-rs can send entries that do not follow the index of the append. Our nodes refuse them, and
 /// continue.
 #[test]
-fn append_that_does_not_follow_is_rejected() {
+fn non_contiguous_append_is_rejected() {
     let mut cluster = Cluster::of("tot");
     cluster.elect(1);
     cluster.propose(1, "a");

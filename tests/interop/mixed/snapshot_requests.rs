@@ -1,9 +1,9 @@
-//! A follower of raft-rs, always n2, calls `request_snapshot`.
+//! Tests in which a raft-rs follower, always n2, calls `request_snapshot`.
 
 use interop::{Cluster, Kind, Settings};
 use raft::eraftpb::MessageType;
 
-use super::hand_over;
+use super::transfer_to;
 
 /// Returns a cluster whose programs call `report_snapshot`, and one whose programs never do.
 fn each_cluster(mixture: &str) -> [Cluster; 2] {
@@ -45,7 +45,7 @@ fn leader_without_a_snapshot_creates_one_for_each_request() {
     }
 }
 
-/// The follower would drop entries that it has acknowledged.
+/// An older snapshot would make the follower drop entries that it acknowledged.
 #[test]
 fn snapshot_older_than_the_request_is_not_sent() {
     let mut cluster =
@@ -76,7 +76,7 @@ fn snapshot_older_than_the_request_is_replaced() {
 }
 
 #[test]
-fn lost_snapshot_is_sent_again() {
+fn lost_requested_snapshot_is_retransmitted() {
     for mut cluster in each_cluster("oto") {
         cluster.on(1, |node| node.compact(0));
         request(&mut cluster);
@@ -99,14 +99,14 @@ fn next_leader_serves_the_request() {
         request(&mut cluster);
         // A leader of raft-rs needs the report.
         cluster.reports_snapshots |= cluster.kind(3) == Kind::Theirs;
-        hand_over(&mut cluster, 3);
+        transfer_to(&mut cluster, 3);
         assert_served(&mut cluster);
     }
 }
 
 /// The leader commits nothing until it has served the request.
 #[test]
-fn follower_that_the_quorum_needs_is_served() {
+fn request_from_follower_needed_for_quorum_is_served() {
     for mut cluster in each_cluster("ot") {
         request(&mut cluster);
         cluster.propose(1, "b");

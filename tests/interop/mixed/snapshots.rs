@@ -8,7 +8,7 @@ use super::each_pair;
 /// If a follower of the other kind lacks entries that the leader has compacted, it gets a snapshot, and continues after
 /// it.
 #[test]
-fn snapshot_to_the_other_kind() {
+fn snapshot_is_installed_across_libraries() {
     for (mut cluster, leader, other) in each_pair() {
         cluster.elect(leader);
         cluster.isolate(other);
@@ -56,7 +56,7 @@ fn snapshot_receiver_leads_after_a_crash() {
 
 /// A snapshot is lost. Its sender is told, and sends another one.
 #[test]
-fn snapshot_lost_is_sent_again() {
+fn lost_snapshot_is_retransmitted() {
     for (mut cluster, leader, other) in each_pair() {
         cluster.elect(leader);
         cluster.isolate(other);

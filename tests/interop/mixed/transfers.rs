@@ -1,4 +1,4 @@
-//! Transfers of leadership between the two kinds, in both directions.
+//! Leadership transfers between Quorate and raft-rs nodes, in both directions.
 
 use interop::Cluster;
 
@@ -24,7 +24,7 @@ fn transfer_by_the_leader() {
 
 /// The future leader asks for the transfer.
 #[test]
-fn transfer_asked_for_by_its_target() {
+fn transfer_requested_by_target() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -57,7 +57,7 @@ fn transfer_to_a_node_that_is_behind() {
 
 /// If the target is down, the leader accepts proposals again after an election timeout.
 #[test]
-fn transfer_to_a_dead_node_ends() {
+fn transfer_to_dead_node_times_out() {
     for mixture in ["oto", "tot"] {
         let mut cluster = Cluster::of(mixture);
         cluster.elect(1);
@@ -74,7 +74,7 @@ fn transfer_to_a_dead_node_ends() {
 
 /// A follower of raft-rs can ask in the name of another node. A leader of ours treats this as the request of that node.
 #[test]
-fn transfer_asked_for_by_a_third_node() {
+fn transfer_requested_by_third_node() {
     for to in [2, 4] {
         let mut cluster = Cluster::of("ottot");
         cluster.elect(1);

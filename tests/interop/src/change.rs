@@ -1,4 +1,4 @@
-//! Converts changes of membership and memberships between both libraries.
+//! Converts memberships and membership changes between the two libraries.
 
 use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange, Membership, NodeId, Transition};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};

@@ -1,4 +1,4 @@
-//! Several nodes of both kinds, and the network between them.
+//! A mixed cluster of Quorate and raft-rs nodes, with its network.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Cluster {
     pub network: Network,
     /// All messages that were ever sent, in order.
     pub sent: Vec<Packet>,
-    /// The errors with which nodes refused messages, in order.
+    /// The errors with which nodes rejected messages, in order.
     pub rejected: Vec<String>,
     /// The reads that were answered, each with its ticket and index.
     pub answered: Vec<(u64, u64)>,
@@ -48,7 +48,7 @@ impl Cluster {
         Self::with_settings(mixture, |_, _| Settings::default())
     }
 
-    /// Does the same, with separate settings for each node.
+    /// Like [`of`](Self::of), but with per-node settings.
     pub fn with_settings(mixture: &str, settings: impl FnMut(u64, Kind) -> Settings) -> Self {
         let voters: Vec<_> = (1_u64..).zip(mixture.chars()).map(|(id, _)| id).collect();
         Self::build(mixture, 1, &voters, &[], settings)
@@ -290,7 +290,7 @@ impl Cluster {
     /// Proposes a command, and delivers all messages.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn propose(&mut self, id: u64, text: &str) {
         assert!(self.on(id, |node| node.propose(text)), "n{id} takes the proposal");
         self.settle();
@@ -299,7 +299,7 @@ impl Cluster {
     /// Proposes a change of membership, and delivers all messages.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the node rejects the request.
     pub fn change(&mut self, id: u64, change: &ConfChange) {
         assert!(self.on(id, |node| node.change(change)), "n{id} takes the change {change:?}");
         self.settle();

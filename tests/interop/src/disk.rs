@@ -1,4 +1,5 @@
-//! The storage of a raft-rs node. The one from the tests of raft-rs has no data in its snapshots.
+//! Storage for a raft-rs node. raft-rs's own test storage is unsuitable, because its snapshots contain no
+//! data.
 
 use std::{cell::RefCell, rc::Rc};
 

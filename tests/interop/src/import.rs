@@ -4,7 +4,7 @@ use protobuf::Message as _;
 use quorate_consensus::{EntryId, Ready, Snapshot, StorageWriter, wire};
 use raft::GetEntriesContext;
 
-/// Fills the empty storage `new`. `state` is the encoded state machine as of the entry `applied`.
+/// Copies `old` into the empty storage `new`. `state` is the serialized state machine as of index `applied`.
 pub(crate) fn import(
     old: &impl raft::Storage,
     applied: u64,

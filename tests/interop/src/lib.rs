@@ -1,8 +1,8 @@
-//! Clusters with nodes of this library and of raft-rs, in one thread and without a clock.
+//! A single-threaded harness for mixed clusters of Quorate and raft-rs nodes. It uses no clock.
 //!
-//! Every message is encoded by the library of its sender, and decoded by that of its receiver. A test uses both kinds
-//! of nodes through the trait [`Node`]. What they apply is recorded as text ([`Machine`]), independently of both
-//! libraries.
+//! Each message is encoded by the sender's library and decoded by the receiver's. Tests access both kinds of
+//! nodes through the [`Node`] trait. Applied entries are recorded as library-independent strings
+//! ([`Machine`]).
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! The common interface of both kinds of nodes for the tests.
+//! A common test interface to Quorate and raft-rs nodes.
 
 use bytes::Bytes;
 use quorate_consensus::ConfChange;
@@ -105,7 +105,7 @@ pub trait Node {
     fn campaign(&mut self);
     /// Proposes a command. Returns whether it was accepted.
     fn propose(&mut self, text: &str) -> bool;
-    /// Does the same with this context, instead of the one that the program would choose.
+    /// Like [`propose`](Self::propose), but overrides the context that the application would choose.
     fn propose_with_context(&mut self, context: &[u8], text: &str) -> bool;
     /// Proposes a change of membership. Returns whether it was accepted.
     fn change(&mut self, change: &ConfChange) -> bool;

@@ -1,4 +1,4 @@
-//! A node of this library, driven as `docs/guide/from_raft_rs.md` says.
+//! A Quorate node, driven as described in `docs/guide/from_raft_rs.md`.
 
 use bytes::{Bytes, BytesMut};
 use quorate_consensus::{

@@ -1,10 +1,10 @@
-//! The conventions of the program that migrates. Its nodes follow them with either library.
+//! The entry conventions of the migrating application, which its nodes follow with either library.
 
 use std::net::SocketAddr;
 
 use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange};
 
-/// What a program writes into its entries. A node panics if it applies anything else.
+/// The entry format that an application uses. A node panics if it applies anything else.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Program {
     /// Whether it understands only `ConfChangeV2`. Otherwise it understands only `ConfChange`.

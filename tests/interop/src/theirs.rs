@@ -1,6 +1,6 @@
-//! A node of raft-rs, driven as its real programs do it.
+//! A raft-rs node, driven as in real raft-rs applications.
 //!
-//! It handles one `Ready` in each turn, proposes commands and changes in any role, and panics if it applies
+//! The node handles one `Ready` per turn, proposes commands and changes in any role, and panics if it applies
 //! an entry that its [`Program`] would not have written.
 
 use std::cell::RefMut;

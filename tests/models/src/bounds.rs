@@ -1,33 +1,32 @@
-//! Limits how often each thing may happen.
+//! Bounds on the number of events of each kind in a schedule.
 
 use std::fmt;
 
-/// How often each thing may still happen. Deliveries and completed writes have no limit of their own, because each
-/// needs a message or a write.
+/// The remaining budget for each kind of event. Deliveries and write completions need no bound, because each
+/// consumes a message or a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, clap::Args)]
 pub(crate) struct Bounds {
-    /// How many election timeouts there are on all nodes. Each begins a term.
+    /// Maximum number of election timeouts across all nodes. Each starts a new term.
     #[arg(long, default_value_t = 2)]
     pub(crate) timeouts: u8,
-    /// How many commands leaders accept.
+    /// Maximum number of commands proposed to leaders.
     #[arg(long, default_value_t = 2)]
     pub(crate) proposals: u8,
-    /// How many processes crash and start again.
+    /// Maximum number of crashes, each followed by a restart.
     #[arg(long, default_value_t = 1)]
     pub(crate) crashes: u8,
-    /// How many processes crash while their newest term is not on their disk, so that they forget it. `crashes`
-    /// includes these, but together with so many others that the exploration does not get as far.
+    /// Maximum number of crashes that lose an unpersisted term. `crashes` covers these too, but adds so many
+    /// other schedules that the search cannot go as deep.
     #[arg(long, default_value_t = 0)]
     pub(crate) forgotten_terms: u8,
-    /// How many messages are lost with a report to their sender. Losses without a report need no limit: they are the
-    /// same as messages that never arrive, and for every schedule the exploration also tries the one without each of
-    /// its deliveries.
+    /// Maximum number of message losses that are reported to the sender. Silent losses need no bound: they
+    /// are equivalent to undelivered messages, which the search always covers.
     #[arg(long, default_value_t = 1)]
     pub(crate) losses: u8,
-    /// How many messages arrive twice.
+    /// Maximum number of duplicated messages.
     #[arg(long, default_value_t = 1)]
     pub(crate) duplicates: u8,
-    /// How often a leader's clock causes heartbeats.
+    /// Maximum number of heartbeat rounds.
     #[arg(long, default_value_t = 1)]
     pub(crate) heartbeats: u8,
 }

@@ -1,4 +1,4 @@
-//! The cluster as the model checker sees it: the possible next steps, and their results.
+//! The cluster model: the actions enabled in each state, and their results.
 
 use std::{
     borrow::Cow,
@@ -26,7 +26,7 @@ pub(crate) fn position(id: NodeId) -> usize {
     usize::try_from(id.0 - 1).expect("there are three nodes")
 }
 
-/// Three nodes, the network between them, and how much may still happen.
+/// Three nodes, their network, and the remaining event budget.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct State {
     nodes: [NodeState; 3],

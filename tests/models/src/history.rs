@@ -1,4 +1,5 @@
-//! The history of the cluster, which the nodes may have forgotten. It is checked for contradictions.
+//! The cluster's history, including facts that the nodes may have forgotten. Used to detect safety
+//! violations.
 
 use std::{borrow::Cow, collections::BTreeMap};
 

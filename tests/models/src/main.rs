@@ -1,22 +1,21 @@
-//! Explores every schedule of a small cluster, up to a limit.
+//! A bounded model checker that explores every schedule of a small cluster.
 //!
-//! A model checker ([stateright](https://docs.rs/stateright)) asks for all possible next steps, and tries each of them.
-//! Any message on the network arrives, once or twice, or is lost. The election timeout of any node passes. A leader
-//! accepts a proposal, or sends heartbeats. The oldest write of a disk is finished. A process crashes during its
-//! writes, and starts again. The real [`RawNode`](quorate_consensus::RawNode) decides what happens then. After each
-//! step, the guarantees of Figure 3 and those for clients are checked for all nodes ([`Guarantee`]).
+//! [stateright](https://docs.rs/stateright) tries every possible next step: a message is delivered,
+//! duplicated or lost; an election timer fires; a leader accepts a proposal or sends heartbeats; a node's
+//! oldest write completes; or a node crashes with writes in flight and restarts. The real
+//! [`RawNode`](quorate_consensus::RawNode) handles each step. The Figure 3 properties and the client
+//! guarantees are then checked across all nodes ([`Guarantee`]).
 //!
 //! # How nodes are stored
 //!
-//! A state of the cluster must be small, but a node cannot be copied. The state of a node depends only on its own
-//! inputs, and there are few of them. So a state only has a number for each node. For each number, a [`table`] has the
-//! visible state of the node, and the inputs that lead there. If a node has already done a step, the result is looked
-//! up, even if the other nodes were in other states then. A new step is executed by repeating all inputs from the
-//! beginning.
+//! Cluster states must be small, and a node cannot be cloned. However, a node's state depends only on its own
+//! few inputs, so a cluster state stores just one number per node. A [`table`] maps each number to the node's
+//! visible state and the inputs that lead to it. Step results are cached per node, regardless of the other
+//! nodes' states. On a cache miss, the node's inputs are replayed from the start.
 //!
-//! If two sequences of inputs lead to the same state, they count as one. States are the same if everything is equal
-//! that influences the future of the node ([`node::Node::into_key`]). A test checks that nothing is missing there,
-//! with an exploration that does not use this.
+//! Input sequences that lead to the same node state are merged. Two states are the same if they agree on
+//! everything that affects the node's future behavior ([`node::Node::into_key`]). A test checks that this key
+//! is complete by comparing with an exploration that does not merge.
 
 #![expect(clippy::expect_used, reason = "the exploration must stop if an assumption is wrong")]
 
@@ -42,17 +41,17 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use crate::{bounds::Bounds, cluster::Cluster, guarantee::Guarantee, node::Flaw, start::Start};
 
-/// Explores every schedule of a cluster with three nodes, in breadth-first order.
+/// Explores every schedule of a three-node cluster, breadth-first.
 #[derive(Parser)]
 struct Arguments {
-    /// The state at the beginning.
+    /// The initial state.
     #[arg(long, value_enum, default_value_t = Start::New)]
     from: Start,
 
     #[command(flatten)]
     bounds: Bounds,
 
-    /// Stop after this number of seconds.
+    /// Stop after this many seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
 
@@ -60,7 +59,8 @@ struct Arguments {
     #[arg(long, default_value_t = 100)]
     depth: usize,
 
-    /// Stop after this number of steps in total. One in three or four leads to a new state, which takes 250 bytes.
+    /// Stop after this many steps in total. One step in three or four yields a new state, which uses 250
+    /// bytes.
     #[arg(long, default_value_t = 60_000_000)]
     steps: usize,
 
@@ -68,7 +68,7 @@ struct Arguments {
     #[arg(long, default_value_t = 1)]
     threads: usize,
 
-    /// Add a known bug, to check that it is found.
+    /// Inject a known bug, to verify that the checker finds it.
     #[arg(long, value_enum)]
     flaw: Option<Flaw>,
 }

@@ -1,4 +1,4 @@
-//! One node: the real core, its disk, and its unfinished writes.
+//! A model node: the real core, its disk, and its in-flight writes.
 
 use std::collections::VecDeque;
 
@@ -29,14 +29,15 @@ pub(crate) enum Input {
     Crash,
 }
 
-/// A bug around the core, which the exploration must find.
+/// A bug injected outside the core, which the exploration must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum Flaw {
-    /// The storage reports a vote as durable when it is only in the cache. So votes are sent as early as refusals.
+    /// The storage reports a vote as durable while it is only cached, so votes are sent as early as
+    /// rejections.
     ReportsVotesTooEarly,
     /// The storage reports every write as durable when it is only in the cache.
     ReportsTooEarly,
-    /// The storage keeps the candidate of a vote only in memory.
+    /// The storage does not persist which candidate the node voted for.
     ForgetsVotes,
 }
 
@@ -110,7 +111,7 @@ impl Node {
         if before != (self.raw.role(), self.raw.status().hard_state.term) {
             self.ballot.clear();
         }
-        self.carry_out(&mut sent)?;
+        self.process_readys(&mut sent)?;
         Ok(sent)
     }
 
@@ -127,7 +128,7 @@ impl Node {
 
     /// Handles the `Ready`s of the core. Writes that must be durable are queued. Messages that do not depend on them
     /// are sent, and committed entries are applied.
-    fn carry_out(&mut self, sent: &mut Vec<Envelope>) -> Result<(), String> {
+    fn process_readys(&mut self, sent: &mut Vec<Envelope>) -> Result<(), String> {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready().map_err(|error| error.to_string())?;
             sent.append(&mut ready.messages);

@@ -9,11 +9,10 @@ use quorate_consensus::{Entries, Entry, EntryId, HardState, MemStorage, NodeId, 
 pub(crate) enum Start {
     /// A new cluster, with empty disks.
     New,
-    /// Figure 8 (b), with three servers. n1 was the leader of term 2, and n3 that of term 3. Neither has replicated its
-    /// entry to any other server. In term 4, n1 can replicate its entry to a majority, and in term 5, n3 can still
-    /// replace it.
+    /// Figure 8 (b) with three servers. n1 led term 2 and n3 led term 3, and neither replicated its entry. n1
+    /// can replicate its entry to a majority in term 4, and n3 can still overwrite it in term 5.
     Figure8,
-    /// There were three leaders, each with entries that no other node has.
+    /// Three former leaders, each with entries that no other node has.
     Diverged,
 }
 

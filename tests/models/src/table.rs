@@ -1,4 +1,4 @@
-//! Stores the known states of single nodes, and the result of each step from there.
+//! Interns per-node states and caches the result of each step.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! Small explorations that are short enough for every test run, and checks that they would find a bug.
+//! Explorations small enough for every test run, and checks that they detect injected bugs.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -40,19 +40,19 @@ fn expect_kept(cluster: Cluster, depth: Option<usize>, reached: &str) {
 }
 
 #[test]
-fn every_schedule_of_one_election_and_one_command_keeps_every_guarantee() {
+fn election_with_one_command_is_safe() {
     let bounds = Bounds { timeouts: 1, proposals: 1, ..NOTHING };
     expect_kept(Cluster::new(Start::New, bounds), None, "an entry is committed");
 }
 
 #[test]
-fn every_schedule_of_one_election_and_a_crash_keeps_every_guarantee() {
+fn election_with_crash_is_safe() {
     let bounds = Bounds { timeouts: 1, crashes: 1, ..NOTHING };
     expect_kept(Cluster::new(Start::Figure8, bounds), None, "an entry is committed");
 }
 
 #[test]
-fn every_schedule_of_one_election_among_logs_that_differ_keeps_every_guarantee() {
+fn election_with_divergent_logs_is_safe() {
     let bounds = Bounds { timeouts: 1, ..NOTHING };
     expect_kept(Cluster::new(Start::Diverged, bounds), None, "an entry is committed");
 }
@@ -60,7 +60,7 @@ fn every_schedule_of_one_election_among_logs_that_differ_keeps_every_guarantee()
 /// If entries of earlier terms were committed by counting replicas, 17 steps would be enough to lose one. The checker
 /// also counts the start, and does not check the states after the last step.
 #[test]
-fn figure_8_does_not_happen() {
+fn figure_8_loses_no_committed_entry() {
     let cluster = Cluster::new(Start::Figure8, Bounds { timeouts: 2, ..NOTHING });
     expect_kept(cluster, Some(19), "a second leader is elected");
 }
@@ -68,7 +68,7 @@ fn figure_8_does_not_happen() {
 /// Two elections, and a crash in which a node forgets a term that it may have told others already.
 const FORGOTTEN_TERM: Bounds = Bounds { timeouts: 2, forgotten_terms: 1, ..NOTHING };
 
-/// Refusals leave before their term is on the disk of their sender: see `docs/design.md`.
+/// Rejections are sent before the sender's term is durable. See `docs/design.md`.
 #[test]
 fn rejections_sent_before_their_term_is_persisted_are_safe() {
     let reached = "a message has a term that its sender has forgotten";
@@ -77,21 +77,21 @@ fn rejections_sent_before_their_term_is_persisted_are_safe() {
 
 /// The counterpart of the test above: with votes, the same crashes do harm.
 #[test]
-fn planted_bug_of_sending_votes_before_persisting_is_found() {
+fn checker_finds_votes_sent_before_persisting() {
     let flaw = Some(Flaw::ReportsVotesTooEarly);
     let found = explore(Cluster::with_flaw(Start::New, FORGOTTEN_TERM, flaw).checker());
     assert_eq!(broken(&found), [Guarantee::OneVoteATerm]);
 }
 
 #[test]
-fn planted_bug_of_reporting_writes_too_early_is_found() {
+fn checker_finds_writes_reported_too_early() {
     let bounds = Bounds { timeouts: 1, ..NOTHING };
     let found = explore(Cluster::with_flaw(Start::New, bounds, Some(Flaw::ReportsTooEarly)).checker());
     assert_eq!(broken(&found), [Guarantee::NothingCommittedIsLost]);
 }
 
 #[test]
-fn planted_bug_of_forgetting_votes_in_a_crash_is_found() {
+fn checker_finds_votes_lost_in_crash() {
     let bounds = Bounds { timeouts: 2, crashes: 1, ..NOTHING };
     let found = explore(Cluster::with_flaw(Start::New, bounds, Some(Flaw::ForgetsVotes)).checker());
     assert_eq!(broken(&found), [Guarantee::OneVoteATerm]);
@@ -120,12 +120,12 @@ fn expect_merging_hides_nothing(start: Start, bounds: Bounds, depth: u32) {
 }
 
 #[test]
-fn state_merging_hides_no_behaviour_in_elections() {
+fn state_merging_hides_no_behavior_in_elections() {
     expect_merging_hides_nothing(Start::New, Bounds { timeouts: 2, ..NOTHING }, 11);
 }
 
 #[test]
-fn state_merging_hides_no_behaviour_under_faults() {
+fn state_merging_hides_no_behavior_under_faults() {
     let bounds =
         Bounds { timeouts: 1, proposals: 1, crashes: 1, losses: 1, duplicates: 1, heartbeats: 1, ..NOTHING };
     expect_merging_hides_nothing(Start::Figure8, bounds, 7);

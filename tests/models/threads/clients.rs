@@ -1,5 +1,5 @@
-//! Clients wait for the outcomes of their requests, while the node answers, stops or panics. Each client gets exactly
-//! one outcome, and no client waits forever.
+//! Clients wait for request outcomes while the node responds, stops or panics. Each client gets exactly one
+//! outcome, and none waits forever.
 
 use std::{
     future::Future as _,
@@ -89,14 +89,14 @@ fn call(ticket: Ticket<u32>) -> Outcome<u32> {
 }
 
 #[test]
-fn a_client_gets_the_answer_however_it_waits() {
+fn every_wait_method_receives_outcome() {
     for wait in [wait, wait_again, poll, call] {
         one_client(|completion| completion.complete(Outcome::Applied(7)), wait, &Outcome::Applied(7));
     }
 }
 
 #[test]
-fn a_client_learns_that_the_node_has_stopped_or_panicked() {
+fn client_is_notified_when_node_stops_or_panics() {
     for wait in [wait, wait_again, poll, call] {
         one_client(drop, wait, &STOPPED);
         let in_doubt = |mut completion: Completion<u32>| {
@@ -109,7 +109,7 @@ fn a_client_learns_that_the_node_has_stopped_or_panicked() {
 
 /// The applier answers the first command of a batch, while the main loop stops and drops the second.
 #[test]
-fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
+fn batch_completed_by_two_threads_fills_ticket_once() {
     explore(3, || {
         let (completion, ticket) = Completion::ticket();
         let mut rest = Waiter::new::<u32>(2, |outcomes| completion.fill(outcomes.all()));
@@ -125,7 +125,7 @@ fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
 
 /// For example, a client waits until the node has a leader, or until it has stopped.
 #[test]
-fn a_client_that_waits_for_a_change_of_the_status_misses_none() {
+fn status_waiter_misses_no_notification() {
     explore(3, || {
         let node = Arc::new((Notifier::default(), AtomicUsize::new(0)));
         let clients = [1, 2].map(|awaited| {

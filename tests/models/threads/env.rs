@@ -1,8 +1,8 @@
-//! Replaces the library's module of this name. These locks and threads stop at each step, and every possible
-//! continuation is tried.
+//! A loom-based replacement for the library's `env` module, so that every thread interleaving can be
+//! explored.
 //!
-//! No time passes here, so no wait ends because of its timeout, unless that is zero. If a thread is not woken for some
-//! news, it sleeps for ever, and the test fails with a deadlock.
+//! Time does not pass, so only zero timeouts expire. A lost wakeup leaves a thread asleep forever, and the
+//! test fails with a deadlock.
 
 pub(crate) use std::time::Instant;
 

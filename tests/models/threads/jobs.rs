@@ -1,5 +1,5 @@
-//! The main loop passes jobs to threads of which any may execute them. No job is left lying, none overtakes another, and the
-//! end comes once, after the last job.
+//! The main loop queues jobs that any worker thread may run. No job is stranded, jobs run in order, and the
+//! end of the queue is signaled once, after the last job.
 
 use std::sync::Mutex;
 
@@ -10,7 +10,7 @@ use crate::{
     runtime::job_queue::{JobQueue, Next},
 };
 
-/// What a thread does with a queue that was scheduled. It records each job, and the end as `None`.
+/// Runs a scheduled queue on a worker thread. Records each job, and the end of the queue as `None`.
 fn work(queue: &JobQueue<u32>, done: &Mutex<Vec<Option<u32>>>) {
     loop {
         let job = queue.with_jobs(std::collections::VecDeque::pop_front);
@@ -40,7 +40,7 @@ fn no_job_is_executed_after_one_that_was_abandoned() {
 }
 
 #[test]
-fn all_jobs_are_executed_in_order_and_the_end_comes_last() {
+fn jobs_run_in_order_before_queue_closes() {
     explore(3, || {
         let shared = Arc::new((JobQueue::new(), Mutex::new(Vec::new())));
         let schedule = |is_due: bool| {

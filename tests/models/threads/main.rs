@@ -1,9 +1,8 @@
-//! Explores every order in which threads can execute the parts of the library in which they depend on each other. No
-//! news may be lost, no thread may wait forever, and the end of a part must reach everyone who waits for it.
+//! Uses loom to explore the thread interleavings in the library's synchronization code. No wakeup may be
+//! lost, no thread may wait forever, and a component's shutdown must reach all its waiters.
 //!
-//! The source files of the library are compiled again here, with locks and threads that stop at each step and try every
-//! possible continuation ([`env`](mod@env)). The other modules replace what these files need from the rest of the
-//! library.
+//! The library's source files are recompiled here against loom's locks and threads ([`env`](mod@env)). The
+//! other modules stub out what those files need from the rest of the library.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
@@ -61,7 +60,7 @@ mod group {
     pub(crate) struct GroupId;
 }
 
-/// Tries every order of the threads that `model` starts, with at most this many voluntary thread switches.
+/// Explores every interleaving of the threads that `model` starts, with at most `changes` preemptions.
 fn explore(changes: usize, model: impl Fn() + Send + Sync + 'static) {
     // Only once, because loom adds a hook of its own when it runs its first thread.
     static HOOK: Once = Once::new();

@@ -1,4 +1,4 @@
-//! Nodes quiesce while something happens for which they must be awake.
+//! Races between a node quiescing and an event that must wake it.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The real file system, which records all changes and can be told to fail.
+//! A wrapper around the real file system that records all modifications and can inject failures.
 //!
-//! Flushes are only recorded. Unit tests cannot cut the power of a real disk, so they would not notice a
-//! difference, and on a busy disk they would spend most of their time waiting for flushes. The tests in
+//! Fsyncs are recorded but not executed. Unit tests cannot cut a real disk's power, so they cannot tell the
+//! difference, and on a busy disk they would spend most of their time in fsync. The tests in
 //! `raft/simulator/tests/durability` simulate power failures.
 
 #![allow(
@@ -38,7 +38,7 @@ struct Observations {
     free_bytes: Option<u64>,
     /// The name of a file, and the number of a page in it.
     unreadable: Option<(OsString, u64)>,
-    /// The errors of the next reads. The last one stays.
+    /// The errors for upcoming reads. The last one repeats indefinitely.
     read_errors: Vec<io::ErrorKind>,
 }
 

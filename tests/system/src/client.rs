@@ -1,4 +1,4 @@
-//! A client that writes and reads registers, and records the answers.
+//! A client that reads and writes registers and records the results.
 
 use std::{
     iter,
@@ -17,7 +17,7 @@ use crate::{
     server::group_name,
 };
 
-/// Clients for the servers' own state and for each group. Neighbouring registers are in different ones.
+/// Handles to the main group and each named group. Registers are assigned to groups round-robin.
 pub(crate) struct Groups(Vec<Group<Registers>>);
 
 impl Groups {
@@ -41,7 +41,7 @@ impl Groups {
     }
 }
 
-/// Returns which of so many groups has this register.
+/// Returns the index of the group that owns `register`.
 fn position(register: u64, groups: usize) -> usize {
     usize::try_from(register).unwrap_or_default() % groups
 }
@@ -55,12 +55,12 @@ pub(crate) struct Worker {
     acknowledged: u64,
 }
 
-/// How a call has ended.
+/// The outcome of a call.
 enum Outcome {
     Answered(u64),
-    /// It certainly has not taken effect.
+    /// The call definitely did not take effect.
     Rejected,
-    /// It may have taken effect, or may do so later.
+    /// The call may have taken effect, or may do so later.
     Unknown,
 }
 

@@ -1,4 +1,4 @@
-//! Waits until all servers have reached the same state.
+//! Waits for all servers to converge to the same state.
 
 use std::{
     thread,
@@ -10,8 +10,8 @@ use crate::{registers::Digest, server::NO_REPLICA, servers::Servers};
 /// How long a server may take to answer.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Waits until all servers have applied the same commands in the same order. This is checked for their own state, which
-/// is group 0, and then for each other group. The error describes a violation.
+/// Waits until all servers have applied the same commands in the same order, first in the main group
+/// (number 0) and then in each named group. The error describes a violation.
 pub(crate) fn settle(servers: &mut Servers, groups: u64, timeout: Duration) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
     (0..=groups).try_for_each(|group| settle_group(servers, group, deadline))
@@ -29,7 +29,7 @@ fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<
         if Instant::now() > deadline {
             let said: Vec<_> = answers.iter().map(|(id, answer)| format!("n{id} says {answer}")).collect();
             let said = said.join("; ");
-            return Err(format!("the servers have not come to the same state in group {group}: {said}"));
+            return Err(format!("servers did not converge in group {group}: {said}"));
         }
         thread::sleep(Duration::from_millis(20));
     }
@@ -49,7 +49,7 @@ fn agree(answers: &[(u64, String)]) -> Result<bool, String> {
         if digest.commands == other.commands && digest != other {
             let commands = digest.commands;
             return Err(format!(
-                "n{one} and n{id} have both applied {commands} commands, and their states differ"
+                "n{one} and n{id} have both applied {commands} commands, but their states differ"
             ));
         }
         are_equal &= digest == other && votes == voters;
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_agree_if_they_have_applied_the_same_and_all_vote() {
+    fn agreement_requires_equal_digests_from_all_voters() {
         assert!(agree(&answers(["7 11 2", "7 11 2"])).unwrap());
         assert!(!agree(&answers(["7 11 2", "6 12 2"])).unwrap());
         assert!(!agree(&answers(["7 11 2", "nothing"])).unwrap());

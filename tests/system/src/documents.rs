@@ -1,4 +1,4 @@
-//! Compiles and runs the code in the README and in the guide.
+//! Runs the code examples in the README and the guide as doctests.
 
 #[doc = include_str!("../../../README.md")]
 struct Readme;

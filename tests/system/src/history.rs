@@ -1,7 +1,7 @@
-//! The history of each register, and whether the answers are correct.
+//! Records each register's history and checks that it is linearizable.
 //!
-//! Every write stores a number that was never used before, and its reply is the old number. So if a write is lost, is
-//! applied twice, or is applied although it was refused, there is no order of the operations that explains all answers.
+//! Every write stores a unique value and returns the previous one. A write that is lost, applied twice, or
+//! applied despite being rejected therefore makes the history non-linearizable.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +13,13 @@ use linearizability::{Model, Operation, check};
 /// An operation of a client, with its result.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Action {
-    /// It has written `value`. `old` is the number before, if the client has received a reply.
+    /// A write of `value`. `old` is the previous value, if the client received a reply.
     Swap { value: u64, old: Option<u64> },
-    /// It has read this number.
+    /// A read that returned this value.
     Read(u64),
 }
 
-/// A register. The model describes how it behaves with one client at a time.
+/// The sequential specification of a register.
 struct Register;
 
 impl Model for Register {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_must_stay() {
+    fn lost_acknowledged_write_is_detected() {
         let mut histories = Histories::default();
         histories.add(vec![swap(7, 0)]);
         assert!(histories.check(3 * MS, |_| 7).is_ok());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_with_an_unknown_outcome_may_take_effect_later_but_only_once() {
+    fn indeterminate_write_takes_effect_at_most_once() {
         let mut histories = Histories::default();
         histories.add(vec![(1, Operation::pending(1, Duration::ZERO, Action::Swap { value: 7, old: None }))]);
         // The register is read three times, one after the other.
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_rejected_must_not_be_there() {
+    fn applied_rejected_write_is_detected() {
         let mut histories = Histories::default();
         histories.add(vec![swap(7, 0)]);
         // This number was never written.

@@ -1,24 +1,25 @@
-//! Kills the servers of a real cluster again and again, and checks that nothing is lost that was acknowledged.
+//! Repeatedly kills the servers of a real cluster and checks that no acknowledged write is lost.
 //!
-//! The servers are processes that run a [`quorate::Server`] with a disk and TCP on the loopback interface ([`server`]).
+//! Each server is a process that runs a [`quorate::Server`] with a real disk and loopback TCP ([`server`]).
 //! Each **round** has these steps:
 //!
-//! 1. Clients write and read registers without pauses (`client`). At least one write must be acknowledged.
-//! 2. Meanwhile, servers are paused or killed (`kill -9`) at random times: one, a majority, or all of them, also
-//!    immediately after another kill and during their start. The first round always kills all of them (`plan`).
-//! 3. At the end all servers are running, and must reach the same state: the same commands in the same order.
-//! 4. All answers to clients must be linearizable, and all registers must still have their values (`history`).
+//! 1. Clients continuously read and write registers (`client`). At least one write must be acknowledged.
+//! 2. Meanwhile, one server, a majority or all servers are paused or killed (`kill -9`) at random times,
+//!    including right after another kill and during startup. The first round always kills all servers
+//!    (`plan`).
+//! 3. Once all servers are running again, they must converge: all apply the same commands in the same order.
+//! 4. The client history must be linearizable, and no register may have lost its value (`history`).
 //!
-//! With `--groups`, the servers run many groups, and the registers are distributed among them. In each round, some of
-//! the groups are busy and the others are quiesced. All groups of a server share one log on its disk.
+//! With `--groups`, the registers are sharded across many groups. In each round, some groups are busy and the
+//! rest are quiesced. All groups on a server share one on-disk log.
 //!
 //! `cargo crash-test soak` injects no faults, but looks for leaks: see [`soak`].
 //!
-//! The operating system keeps what a killed process has written. So the servers use a file system that holds writes
-//! back until they are synced. A killed process loses the rest, as in a power failure.
+//! The page cache survives a killed process, so the servers use a file system that buffers writes until
+//! fsync. Killing a process then loses its unsynced writes, as a power failure would.
 //!
-//! The seed determines the faults and their times, but not the reaction of the servers, which run on real time. So two
-//! runs with the same seed may have different results.
+//! The seed determines the faults and their timing, but the servers run in real time, so two runs with the
+//! same seed may have different results.
 
 mod client;
 mod convergence;

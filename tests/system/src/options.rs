@@ -1,10 +1,10 @@
-//! The command line.
+//! Command-line options.
 
 use std::hash::{BuildHasher as _, RandomState};
 
 use clap::{Parser, ValueEnum};
 
-/// Kills the servers of a real cluster again and again, and checks that nothing is lost that was acknowledged.
+/// Repeatedly kills the servers of a real cluster and checks that no acknowledged write is lost.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "cargo crash-test", bin_name = "cargo crash-test", long_about = None)]
 pub struct CommandLine {
@@ -14,32 +14,32 @@ pub struct CommandLine {
     /// The number of servers.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub nodes: u64,
-    /// The number of groups, in addition to the servers' own state.
+    /// The number of named groups, in addition to the main group.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=1_000))]
     pub groups: u64,
     /// The number of clients.
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
     pub clients: u64,
-    /// The seed that determines the faults and their times [default: a random one, which is printed].
+    /// The seed for the fault schedule [default: random, printed at startup].
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Run the servers with a known fault, to check that the test finds it.
+    /// Inject a known bug into the servers to check that the test detects it.
     #[arg(long, value_name = "FAULT", value_enum)]
     pub broken: Option<Fault>,
-    /// Keep the data and logs of the servers, even if there was no violation.
+    /// Keep the servers' data and logs even if no violation is found.
     #[arg(long)]
     pub keep: bool,
-    /// Describe each round.
+    /// Print a summary of each round.
     #[arg(long)]
     pub verbose: bool,
 }
 
-/// A fault of the servers that the test must find.
+/// An injected bug that the test must detect.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// The disk reports that writes are durable before they are.
     LyingDisk,
-    /// After each kill, a server starts with the data that it had at the kill before.
+    /// Each killed server restarts with stale data from its previous kill.
     OldCopy,
 }
 
@@ -52,7 +52,7 @@ impl CommandLine {
         self.seed.unwrap_or_else(|| RandomState::new().hash_one(0) % 1_000_000)
     }
 
-    /// Returns the command that repeats the test with `seed`. It may end differently.
+    /// Returns the command line that reruns the test with `seed`. The result may differ.
     #[must_use]
     pub fn replay(&self, seed: u64) -> String {
         let Self { rounds, nodes, groups, clients, .. } = self;

@@ -1,4 +1,4 @@
-//! Chooses the faults of one round at random.
+//! Generates a random fault schedule for one round.
 
 use std::{fmt, mem, ops::Range, time::Duration};
 
@@ -13,7 +13,7 @@ pub(crate) struct Plan {
 
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Step {
-    /// How long to wait before it.
+    /// The delay before this step.
     pub(crate) after: Duration,
     pub(crate) action: Action,
     pub(crate) servers: Vec<u64>,
@@ -49,7 +49,7 @@ impl Plan {
     }
 }
 
-/// A plan that is being drawn.
+/// A plan under construction.
 struct Draft {
     random: Pcg64,
     up: Vec<u64>,
@@ -58,8 +58,8 @@ struct Draft {
 }
 
 impl Draft {
-    /// Lets even the shortest run find lost writes. Clients have time to write between the kills, so a server that
-    /// returns with the data of the first kill has lost some too.
+    /// Ensures that even the shortest run detects lost writes. Clients write between the two kills, so a
+    /// server that restarts with its data from the first kill also loses writes.
     fn kill_all_twice(&mut self) {
         for _ in 0..2 {
             self.down = mem::take(&mut self.up);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_round_kills_all_servers_twice_with_any_seed() {
+    fn first_round_kills_all_servers_twice_with_any_seed() {
         for seed in 0..100 {
             assert_eq!(sizes(&Plan::draw(seed, 1, 3), Action::Kill), [3, 3], "seed {seed}");
         }

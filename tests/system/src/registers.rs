@@ -1,4 +1,4 @@
-//! The state that the servers replicate: numbered registers, each with a number.
+//! The replicated state machine: a set of numbered integer registers.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -16,9 +16,9 @@ pub struct Registers {
 /// their states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Digest {
-    /// How many commands there were.
+    /// The number of applied commands.
     pub commands: u64,
-    /// A hash of them.
+    /// A hash of the applied commands.
     pub hash: u64,
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_depends_on_the_order_of_the_commands() {
+    fn digest_depends_on_command_order() {
         let [one, other] = [[1, 2], [2, 1]].map(|order| {
             let mut registers = Registers::default();
             for register in order {

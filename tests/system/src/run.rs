@@ -1,4 +1,4 @@
-//! Runs the test: starts the servers, and then one round after another.
+//! Starts the servers and runs the crash test's rounds.
 
 use std::{
     fmt, io,
@@ -18,10 +18,9 @@ use crate::{
     servers::{Servers, ServersError},
 };
 
-/// How long anything may take when all servers are running, on a busy machine.
+/// The timeout for any step while all servers are running. It allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for servers with a planted fault. Without their data they may never answer, and a test that waits for them
-/// need not take a minute.
+/// A shorter timeout for servers with an injected bug, which may never respond once they have lost data.
 const TIMEOUT_IF_BROKEN: Duration = Duration::from_secs(8);
 
 /// How long clients continue when all servers are running again.
@@ -33,14 +32,14 @@ const REGISTERS: u64 = 3;
 /// One in this many groups has a register that is used in a round. The others are quiesced.
 const BUSY_PART: u64 = 2;
 
-/// Why a test cannot be run. If a server does something wrong, this is a violation, and not an error.
+/// An error that prevents the test from running. Server misbehavior is reported as a violation instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The servers cannot be run.
     #[error(transparent)]
     Servers(#[from] ServersError),
-    /// There is no directory for their data.
-    #[error("no directory for the servers' data: see that {} can be written ({source})", std::env::temp_dir().display())]
+    /// The temporary data directory could not be created.
+    #[error("cannot create a data directory in {} ({source}); check that it is writable", std::env::temp_dir().display())]
     Directory {
         /// The error of the operating system.
         source: io::Error,
@@ -133,7 +132,7 @@ fn start_servers(options: &CommandLine, program: PathBuf, directory: &Path) -> R
 
 /// A running test.
 struct Test {
-    /// The number of groups, in addition to the servers' own state.
+    /// The number of named groups, in addition to the main group.
     groups: u64,
     /// How long anything may take when all servers are running.
     timeout: Duration,
@@ -185,7 +184,9 @@ impl Test {
                 thread::sleep(Duration::from_millis(1));
             }
             if !has_written.load(Ordering::Relaxed) {
-                self.report.violations.push("all servers run, and no write is acknowledged".to_owned());
+                self.report
+                    .violations
+                    .push("no write was acknowledged although all servers are running".to_owned());
             }
             let played = self.play(plan);
             stop.store(true, Ordering::Relaxed);
@@ -194,8 +195,10 @@ impl Test {
         for record in records {
             match record {
                 Ok(Ok(record)) => self.histories.add(record),
-                Ok(Err(error)) => self.report.violations.push(format!("a client was told: {error}")),
-                Err(_) => self.report.violations.push("a client of this test has panicked".to_owned()),
+                Ok(Err(error)) => {
+                    self.report.violations.push(format!("a client received an unexpected error: {error}"))
+                }
+                Err(_) => self.report.violations.push("a test client panicked".to_owned()),
             }
         }
         played
@@ -237,13 +240,13 @@ impl Test {
     fn check_registers(&mut self) -> Result<(), String> {
         let call = self.histories.now();
         let groups = Groups::connect(&self.servers.member_addresses(), self.groups, self.timeout);
-        let read = groups
-            .read()
-            .map_err(|error| format!("all servers run, and the registers cannot be read: {error}"))?;
+        let read = groups.read().map_err(|error| {
+            format!("cannot read the registers although all servers are running: {error}")
+        })?;
         self.histories.check(call, read)
     }
 }
 
 fn ended_by_itself(id: u64, status: ExitStatus) -> String {
-    format!("n{id} has ended by itself ({status}): its log says why")
+    format!("n{id} exited unexpectedly ({status}); see its log")
 }

@@ -1,7 +1,7 @@
-//! One of the servers, in its own process: a normal [`Server`] with a disk that can be made to fail.
+//! The server process: a regular [`Server`] with disk fault injection.
 //!
-//! The crash test sends requests to its standard input, one in each line, and reads the answers from its standard
-//! output: `state GROUP`, `values`, `heap`, `transfer ADDRESS`, `start NAME`, `panic MESSAGE`.
+//! The crash test writes one request per line to stdin and reads the responses from stdout. The requests are
+//! `state GROUP`, `values`, `heap`, `transfer ADDRESS`, `start NAME` and `panic MESSAGE`.
 
 use std::{
     error::Error,
@@ -28,41 +28,42 @@ use crate::registers::Registers;
 /// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The answer of a server for a group that has no replica on it. That needs more than three servers.
+/// The response for a group that has no replica on this server, which happens only with more than three
+/// servers.
 pub(crate) const NO_REPLICA: &str = "no replica";
 
 /// How long a faulty disk holds back writes that it has reported as durable.
 const LIE: Duration = Duration::from_millis(100);
 
-/// The command line of a server.
+/// Command-line options for a server process.
 #[derive(Parser, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are the flags of a command line")]
 pub struct Arguments {
-    /// The directory for its data.
+    /// The data directory.
     #[arg(long)]
     pub data: PathBuf,
-    /// The address for clients and other servers.
+    /// The address to listen on for clients and peers.
     #[arg(long)]
     pub listen: String,
-    /// The members of the cluster.
+    /// The addresses of the initial members.
     #[arg(long, value_delimiter = ',')]
     pub cluster: Vec<String>,
-    /// The length of a tick, in milliseconds.
+    /// The tick interval, in milliseconds.
     #[arg(long, default_value_t = 50)]
     pub tick_ms: u64,
-    /// The number of groups, in addition to its own state.
+    /// The number of named groups, in addition to the main group.
     #[arg(long, default_value_t = 0)]
     pub groups: u64,
     /// Lose unsynced data when the process is killed.
     #[arg(long)]
     pub lose_unsynced: bool,
-    /// Make most syncs do nothing.
+    /// Turn most fsyncs into no-ops.
     #[arg(long, requires = "lose_unsynced")]
     pub lie: bool,
-    /// Read the whole log again every second.
+    /// Scrub the whole log every second.
     #[arg(long)]
     pub scrub: bool,
-    /// Run for the soak test: log less, and keep few entries in memory.
+    /// Use the soak test's settings: less logging and fewer entries in memory.
     #[arg(long)]
     pub soak: bool,
 }
@@ -109,7 +110,7 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
             Ok(request) => answer(&server, &groups.read(), &request),
             Err(_) => {
                 if let Some(started) = starting.take_if(|starting| starting.is_finished()) {
-                    started.join().map_err(|_| "the thread that starts groups has panicked")??;
+                    started.join().map_err(|_| "the group startup thread panicked")??;
                 }
                 if let Some(reason) = server.stop_reason() {
                     return Err(reason.into());
@@ -119,7 +120,7 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Returns the name of a group. Groups are counted from 1, because 0 stands for the servers' own state.
+/// Returns the name of a group. Numbering starts at 1, because 0 denotes the main group.
 pub(crate) fn group_name(group: u64) -> String {
     format!("registers {group}")
 }
@@ -145,7 +146,7 @@ fn answer(server: &Server<Registers>, groups: &[LocalGroup<Registers>], request:
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
         None if request == "heap" => println!("{}", heap_bytes()),
         None if request == "values" => println!("{}", values(server)),
-        _ => println!("what is {request}?"),
+        _ => println!("unknown request: {request}"),
     }
 }
 
@@ -155,7 +156,7 @@ fn heap_bytes() -> usize {
     stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)
 }
 
-/// Makes the server at `address` the leader of the servers' own state.
+/// Transfers leadership of the main group to the server at `address`.
 fn transfer(server: &Server<Registers>, address: &str) -> String {
     let transferred = server.admin().group("main").transfer(address).wait(TIMEOUT);
     transferred.map_or_else(|error| error.to_string(), |()| "done".to_owned())
@@ -175,7 +176,7 @@ fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
     let read = || server.read::<()>(move |_| panic!("{message}"));
     let has_panicked = catch_unwind(AssertUnwindSafe(read)).is_err();
     logging::flush();
-    if has_panicked { "done" } else { "the read has not run" }
+    if has_panicked { "done" } else { "the read did not run" }
 }
 
 /// Returns what the replica on this server has applied, and how many voters its group has.
@@ -191,7 +192,7 @@ fn state(server: &Server<Registers>, groups: &[LocalGroup<Registers>], group: us
     digest.map_or_else(|error| error.to_string(), |digest| format!("{digest} {voters}"))
 }
 
-/// Returns the value of each register in this server's own state: `1=7 4=9`.
+/// Returns the register values in the local replica of the main group, such as `1=7 4=9`.
 fn values(server: &Server<Registers>) -> String {
     server.with_consistency(Consistency::Local).read(Registers::to_string).unwrap_or_default()
 }

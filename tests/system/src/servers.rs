@@ -1,4 +1,4 @@
-//! The servers of a cluster as child processes, which can be killed, paused and started again.
+//! Runs a cluster's servers as child processes that can be killed, paused and restarted.
 
 use std::{
     collections::BTreeMap,
@@ -27,10 +27,10 @@ const PORTS: Range<u16> = 20_000..32_000;
 #[derive(Debug, thiserror::Error)]
 pub enum ServersError {
     /// There are no free ports.
-    #[error("no free ports on this machine between {} and {}: end what holds them", PORTS.start, PORTS.end)]
+    #[error("no free port between {} and {}; stop the processes that use them", PORTS.start, PORTS.end)]
     NoPorts,
     /// A process or its files could not be created.
-    #[error("n{id} cannot be run: see that {} can be written and run ({source})", path.display())]
+    #[error("cannot start n{id} ({source}); check the permissions of {}", path.display())]
     Start {
         /// The id of the server.
         id: u64,

@@ -1,11 +1,12 @@
-//! Runs three servers for a long time while clients and groups come and go, and checks that their memory, file
-//! descriptors, threads and disk usage stay level. It reads `/proc`, so it needs Linux.
+//! Runs three servers for a long time under client and group churn, and checks that they do not leak memory,
+//! file descriptors, threads or disk space. Requires Linux, because it reads `/proc`.
 //!
-//! Memory means the bytes that are allocated. The resident size also has the free memory of the allocator, which grows
-//! for hours while threads come and go.
+//! Memory is measured as allocated bytes. The resident set size also includes the allocator's free memory,
+//! which keeps growing for hours as threads start and exit.
 //!
-//! In each **round**, a group is created and the oldest one is removed. Clients connect, write, read and leave. One
-//! client exits without closing anything, a stranger connects without a word, and an operator asks for the reports.
+//! Each **round** creates a group and removes the oldest one. Clients connect, write, read and disconnect.
+//! One client exits without cleaning up, an unauthenticated peer connects and sends nothing, and an admin
+//! requests the status.
 
 use std::{
     error::Error,
@@ -39,15 +40,15 @@ const RESOURCES: [(&str, u64); 4] =
 type Sample = [u64; RESOURCES.len()];
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Checks that servers do not leak while clients and groups come and go.
+/// Checks that servers do not leak resources under client and group churn.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "cargo crash-test soak", bin_name = "cargo crash-test soak", long_about = None)]
 pub struct CommandLine {
-    /// How long it runs. The first quarter is not judged, because buffers and logs grow to their sizes then.
-    /// The sessions of clients that have vanished stay for ten minutes, so a run of less than 40 minutes judges their growth.
+    /// The test duration. The first quarter is ignored as warm-up for buffers and logs. Abandoned sessions
+    /// expire after ten minutes, so they count as growth in runs shorter than 40 minutes.
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     pub minutes: u32,
-    /// The time from the beginning of a round to that of the next one.
+    /// The interval between the starts of consecutive rounds.
     #[arg(long, value_name = "MS", default_value_t = 1_000)]
     pub round_ms: u64,
 }
@@ -108,7 +109,7 @@ fn replace_group(servers: &mut Servers, round: u64) -> Result<()> {
     for id in 1..=3 {
         let answer = servers.ask(id, &format!("start {}", group_name(round)), TIMEOUT);
         if answer.as_deref() != Some("done") {
-            return Err(format!("n{id} has not started the group of round {round}: {answer:?}").into());
+            return Err(format!("n{id} failed to start the group for round {round}: {answer:?}").into());
         }
     }
     let admin = admin(&servers.member_addresses());
@@ -147,7 +148,7 @@ fn measure(servers: &mut Servers, id: u64) -> Result<Sample> {
     let process = Path::new("/proc").join(servers.pid(id).unwrap_or_default().to_string());
     let count = |name| fs::read_dir(process.join(name)).map(|entries| entries.count() as u64);
     let heap: u64 =
-        servers.ask(id, "heap", TIMEOUT).ok_or_else(|| format!("n{id} does not answer"))?.parse()?;
+        servers.ask(id, "heap", TIMEOUT).ok_or_else(|| format!("n{id} is not responding"))?.parse()?;
     Ok([heap >> 10, count("fd")?, count("task")?, size_of_tree(&servers.data(id))? >> 10])
 }
 
@@ -161,8 +162,9 @@ fn size_of_tree(path: &Path) -> io::Result<u64> {
     Ok(4_096 + fs::read_dir(path)?.filter_map(|entry| size(entry.ok()?)).sum::<u64>())
 }
 
-/// Returns by how much `values` grow in 1,000 rounds, after their first quarter. Each value is compared with the one
-/// that is half of these rounds later. The median of the differences counts, so that peaks have no effect.
+/// Returns the growth of `values` per 1,000 rounds, ignoring the first quarter. Each value in the first half
+/// of the remainder is paired with its counterpart in the second half. Taking the median difference filters
+/// out spikes.
 fn slope(values: &[u64]) -> u64 {
     let judged = &values[values.len() / 4..];
     let distance = judged.len() / 2;
@@ -185,7 +187,7 @@ impl Report {
         })
     }
 
-    /// Returns whether nothing grows faster than it may.
+    /// Returns whether every resource stays within its growth limit.
     #[must_use]
     pub fn is_level(&self) -> bool {
         self.rows().all(|(.., is_level)| is_level)
@@ -196,7 +198,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "values after {} rounds, and their growth in 1,000 rounds",
+            "resource usage after {} rounds, and growth per 1,000 rounds",
             self.0.first().map_or(0, Vec::len)
         )?;
         self.rows().try_for_each(|(server, name, last, slope, is_level)| {
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_growth_is_a_leak_but_warming_up_and_peaks_are_not() {
+    fn leak_check_ignores_warmup_and_spikes() {
         let is_level = |kib: fn(u64) -> u64| {
             Report(vec![(0..3_600).map(|round| [4_500 + kib(round), 30, 20, 500]).collect()]).is_level()
         };

@@ -1,6 +1,6 @@
 //! Tests whole nodes and servers through the public API.
 //!
-//! They are a single program, so that the generic code of the library is compiled only once for them.
+//! All tests share one binary, so that the library's generic code is compiled only once.
 
 #![expect(
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! The mutants: the original code, the replacement, and the error that it causes.
+//! The mutant catalog. Each entry gives the original code, its replacement and the resulting bug.
 
 use std::{
     fs,
@@ -7,23 +7,24 @@ use std::{
 
 use serde::Deserialize;
 
-/// A change of one or two lines that breaks something.
+/// A one- or two-line change that introduces a bug.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Mutant {
     pub(crate) name: String,
-    /// The name of its file in the catalogue.
+    /// The name of the catalog file that defines the mutant.
     #[serde(skip)]
     pub(crate) topic: String,
-    /// The path from the root of the repository, with `/`.
+    /// The `/`-separated path relative to the repository root.
     pub(crate) file: String,
-    /// What goes wrong, in one sentence.
+    /// A one-sentence description of the bug.
     pub(crate) wrong: String,
-    /// The id of the same bug, if it is a known one. `raft/consensus/tests/known_bugs/main.rs` explains the ids.
+    /// The ID of the known bug that the mutant reproduces, if any. `raft/consensus/tests/known_bugs/main.rs`
+    /// explains the IDs.
     pub(crate) known_bug: Option<String>,
-    /// The check that must catch it, unless any check is sufficient.
+    /// The check that must catch the mutant, or `None` if any check will do.
     pub(crate) check: Option<String>,
-    /// The original code. It must be in the file exactly once.
+    /// The original code, which must occur exactly once in the file.
     out: String,
     /// The replacement.
     #[serde(rename = "in")]
@@ -36,26 +37,22 @@ struct Topic {
     mutant: Vec<Mutant>,
 }
 
-/// Why a mutant cannot be created.
+/// An error loading or applying a mutant.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CatalogueError {
-    #[error("{path} cannot be read: {source}")]
+    #[error("cannot read {path}: {source}")]
     Unreadable { path: String, source: std::io::Error },
-    #[error("{path} is no list of mutants: {source}")]
+    #[error("cannot parse mutants in {path}: {source}")]
     Malformed { path: String, source: Box<toml::de::Error> },
-    #[error("mutant {mutant}: its text stands {count} times in {file}, not once: {}\n{text}", advice(*.count))]
+    #[error("mutant {mutant}: pattern occurs {count} times in {file}, expected once; {}\n{text}", advice(*.count))]
     Moved { mutant: String, file: String, count: usize, text: String },
 }
 
 fn advice(count: usize) -> &'static str {
-    if count == 0 {
-        "the code has changed, so write down what stands there now"
-    } else {
-        "add a line of what stands around it"
-    }
+    if count == 0 { "update it to match the current code" } else { "add a line of context" }
 }
 
-/// Returns all mutants, ordered by topic, and in the order of the catalogue.
+/// Returns all mutants, sorted by topic and then in definition order.
 pub(crate) fn load(root: &Path) -> Result<Vec<Mutant>, CatalogueError> {
     let directory = root.join("tests/tools/mutants/catalogue");
     let unreadable = |path: &Path| {
@@ -80,8 +77,8 @@ pub(crate) fn load(root: &Path) -> Result<Vec<Mutant>, CatalogueError> {
 }
 
 impl Mutant {
-    /// Returns whether it matches one of the filters.
-    pub(crate) fn is_meant_by(&self, filters: &[String]) -> bool {
+    /// Returns whether the mutant matches any of the filters.
+    pub(crate) fn matches_any(&self, filters: &[String]) -> bool {
         let of_bug = |filter: &str| self.known_bug.as_ref().is_some_and(|bug| bug == filter);
         filters.iter().any(|filter| {
             self.topic == *filter
@@ -91,15 +88,15 @@ impl Mutant {
         })
     }
 
-    /// Returns the folder of the package whose code it changes.
+    /// Returns the directory of the package that the mutant modifies.
     pub(crate) fn package(&self) -> &str {
         self.file.split_once("/src/").map_or("", |(package, _)| package)
     }
 
-    /// Returns the text of the file with the change.
+    /// Returns the file contents with the mutation applied.
     ///
     /// # Errors
-    /// Returns [`CatalogueError::Moved`] if the original code is not in the file exactly once.
+    /// Returns [`CatalogueError::Moved`] unless the original code occurs exactly once in the file.
     pub(crate) fn change(&self, original: &str) -> Result<String, CatalogueError> {
         let count = original.matches(&self.out).count();
         if count == 1 {
@@ -134,7 +131,7 @@ mod tests {
     fn names_are_unique() {
         let mut names = BTreeSet::new();
         for mutant in load(&root()).unwrap() {
-            assert!(names.insert(mutant.name.clone()), "there are two mutants {}", mutant.name);
+            assert!(names.insert(mutant.name.clone()), "duplicate mutant name {}", mutant.name);
         }
     }
 
@@ -164,8 +161,8 @@ mod tests {
     fn missing_and_ambiguous_patterns_give_different_errors() {
         let mutant = load(&root()).unwrap().swap_remove(0);
         let gone = mutant.change("other text").unwrap_err().to_string();
-        assert!(gone.contains("stands 0 times") && gone.contains("the code has changed"), "{gone}");
+        assert!(gone.contains("occurs 0 times") && gone.contains("match the current code"), "{gone}");
         let twice = mutant.change(&mutant.out.repeat(2)).unwrap_err().to_string();
-        assert!(twice.contains("stands 2 times") && twice.contains("around it"), "{twice}");
+        assert!(twice.contains("occurs 2 times") && twice.contains("line of context"), "{twice}");
     }
 }

@@ -1,4 +1,4 @@
-//! The checks, at least one of which must catch each mutant.
+//! The checks (test suites) that run against mutants. At least one must catch each mutant.
 
 use std::{
     fs,
@@ -16,27 +16,27 @@ use crate::{
     switches,
 };
 
-/// A test suite: a program, or a module of one.
+/// A test suite: a test binary or one of its modules.
 #[derive(Debug)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,
-    /// The arguments with which cargo selects the program.
+    /// The cargo arguments that select the test binary.
     target: &'static [&'static str],
-    /// The beginning of the tests' names, if the program has other tests too.
+    /// The test name prefix, if the binary also contains other tests.
     module: Option<&'static str>,
 }
 
-/// How much each check tries.
+/// Limits on how much testing each mutant gets.
 pub(crate) struct Budget {
     pub(crate) seeds: Option<u64>,
-    /// Whether the other checks also run after one has failed.
-    pub(crate) goes_on: bool,
+    /// Whether to run the remaining checks after one fails.
+    pub(crate) keep_going: bool,
 }
 
-/// The time limit for a build. Builds always end by themselves, but the first one can take long.
+/// The build timeout. It is generous because builds do not hang and the first one can be slow.
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
-/// The numbers of seeds for the checks whose tests run too few by themselves to find a rare fault.
+/// Seed counts for checks whose default is too low to find rare bugs.
 const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 
 const SYSTEM: &[&str] = &["-p", "system-tests", "--all-features", "--test", "system"];
@@ -77,7 +77,7 @@ const CHECKS: [Check; 20] = [
     },
 ];
 
-/// Returns the checks with these names, or all checks.
+/// Returns the checks with the given names, or all checks if `names` is empty.
 pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Check>, Error> {
     if names.is_empty() {
         return Ok(CHECKS.iter().collect());
@@ -94,20 +94,20 @@ pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Check>, Error> {
 pub(crate) enum CheckResult {
     Passed,
     Failed {
-        /// The tests that failed, as far as their names can be found.
+        /// The names of the failed tests that could be parsed from the output.
         tests: Vec<String>,
     },
-    /// The check has exceeded its time limit.
+    /// The check timed out.
     Hung,
     /// The code does not compile.
     NotBuilt {
-        /// The first error of the compiler.
+        /// The first compiler error.
         error: String,
     },
 }
 
 impl CheckResult {
-    /// Returns the first test that has failed, with its case.
+    /// Returns the first failed test, including its `@case` suffix.
     pub(crate) fn failed_test(&self) -> Option<&str> {
         let Self::Failed { tests } = self else { return None };
         tests.first()?.split(' ').next()
@@ -115,12 +115,12 @@ impl CheckResult {
 }
 
 impl Check {
-    /// Returns whether it runs so many seeds that it takes minutes unless one fails.
+    /// Returns whether the check is a seed sweep, which takes minutes unless a seed fails.
     pub(crate) fn is_sweep(&self) -> bool {
         SEEDS.iter().any(|(name, _)| *name == self.name)
     }
 
-    /// Runs the check, or only one of its tests, or one case of that (`test@case`). `mutant` is the mutant to switch on.
+    /// Runs the whole check, a single test, or a single test case (`test@case`), with `mutant` enabled.
     pub(crate) fn run(
         &self,
         copy: &WorkingCopy,
@@ -136,13 +136,13 @@ impl Check {
         command.envs(parts.next().map(|case| ("QUORATE_CASE", case)));
         command.env("RUST_BACKTRACE", "0").env("TMPDIR", &copy.temporary);
         command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
-        // By default, the check `durability` tries only some of them.
+        // By default, the `durability` check covers only a subset of the operations.
         command.env("QUORATE_OPERATION", "all");
         let usual = SEEDS.iter().find(|(name, _)| *name == self.name).map(|(_, seeds)| *seeds);
         if let Some(seeds) = budget.seeds.or(usual) {
             command.env("QUORATE_SEEDS", seeds.to_string());
         }
-        let is_enough = |line: &str| mutant.is_some() && !budget.goes_on && failed_test(line).is_some();
+        let is_enough = |line: &str| mutant.is_some() && !budget.keep_going && failed_test(line).is_some();
         let ended = run_bounded(&mut command, limit, is_enough).map_err(Error::Cargo)?;
         let result = match ended.status {
             None => CheckResult::Hung,
@@ -152,7 +152,7 @@ impl Check {
         Ok((result, ended))
     }
 
-    /// Builds the check in the copy. If the code does not compile, this returns the output of the compiler.
+    /// Builds the check in the working copy. Returns the compiler output if compilation fails.
     pub(crate) fn build(&self, copy: &WorkingCopy) -> Result<Result<Program, String>, Error> {
         let mut command = Command::new(env!("CARGO"));
         command
@@ -170,7 +170,7 @@ impl Check {
     }
 }
 
-/// A test suite that cargo has built.
+/// A compiled test binary.
 #[derive(Clone)]
 pub(crate) struct Program {
     executable: PathBuf,
@@ -178,7 +178,8 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Parses one line of cargo's output. Only the suite itself is an artifact of the test profile.
+    /// Parses one line of cargo's JSON output. The test binary is the only artifact built with the test
+    /// profile.
     fn parse(line: &str) -> Option<Self> {
         #[derive(Deserialize)]
         struct Artifact {
@@ -195,7 +196,7 @@ impl Program {
         artifact.profile.test.then_some(Self { executable: artifact.executable, package })
     }
 
-    /// Copies the program, so that later builds leave it alone. Returns the copy, and its code.
+    /// Copies the binary so that later builds do not overwrite it. Returns the copy and its contents.
     pub(crate) fn keep(self, name: &str) -> Result<(Self, Vec<u8>), Error> {
         let executable = self.executable.with_file_name(format!("check-{name}"));
         let code = fs::copy(&self.executable, &executable).and_then(|_| fs::read(&executable));

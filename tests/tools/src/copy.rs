@@ -1,4 +1,4 @@
-//! The copy of the repository in which the mutants are created.
+//! The working copy of the repository to which mutations are applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,16 +13,16 @@ use crate::{Error, catalogue::Mutant, switches};
 pub(crate) struct WorkingCopy {
     pub(crate) repository: PathBuf,
     pub(crate) target: PathBuf,
-    /// The folder for the temporary files of tests. A test that is killed cannot remove them.
+    /// The temporary directory for tests, which cannot clean up after themselves when killed.
     pub(crate) temporary: PathBuf,
-    /// The text of each file with mutants, by its path in the repository.
+    /// The original contents of each mutated file, keyed by repository path.
     originals: BTreeMap<String, String>,
-    /// The names of the mutants that are in the copy, with a switch.
+    /// The names of the mutants that are compiled in behind a runtime switch.
     switched: BTreeSet<String>,
 }
 
 impl WorkingCopy {
-    /// Creates the copy, or updates an earlier one. Equal files are not written, so that cargo does not rebuild them.
+    /// Creates or updates the working copy. Skips unchanged files so that cargo does not rebuild them.
     pub(crate) fn of(root: &Path, mutants: &[Mutant]) -> Result<Self, Error> {
         let [repository, target, temporary] =
             ["repository", "target", "tmp"].map(|name| root.join("target/mutants").join(name));
@@ -33,7 +33,7 @@ impl WorkingCopy {
             // A tracked file may have been deleted without a commit.
             if let Ok(contents) = fs::read(root.join(&path)) {
                 let to = copy.repository.join(&path);
-                write_if_other(&to, &copy.with_switches(path, contents, mutants)?)?;
+                write_if_changed(&to, &copy.with_switches(path, contents, mutants)?)?;
                 wanted.insert(to);
             }
         }
@@ -41,7 +41,7 @@ impl WorkingCopy {
         Ok(copy)
     }
 
-    /// Returns the contents of a file with all its mutants that can have a switch.
+    /// Returns a file's contents with all of its switchable mutants inserted.
     fn with_switches(
         &mut self,
         path: String,
@@ -60,29 +60,29 @@ impl WorkingCopy {
         Ok(text.into_bytes())
     }
 
-    /// Returns whether the copy contains this mutant already.
+    /// Returns whether the mutant is compiled in behind a runtime switch.
     pub(crate) fn has_switch(&self, mutant: &Mutant) -> bool {
         self.switched.contains(&mutant.name)
     }
 
-    /// Makes the change of a mutant without a switch. It is undone when the returned value is dropped.
+    /// Applies a mutant that has no runtime switch. Dropping the returned guard reverts the change.
     pub(crate) fn change(&self, mutant: &Mutant) -> Result<Changed, Error> {
         let path = self.repository.join(&mutant.file);
         let original = fs::read_to_string(&path).map_err(Error::at(&path))?;
         let changed = mutant.change(self.originals.get(&mutant.file).unwrap_or(&original))?;
-        write_if_other(&path, changed.as_bytes())?;
+        write_if_changed(&path, changed.as_bytes())?;
         Ok(Changed { path, original })
     }
 
-    /// Empties the folder for temporary files.
+    /// Empties the temporary directory.
     pub(crate) fn clear_temporary(&self) -> Result<(), Error> {
-        // The folder may not exist yet, or a program that a test has started may still write to it.
+        // The directory may not exist yet, or a process spawned by a test may still be writing to it.
         let _ = fs::remove_dir_all(&self.temporary);
         fs::create_dir_all(&self.temporary).map_err(Error::at(&self.temporary))
     }
 }
 
-/// A changed file of the copy.
+/// A guard that restores a mutated file on drop.
 pub(crate) struct Changed {
     path: PathBuf,
     original: String,
@@ -103,7 +103,7 @@ fn tracked_files(root: &Path) -> Result<Vec<String>, Error> {
     Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
 }
 
-/// Removes files that an earlier copy had, so that deleted tests do not run.
+/// Removes files left over from an earlier copy, so that deleted tests do not run.
 fn remove_others(directory: &Path, wanted: &BTreeSet<PathBuf>) -> Result<(), Error> {
     for entry in fs::read_dir(directory).map_err(Error::at(directory))? {
         let path = entry.map_err(Error::at(directory))?.path();
@@ -116,7 +116,7 @@ fn remove_others(directory: &Path, wanted: &BTreeSet<PathBuf>) -> Result<(), Err
     Ok(())
 }
 
-fn write_if_other(path: &Path, contents: &[u8]) -> Result<(), Error> {
+fn write_if_changed(path: &Path, contents: &[u8]) -> Result<(), Error> {
     if fs::read(path).is_ok_and(|held| held == contents) {
         return Ok(());
     }

@@ -1,9 +1,9 @@
-//! Proves that the checks can fail: it breaks the code on purpose, with one change at a time, and shows which check
-//! notices it.
+//! Mutation testing: verifies that the checks can fail by introducing one bug at a time and reporting which
+//! check catches it.
 //!
-//! The changes are data (`catalogue/`). The repository is copied once to `target/mutants/`, which has its own target
-//! directory. Most mutants are compiled into that copy together, each with a [switch](switches). `tests/README.md`
-//! explains how to run this and how to add mutants.
+//! Mutants are defined as data in `catalogue/`. The repository is copied once to `target/mutants/`, which has
+//! its own target directory. Most mutants are compiled into that copy together, each behind a runtime
+//! [switch](switches). `tests/README.md` explains how to run this tool and add mutants.
 
 mod catalogue;
 mod checks;
@@ -30,13 +30,13 @@ use history::History;
 use report::Report;
 use trial::Trials;
 
-/// Breaks the code on purpose, with one change at a time, and shows which check notices it.
+/// Introduces one bug at a time and reports which check catches it.
 #[derive(Parser)]
 struct Arguments {
-    /// Only run mutants with this topic, with this file, or with this text in their name. You can give several filters.
+    /// Only run mutants that match one of these filters: a topic, a file path, or a substring of the name.
     filters: Vec<String>,
 
-    /// List the mutants with the errors that they cause, and run nothing.
+    /// List the mutants and the bugs they introduce, without running any checks.
     #[arg(long)]
     list: bool,
 
@@ -48,7 +48,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',')]
     checks: Vec<String>,
 
-    /// The number of seeds for checks that use random numbers [default: as in `cargo test`, but more for simulations]
+    /// The number of seeds for randomized checks [default: as in `cargo test`, but more for simulations]
     #[arg(long)]
     seeds: Option<u64>,
 }
@@ -65,22 +65,22 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the program. Returns whether every mutant was caught.
+/// Tests the selected mutants. Returns whether all of them were caught.
 fn run(arguments: &Arguments) -> Result<bool, Error> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let all = catalogue::load(&root)?;
     let mut mutants: Vec<_> = all.iter().collect();
-    mutants.retain(|mutant| arguments.filters.is_empty() || mutant.is_meant_by(&arguments.filters));
+    mutants.retain(|mutant| arguments.filters.is_empty() || mutant.matches_any(&arguments.filters));
     let mut out = io::stdout();
     if arguments.list {
         report::list(&mutants, &mut out)?;
         return Ok(true);
     }
-    let budget = Budget { seeds: arguments.seeds, goes_on: arguments.all };
+    let budget = Budget { seeds: arguments.seeds, keep_going: arguments.all };
     let checks = checks::named(&arguments.checks)?;
     let copy = WorkingCopy::of(&root, &all)?;
-    // Those that need a build of their own come last. They are sorted by package, because each change of the package builds
-    // more code again. Those of the core come first: they take the least time.
+    // Mutants that need their own build run last. Group them by package, because switching packages rebuilds
+    // more code. Core mutants go first because they are the fastest.
     mutants.sort_by_key(|mutant| (!copy.has_switch(mutant), Reverse(mutant.package())));
     let history = History::open(root.join(history::FILE));
     try_all(&mutants, Trials::new(&copy, &checks, &budget, history, &all), &mut out)
@@ -95,24 +95,24 @@ fn try_all(mutants: &[&Mutant], mut trials: Trials<'_>, out: &mut impl Write) ->
     Ok(report.all_caught())
 }
 
-/// Why there is no result.
+/// An error that aborts the run.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
     Catalogue(#[from] catalogue::CatalogueError),
-    #[error("there is no check `{name}`: the checks are {known}")]
+    #[error("unknown check `{name}`; expected one of {known}")]
     NoSuchCheck { name: String, known: String },
-    #[error("without any change, the check `{check}` fails: mend that first\n{output}")]
+    #[error("check `{check}` fails on unmodified code; fix it first\n{output}")]
     FailsUnchanged { check: &'static str, output: String },
-    #[error("the check `{check}` does not compile. If the error is in a mutant, mend its text\n{output}")]
+    #[error("check `{check}` does not compile; if a mutant causes the error, fix its definition\n{output}")]
     NotBuilt { check: &'static str, output: String },
-    #[error("`git ls-files` fails in {path}: this needs a checkout, and git")]
+    #[error("`git ls-files` failed in {path}; mutation testing requires git and a checkout")]
     NoCheckout { path: String },
     #[error("{path}: {source}")]
     File { path: String, source: io::Error },
-    #[error("cargo cannot be run: {0}")]
+    #[error("cannot run cargo: {0}")]
     Cargo(io::Error),
-    #[error("standard output: {0}")]
+    #[error("cannot write to stdout: {0}")]
     Output(#[from] io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! Runs a program that may never end, or may use all memory.
+//! Runs a process with time and memory limits.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read},
@@ -8,21 +8,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The exit status and the output of a program.
+/// A process's exit status and output.
 pub(crate) struct Ended {
-    /// `None` if the program has exceeded its time limit.
+    /// `None` if the process timed out.
     pub(crate) status: Option<ExitStatus>,
-    /// Its stdout and stderr.
+    /// Combined stdout and stderr.
     pub(crate) output: String,
     pub(crate) took: Duration,
 }
 
-/// The limit of a program's address space, in bytes. It ends a mutant that allocates without end. It must be well above
-/// 4 GiB, which the check `servers` uses without any mutant. Only Linux has this limit.
+/// The address space limit in bytes (Linux only), which stops mutants that allocate without bound. Must be
+/// well above 4 GiB, which the server tests use even without a mutant.
 #[cfg(target_os = "linux")]
 const MEMORY_BYTES: u64 = 12 << 30;
 
-/// Runs `command` until it ends, until the time limit, or until it has printed a line for which `is_enough` is true.
+/// Runs `command` until it exits, times out, or prints a line for which `is_enough` returns true.
 pub(crate) fn run_bounded(
     command: &mut Command,
     limit: Duration,
@@ -54,7 +54,7 @@ pub(crate) fn run_bounded(
     Ok(Ended { status: Some(child.wait()?).filter(|_| is_in_time), output, took: begin.elapsed() })
 }
 
-/// Reads on a thread of its own, because a program blocks if nobody reads one of its outputs.
+/// Reads on a separate thread, because a process blocks if one of its output pipes is not drained.
 fn forward_lines(source: Option<impl Read + Send + 'static>, lines: Sender<String>) {
     thread::spawn(move || {
         let read = source.into_iter().flat_map(|source| BufReader::new(source).split(b'\n'));
@@ -67,7 +67,7 @@ fn forward_lines(source: Option<impl Read + Send + 'static>, lines: Sender<Strin
 fn bound_memory(child: &Child) {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
     let limit = Rlimit { current: Some(MEMORY_BYTES), maximum: Some(MEMORY_BYTES) };
-    // If this fails or the program has already ended, there is still the time limit.
+    // Ignore errors: the process may already have exited, and the timeout still applies.
     let _ = prlimit(Some(Pid::from_child(child)), Resource::As, limit);
 }
 

@@ -1,4 +1,4 @@
-//! The output: a line for each mutant as soon as its result is known, and a summary at the end.
+//! Prints one line per mutant as soon as its result is known, and a summary at the end.
 
 use std::io::{self, Write};
 
@@ -61,11 +61,11 @@ impl Report {
         for survivor in &self.survived {
             writeln!(
                 out,
-                "\nsurvived: {survivor}\n  write the test that notices, or replace a change that is none"
+                "\nsurvived: {survivor}\n  add a test that catches it, unless it is an equivalent mutant"
             )?;
         }
         for name in &self.not_built {
-            writeln!(out, "\nnot built: {name}\n  a mutant must compile: mend its text")?;
+            writeln!(out, "\nnot built: {name}\n  fix the mutant so that it compiles")?;
         }
         let (caught, survived, not_built) = (self.caught, self.survived.len(), self.not_built.len());
         let count = caught + survived + not_built;
@@ -97,7 +97,7 @@ fn of_check(finding: &Finding) -> Option<String> {
             let more = if more == 0 { String::new() } else { format!(" and {more} more") };
             Some(format!("{check}: {}{more}", named.join(", ")))
         }
-        CheckResult::Hung => Some(format!("{check}: hung, ended after {ran:.0} s")),
+        CheckResult::Hung => Some(format!("{check}: hung, killed after {ran:.0} s")),
         CheckResult::NotBuilt { error } => Some(error.clone()),
     }
 }

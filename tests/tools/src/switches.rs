@@ -1,34 +1,35 @@
-//! Puts many mutants into one program, so that it is built only once. An environment variable switches one of them on.
+//! Compiles many mutants into one binary, so that it is built only once. An environment variable selects the
+//! active mutant.
 //!
-//! The body of a function with a mutant is there twice, with and without the change. This technique is known as mutant
-//! schemata (Untch, Offutt and Harrold, ISSTA 1993). It does not work outside of functions, in a `const fn`, or with
-//! `-> impl Trait`. Such a mutant gets a build of its own.
+//! A mutated function contains both its original and its mutated body. This technique is known as mutant
+//! schemata (Untch, Offutt and Harrold, ISSTA 1993). It does not work outside functions, in a `const fn`, or
+//! with `-> impl Trait`; such mutants are built separately.
 
 use std::{collections::BTreeSet, fmt::Write as _, ops::Range};
 
 use syn::{Block, ImplItemFn, ItemFn, ReturnType, Signature, TraitItemFn, TypeImplTrait, visit::Visit};
 
-/// The environment variable with the [`key`] of the mutant that is on.
+/// The environment variable that holds the active mutant's [`key`].
 pub(crate) const VARIABLE: &str = "QUORATE_MUTANT";
 
-/// Returns the text that switches a mutant on. A program contains it only if it contains the mutant.
+/// Returns the string that enables a mutant. It appears in a binary only if the mutant is compiled in.
 pub(crate) fn key(name: &str) -> String {
     format!("<mutant {name}>")
 }
 
-/// Returns the names of the mutants whose keys are in the code of a program.
+/// Returns the names of the mutants whose keys appear in a binary.
 pub(crate) fn names_in(code: &[u8]) -> BTreeSet<String> {
     let code = String::from_utf8_lossy(code);
     code.split("<mutant ").skip(1).filter_map(|rest| Some(rest.split_once('>')?.0.to_owned())).collect()
 }
 
-/// Adds mutants to a file. Each is given by its name, and by the whole file with its change. Returns the new text, and
-/// the names of the mutants that it contains.
+/// Inserts mutants into a source file. Each mutant is a pair of its name and the fully mutated file. Returns
+/// the new source and the names of the inserted mutants.
 pub(crate) fn insert<'a>(original: &str, mutants: &[(&'a str, String)]) -> (String, Vec<&'a str>) {
     let mut bodies = FunctionBodies::default();
     syn::parse_file(original).iter().for_each(|file| bodies.visit_file(file));
     let (mut text, mut names) = (original.to_owned(), Vec::new());
-    // From the end, so that the offsets of the other bodies stay valid.
+    // Iterate in reverse so that the offsets of the remaining bodies stay valid.
     for body in bodies.0.into_iter().rev() {
         let (before, after) = (&original[..body.start], &original[body.end..]);
         let mut branches = String::new();
@@ -47,7 +48,7 @@ pub(crate) fn insert<'a>(original: &str, mutants: &[(&'a str, String)]) -> (Stri
     (text, names)
 }
 
-/// Returns an expression that says whether a mutant is on.
+/// Returns an expression that tests whether a mutant is enabled.
 fn is_on(name: &str) -> String {
     let read = format!(
         "|| ::std::env::var({VARIABLE:?}).is_ok_and(|key| key == ::std::hint::black_box({:?}))",
@@ -56,7 +57,8 @@ fn is_on(name: &str) -> String {
     format!("{{ static IS_ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new({read}); *IS_ON }}")
 }
 
-/// The offsets of the bodies that can be repeated, including their braces. Functions within functions are left out.
+/// The byte ranges, including braces, of the function bodies that can be duplicated. Nested functions are
+/// skipped.
 #[derive(Default)]
 struct FunctionBodies(Vec<Range<usize>>);
 

@@ -15,39 +15,39 @@ use crate::{
     switches,
 };
 
-/// What all trials share.
+/// State shared by all trials.
 pub(crate) struct Trials<'a> {
     copy: &'a WorkingCopy,
     checks: &'a [&'static Check],
     budget: &'a Budget,
     history: History,
-    /// The whole catalogue.
+    /// All mutants in the catalog.
     mutants: &'a [Mutant],
-    /// The programs with all switches, by the names of their checks. Each is built when it is first needed.
+    /// The instrumented test binaries, keyed by check name and built on first use.
     programs: BTreeMap<&'static str, SwitchedProgram>,
-    /// How long each check, or a single test of it, takes to pass without any mutant.
+    /// The baseline run time of each check or single test, with no mutant enabled.
     passed: BTreeMap<(&'static str, Option<String>), Duration>,
 }
 
-/// A test program that contains mutants, each behind a switch.
+/// A test binary that contains mutants, each behind a runtime switch.
 struct SwitchedProgram {
     program: Program,
-    /// The names of the mutants that are in its code.
+    /// The names of the mutants compiled into the binary.
     mutants: BTreeSet<String>,
 }
 
-/// A check counts as hung when it runs this many times as long as for the unchanged code, and [`LIMIT_MARGIN`] more.
+/// A check times out after this multiple of its baseline run time, plus [`LIMIT_MARGIN`].
 const TIMEOUT_FACTOR: u32 = 5;
-/// Is added to each time limit, because the time of a short check depends on how busy the machine is.
+/// Added to each timeout, because a short check's run time varies with machine load.
 const LIMIT_MARGIN: Duration = Duration::from_secs(30);
-/// The time limit for the unchanged code, which always ends.
+/// The timeout for unmodified code, which always terminates.
 const LIMIT_UNCHANGED: Duration = Duration::from_secs(1800);
 
 /// The result of one check for a mutant.
 pub(crate) struct Finding {
     pub(crate) check: &'static str,
     pub(crate) result: CheckResult,
-    /// How long the check was running, without the build.
+    /// The check's run time, excluding the build.
     pub(crate) ran: Duration,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Returns whether the code was built and a check has failed.
+    /// Returns whether the mutant compiled and a check failed.
     pub(crate) fn is_caught(&self) -> bool {
         self.is_built()
             && self
@@ -87,7 +87,8 @@ impl<'a> Trials<'a> {
     /// Runs the checks for one mutant.
     ///
     /// # Errors
-    /// Returns [`Error::FailsUnchanged`] if a check fails without the mutant too, because it would seem to catch every one.
+    /// Returns [`Error::FailsUnchanged`] if a check also fails on unmodified code, because it would appear to
+    /// catch every mutant.
     pub(crate) fn of(&mut self, mutant: &Mutant) -> Result<Trial, Error> {
         let begin = Instant::now();
         let mut findings = Vec::new();
@@ -96,7 +97,7 @@ impl<'a> Trials<'a> {
             let is_last = match &finding.result {
                 CheckResult::Passed => false,
                 CheckResult::NotBuilt { .. } => true,
-                CheckResult::Failed { .. } | CheckResult::Hung if self.budget.goes_on => false,
+                CheckResult::Failed { .. } | CheckResult::Hung if self.budget.keep_going => false,
                 CheckResult::Failed { .. } | CheckResult::Hung => {
                     // A test that crashes or hangs is not named in the output.
                     let failed = finding.result.failed_test().or(test.as_deref());
@@ -111,8 +112,8 @@ impl<'a> Trials<'a> {
         Ok(Trial { findings, took: begin.elapsed() })
     }
 
-    /// Returns what to run for a mutant. The test that has caught it in an earlier run comes first. Then come the checks that
-    /// have caught most mutants in the same file.
+    /// Returns the checks and tests to run for a mutant. The test that caught it previously comes first,
+    /// followed by the checks that caught the most mutants in the same file.
     fn runs_for(&self, mutant: &Mutant) -> Vec<(&'static Check, Option<String>)> {
         let mut checks = self.checks.to_vec();
         if let Some(meant) = self.checks.iter().find(|check| mutant.check.as_deref() == Some(check.name)) {
@@ -121,24 +122,27 @@ impl<'a> Trials<'a> {
         let has_caught = |check: &Check, mutant: &Mutant| {
             self.history.of(&mutant.name).is_some_and(|(name, _)| name == check.name)
         };
-        let neighbours =
+        let neighbors =
             self.mutants.iter().filter(|other| other.file == mutant.file && other.check.is_none());
         checks.sort_by_cached_key(|check| {
             Reverse((
                 has_caught(check, mutant),
-                neighbours.clone().filter(|other| has_caught(check, other)).count(),
+                neighbors.clone().filter(|other| has_caught(check, other)).count(),
             ))
         });
-        let test = self.history.of(&mutant.name).and_then(|(_, test)| test).filter(|_| !self.budget.goes_on);
+        let test =
+            self.history.of(&mutant.name).and_then(|(_, test)| test).filter(|_| !self.budget.keep_going);
         let single = checks.first().filter(|check| has_caught(check, mutant)).zip(test);
-        // Most changes of the library change what a seed does. Another seed of the same profile usually finds the mutant again.
+        // Most library changes alter a seed's behavior, but another seed from the same profile usually
+        // catches the mutant.
         let similar = single
             .and_then(|(check, test)| Some((check, test.split_once('@').and(test.rsplit_once(':'))?.0)));
         let tests = single.into_iter().chain(similar).map(|(check, test)| (*check, Some(test.to_owned())));
         tests.chain(checks.iter().map(|check| (*check, None))).collect()
     }
 
-    /// Runs a check, or one of its tests, with a mutant. Returns `None` if its program does not contain the mutant.
+    /// Runs a check or one of its tests against a mutant. Returns `None` if the test binary does not contain
+    /// the mutant.
     fn run(
         &mut self,
         mutant: &Mutant,
@@ -146,7 +150,8 @@ impl<'a> Trials<'a> {
         test: Option<&str>,
     ) -> Result<Option<Finding>, Error> {
         let has_switch = self.copy.has_switch(mutant);
-        // Without a switch, the other mutants of the package show whether the program is built from it.
+        // For a mutant without a switch, use the package's other mutants to tell whether the binary links
+        // that package.
         let is_like = |other: &&Mutant| {
             if has_switch { other.name == mutant.name } else { other.package() == mutant.package() }
         };
@@ -156,7 +161,7 @@ impl<'a> Trials<'a> {
             return Ok(None);
         }
         let mut program = switched.program.clone();
-        // Of a sweep, only the seed that fails has to pass without the mutant.
+        // For a sweep, only the failing seed has to pass on unmodified code.
         let is_sweep = check.is_sweep()
             && !test.is_some_and(|test| test.rsplit('@').next().is_some_and(|case| case.contains(':')));
         let limit = if is_sweep {
@@ -184,19 +189,19 @@ impl<'a> Trials<'a> {
         Ok(Some(Finding { check: check.name, result, ran: ended.took }))
     }
 
-    /// Returns the program of a check with all switches.
+    /// Returns a check's instrumented test binary, building it on first use.
     fn switched(&mut self, check: &'static Check) -> Result<&SwitchedProgram, Error> {
         if !self.programs.contains_key(check.name) {
             let built =
                 check.build(self.copy)?.map_err(|output| Error::NotBuilt { check: check.name, output })?;
-            // The build of a mutant without a switch would overwrite it.
+            // Copy the binary, because building a mutant that has no switch would overwrite it.
             let (program, code) = built.keep(check.name)?;
             self.programs.insert(check.name, SwitchedProgram { program, mutants: switches::names_in(&code) });
         }
         Ok(&self.programs[check.name])
     }
 
-    /// Makes sure that a check, or one of its tests, passes without any mutant. Returns how long that takes.
+    /// Verifies that a check or one of its tests passes on unmodified code, and returns its run time.
     fn run_unchanged(&mut self, check: &'static Check, test: Option<&str>) -> Result<Duration, Error> {
         let key = (check.name, test.map(str::to_owned));
         if let Some(took) = self.passed.get(&key) {

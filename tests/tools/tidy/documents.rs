@@ -1,4 +1,4 @@
-//! Checks documents: their links must work, and the code in them must be the code of the examples.
+//! Checks that documentation links resolve and that code excerpts match the examples.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(repository().join(path)).unwrap()
 }
 
-/// Returns all Markdown files, with paths from the root of the repository.
+/// Returns the paths of all Markdown files, relative to the repository root.
 fn documents() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut directories = vec![PathBuf::new()];
@@ -30,11 +30,11 @@ fn documents() -> Vec<PathBuf> {
             }
         }
     }
-    assert!(found.len() > 20, "the documents are not where they are looked for");
+    assert!(found.len() > 20, "found too few Markdown files");
     found
 }
 
-/// Returns the targets of all links in a text, except for those in code.
+/// Returns all link targets in `text`, skipping code blocks.
 fn links(text: &str) -> Vec<String> {
     let mut is_code = false;
     let mut found = Vec::new();
@@ -64,7 +64,7 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(anchor).collect()
 }
 
-/// Returns the file that a link leads to, if it is in the repository.
+/// Returns the file that a link points to, if it is in the repository.
 fn target(from: &Path, link: &str) -> Option<PathBuf> {
     // Only the READMEs that rustdoc includes may link to items.
     let is_item = link.contains("::") && from.ends_with("README.md") && !from.starts_with("docs");
@@ -88,7 +88,7 @@ fn plain(path: &Path) -> PathBuf {
 
 #[test]
 fn links_between_documents_resolve() {
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     for document in documents() {
         for link in links(&read(&document)) {
             let (address, anchor) = link.split_once('#').unwrap_or((&link, ""));
@@ -98,59 +98,62 @@ fn links_between_documents_resolve() {
             let has_anchor =
                 || anchor.is_empty() || !is_markdown || anchors(&read(&target)).iter().any(|a| a == anchor);
             if !is_there || !has_anchor() {
-                offences.push(format!("{}: {link}", document.display()));
+                violations.push(format!("{}: {link}", document.display()));
             }
         }
     }
-    expect_none(&offences, "these links lead nowhere");
+    expect_none(&violations, "broken links");
 }
 
-/// Returns the folder of the package to which a file belongs.
+/// Returns the directory of the package that contains a file.
 fn package_of(path: &Path) -> Option<&Path> {
     path.ancestors().find(|directory| repository().join(directory).join("Cargo.toml").exists())
 }
 
 #[test]
-fn the_readmes_of_published_crates_link_only_to_their_own_files() {
+fn published_readmes_link_only_within_their_package() {
     let is_published = |page: &&PathBuf| {
         let manifest = fs::read_to_string(repository().join(page.with_file_name("Cargo.toml")));
         page.ends_with("README.md") && manifest.is_ok_and(|manifest| manifest.contains("\"/README.md\""))
     };
     let documents = documents();
     let pages: Vec<_> = documents.iter().filter(is_published).collect();
-    assert!(pages.len() > 10, "the crates are not where they are looked for");
-    let mut offences = Vec::new();
+    assert!(pages.len() > 10, "found too few published crates");
+    let mut violations = Vec::new();
     for page in pages {
         for link in links(&read(page)) {
             let Some(target) = target(page, link.split('#').next().unwrap()) else { continue };
             if package_of(&plain(&target)) != package_of(page) {
-                offences.push(format!("{}: {link}", page.display()));
+                violations.push(format!("{}: {link}", page.display()));
             }
         }
     }
-    expect_none(&offences, "a package does not contain these files: name them without a link");
+    expect_none(
+        &violations,
+        "these links point outside their package; mention the file without linking to it",
+    );
 }
 
-/// Rustdoc cannot link to the files of the repository, so comments name them by their paths.
+/// Rustdoc cannot link to repository files, so comments refer to them by path.
 #[test]
-fn files_that_documents_and_comments_name_exist() {
+fn paths_in_documents_and_comments_exist() {
     let directories = ["benches/", "docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
     let pages = documents().into_iter().map(|page| (page.display().to_string(), read(page)));
     let comments = sources().into_iter().map(|file| {
         let comments = file.lines.into_iter().filter(|line| line.trim_start().starts_with("//"));
         (file.path, comments.collect())
     });
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in pages.chain(comments) {
         for quoted in text.split('`').filter(|text| directories.iter().any(|f| text.starts_with(f))) {
             let file = quoted.split_once("::").map_or(quoted, |(file, _)| file);
-            // A path may also begin at a package or a module above the text.
+            // The path may also be relative to an enclosing package or module.
             if !Path::new(&path).ancestors().any(|base| repository().join(base).join(file).exists()) {
-                offences.push(format!("{path}: {file}"));
+                violations.push(format!("{path}: {file}"));
             }
         }
     }
-    expect_none(&offences, "these files do not exist");
+    expect_none(&violations, "these files do not exist");
 }
 
 /// Returns the text from the line `first` to the line `last`, without comment markers.
@@ -160,20 +163,21 @@ fn part(text: &str, first: &str, last: &str) -> String {
         .map(|line| line.strip_prefix("//!").map_or(line, |line| line.strip_prefix(' ').unwrap_or(line)));
     let lines: Vec<_> = lines.skip_while(|line| *line != first).collect();
     let end = lines.iter().position(|line| *line == last);
-    let end = end.unwrap_or_else(|| panic!("there is no line `{last}` after `{first}`"));
+    let end = end.unwrap_or_else(|| panic!("no line `{last}` found after `{first}`"));
     lines[..=end].join("\n")
 }
 
 #[test]
-fn the_readmes_and_the_documentation_show_the_same_server() {
+fn server_example_matches_in_readmes_and_crate_docs() {
     let program = |path| part(&read(path), "use quorate::{Replicated, Server};", "```");
     assert_eq!(program("README.md"), program("raft/server/README.md"));
     assert_eq!(program("README.md"), program("raft/server/src/lib.rs"));
 }
 
-/// Rustdoc does not compile these excerpts. Each must be a sequence of whole lines of the example, apart from indentation.
+/// Rustdoc does not compile these excerpts, so each must match consecutive lines of an example, ignoring
+/// indentation.
 #[test]
-fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
+fn guide_excerpts_match_examples() {
     let unindented =
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
     let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
@@ -186,24 +190,25 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
         ["raw_node", "nodes", "from_raft_rs"].map(|page| read(format!("docs/guide/{page}.md"))).concat();
     let excerpts: Vec<_> =
         page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    assert!(excerpts.len() > 10, "the excerpts are not where they are looked for");
+    assert!(excerpts.len() > 10, "found too few excerpts in the guide");
     let is_outdated = |excerpt: &&str| !files.iter().any(|file| file.contains(&unindented(excerpt)));
-    let offences: Vec<_> = excerpts.into_iter().filter(is_outdated).map(str::to_owned).collect();
-    expect_none(&offences, "copy these from the examples into the guide again");
+    let violations: Vec<_> = excerpts.into_iter().filter(is_outdated).map(str::to_owned).collect();
+    expect_none(&violations, "these guide excerpts are out of date; copy them from the examples");
 }
 
 #[test]
-fn the_readme_of_maelstrom_nodes_shows_the_first_example_as_it_is() {
+fn maelstrom_node_readme_matches_echo_example() {
     let example = read("maelstrom-adapter/examples/echo.rs");
     let (_, code) = example.split_once("\n\n").unwrap();
     let is_shown = read("maelstrom-adapter/node/README.md").contains(code);
     assert!(
         is_shown,
-        "copy maelstrom-adapter/examples/echo.rs into maelstrom-adapter/node/README.md, without its head"
+        "maelstrom-adapter/node/README.md is out of date; copy in maelstrom-adapter/examples/echo.rs \
+         without its header comment"
     );
 }
 
-/// Returns whether Maelstrom accepts the faults and the number of clients. The workbench accepts more.
+/// Returns whether Maelstrom accepts the nemesis and concurrency flags. The workbench is more permissive.
 fn is_valid_for_maelstrom(flags: &str) -> bool {
     let value = |flag: &str| flags.split_whitespace().skip_while(|word| *word != flag).nth(1);
     let has_known_faults = matches!(value("--nemesis"), None | Some("partition"));
@@ -217,10 +222,11 @@ fn documented_commands_have_flags_that_maelstrom_accepts() {
     for file in sources().iter().filter(|file| file.path.starts_with("maelstrom-adapter/examples/")) {
         let header: String = file.lines.iter().map_while(|line| line.strip_prefix("//!")).collect();
         let command = header.split('`').find(|code| code.contains("workbench test "));
-        let command = command.unwrap_or_else(|| panic!("{} shows no command", file.path));
+        let command =
+            command.unwrap_or_else(|| panic!("{} does not document a workbench command", file.path));
         commands.push(format!("{}: {command}", file.path));
     }
-    // The README of the workbench explains the faults that only the workbench has.
+    // Skip the workbench README, which documents faults that Maelstrom does not support.
     for page in documents().iter().filter(|page| !page.starts_with("maelstrom-adapter/workbench")) {
         for line in read(page).replace("\\\n", "").lines() {
             if line.contains("maelstrom test -") || line.contains("workbench test -") {
@@ -228,9 +234,12 @@ fn documented_commands_have_flags_that_maelstrom_accepts() {
             }
         }
     }
-    assert!(commands.len() > 15, "the commands are not where they are looked for");
+    assert!(commands.len() > 15, "found too few documented commands");
     commands.retain(|command| !is_valid_for_maelstrom(command));
-    expect_none(&commands, "use no nemesis but `partition`, and `--concurrency 2n` or `4n` for lin-kv");
+    expect_none(
+        &commands,
+        "Maelstrom accepts only `--nemesis partition`, and lin-kv needs `--concurrency 2n` or `4n`",
+    );
 }
 
 #[test]
@@ -238,37 +247,37 @@ fn every_kind_of_condition_is_in_the_guide() {
     let (table, guide) = (read("raft/env/src/health/kind.rs"), read("docs/guide/conditions.md"));
     let names: Vec<_> =
         table.lines().filter_map(|line| line.split_once(": \"")?.1.split('"').next()).collect();
-    assert!(names.len() > 20, "the table has another form");
+    assert!(names.len() > 20, "cannot parse the condition table in kind.rs");
     let missing = names.into_iter().filter(|name| !guide.contains(&format!("| `{name}` |")));
     expect_none(
         &missing.map(str::to_owned).collect::<Vec<_>>(),
-        "describe these in docs/guide/conditions.md",
+        "these conditions are missing from docs/guide/conditions.md",
     );
 }
 
 #[test]
-fn the_constants_on_the_page_of_limits_have_their_values() {
-    // Each is in an HTML comment: `path: NAME = value`.
+fn documented_limits_match_constants() {
+    // Each constant is listed in an HTML comment as `path: NAME = value`.
     let page = read("docs/guide/limits.md");
     let comments: Vec<_> = page.split("<!-- ").skip(1).filter_map(|rest| rest.split(" -->").next()).collect();
-    assert!(comments.len() > 2, "the page has another form");
+    assert!(comments.len() > 2, "cannot parse the constants in limits.md");
     let is_outdated = |comment: &&str| {
         let (path, constant) = comment.split_once(": ").unwrap();
         let (name, value) = constant.split_once(" = ").unwrap();
         let (name, value) = (format!("const {name}: "), format!(" = {value};"));
         !read(path).lines().any(|line| line.contains(&name) && line.ends_with(&value))
     };
-    let offences: Vec<_> = comments.into_iter().filter(is_outdated).map(str::to_owned).collect();
-    expect_none(&offences, "the code has other values: update docs/guide/limits.md");
+    let violations: Vec<_> = comments.into_iter().filter(is_outdated).map(str::to_owned).collect();
+    expect_none(&violations, "these constants differ from the code; update docs/guide/limits.md");
 }
 
 #[test]
-fn the_code_in_every_page_of_the_guide_is_compiled() {
+fn guide_pages_with_code_are_compiled() {
     let included = read("tests/system/src/documents.rs");
     let pages = documents().into_iter().filter(|page| page.starts_with("docs/guide"));
     let with_code =
         pages.filter(|page| read(page).lines().any(|line| ["```rust", "```rust,no_run"].contains(&line)));
-    let offences: Vec<_> =
+    let violations: Vec<_> =
         with_code.map(|page| page.display().to_string()).filter(|page| !included.contains(page)).collect();
-    expect_none(&offences, "add these pages to tests/system/src/documents.rs");
+    expect_none(&violations, "add these pages to tests/system/src/documents.rs");
 }

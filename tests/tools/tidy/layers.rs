@@ -1,4 +1,4 @@
-//! Checks that the modules of the crates `quorate` and `quorate-node` form layers without cycles.
+//! Checks that the modules in the `quorate` and `quorate-node` crates form acyclic layers.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{
 const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
     dashboard server group_api internals";
 
-/// The same for `raft/node/src`. Each line is a floor of `docs/ARCHITECTURE.md`.
+/// The modules in `raft/node/src`, from lowest to highest. Each line is a layer in `docs/ARCHITECTURE.md`.
 const NODE_LAYERS: &str = "\
     clock log_time options error request metrics leadership status state_machine export transport typed \
     report job_queue snapshotter writer fetcher applier \
@@ -19,13 +19,14 @@ const NODE_LAYERS: &str = "\
     main_loop \
     handle node";
 
-/// Returns the code of a file without comments, and without the tests at its end.
+/// Returns a file's code without comments or the trailing test module.
 fn code(file: &Source) -> String {
     let lines = file.lines.iter().take_while(|line| *line != "mod tests {");
     lines.map(|line| line.split("//").next().unwrap()).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the first parts of the paths at the beginning of `text`: `{a::b, c::{d, e}}; ...` gives `a` and `c`.
+/// Returns the first segment of each path at the start of `text`: `{a::b, c::{d, e}}; ...` yields `a` and
+/// `c`.
 fn roots(text: &str) -> Vec<&str> {
     let word = |at: usize| text[at..].trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
     if !text.starts_with('{') {
@@ -43,7 +44,7 @@ fn roots(text: &str) -> Vec<&str> {
     roots
 }
 
-/// Returns the module of each name that the root of a crate exports from one of its `layers`.
+/// Maps each name that the crate root re-exports from one of its `layers` to the defining module.
 fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     let code = code(root);
     let (_, exports) = code.split_once("pub use self::{").unwrap();
@@ -51,7 +52,7 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
     let mut module = "";
     for line in exports.lines() {
-        // Each module begins a line that is indented once.
+        // Each module's re-exports start on a line that is indented one level.
         if let Some(path) = line.strip_prefix("    ").filter(|path| path.starts_with(char::is_alphabetic)) {
             module = roots(path)[0];
         }
@@ -63,7 +64,7 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     homes
 }
 
-/// Returns the paths in the crate at `folder` that lead to a higher one of its `layers`.
+/// Returns the paths in the crate at `directory` that refer to a higher layer.
 fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
     let layers: Vec<_> = layers.split_whitespace().collect();
     let files = sources();
@@ -73,27 +74,28 @@ fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
         let module = homes.get(name).map_or(name, String::as_str);
         layers.iter().position(|layer| *layer == module)
     };
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     for file in files.iter().filter(|file| !file.path.contains("tests") && file.path != root) {
         let Some(path) = file.path.strip_prefix(directory) else { continue };
         let module = path.split(['/', '.']).next().unwrap();
-        let own = layer(module).unwrap_or_else(|| panic!("the module {module} has no layer"));
+        let own = layer(module).unwrap_or_else(|| panic!("module {module} is not assigned to a layer"));
         for name in code(file).split("crate::").skip(1).flat_map(roots) {
             if layer(name) > Some(own) {
-                offences.push(format!("{}: {name}", file.path));
+                violations.push(format!("{}: {name}", file.path));
             }
         }
     }
-    offences
+    violations
 }
 
 #[test]
-fn a_module_imports_only_lower_layers() {
+fn modules_import_only_lower_layers() {
     assert_eq!(roots("{a::b,\n c::{d, e}}; f, g"), ["a", "c"]);
-    let mut offences = upward_paths("raft/server/src/", SERVER_LAYERS);
-    offences.extend(upward_paths("raft/node/src/", NODE_LAYERS));
+    let mut violations = upward_paths("raft/server/src/", SERVER_LAYERS);
+    violations.extend(upward_paths("raft/node/src/", NODE_LAYERS));
     expect_none(
-        &offences,
-        "move what both need to a lower layer: the order is in tests/tools/tidy/layers.rs",
+        &violations,
+        "these paths refer to a higher layer (see tests/tools/tidy/layers.rs); move the shared code to a \
+         lower one",
     );
 }

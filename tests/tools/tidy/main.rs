@@ -1,11 +1,11 @@
-//! Checks the style rules of `CONTRIBUTING.md` that neither the compiler nor clippy checks, for the repository's own files.
+//! Enforces the style rules in `CONTRIBUTING.md` that neither the compiler nor clippy checks.
 //!
 //! Each failure names the file and the line, and says what to write instead.
 
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
-    reason = "a test should fail at once if an assumption is wrong"
+    reason = "a test should fail immediately if an assumption is wrong"
 )]
 
 mod documents;
@@ -16,9 +16,9 @@ mod source;
 
 use source::{Source, is_library, repository, sources};
 
-/// Fails with one line for each offence.
-fn expect_none(offences: &[String], instead: &str) {
-    assert!(offences.is_empty(), "{instead}:\n  {}", offences.join("\n  "));
+/// Fails if there are violations, listing one per line.
+fn expect_none(violations: &[String], instead: &str) {
+    assert!(violations.is_empty(), "{instead}:\n  {}", violations.join("\n  "));
 }
 
 /// Returns whether `text` contains `word` as a whole identifier.
@@ -31,9 +31,9 @@ fn names(text: &str, word: &str) -> bool {
 }
 
 #[test]
-fn public_errors_show_their_text_through_debug() {
+fn public_errors_include_message_in_debug() {
     let library = sources().into_iter().filter(|file| file.path.starts_with("raft/") && is_library(file));
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     for file in library {
         for (start, line) in file.lines.iter().enumerate() {
             let derives =
@@ -41,30 +41,30 @@ fn public_errors_show_their_text_through_debug() {
             let mut items =
                 file.lines[start..].iter().filter(|line| names(line, "enum") || names(line, "struct"));
             if derives && items.next().is_some_and(|item| item.starts_with("pub ")) {
-                offences.push(file.at(start + 1, line));
+                violations.push(file.at(start + 1, line));
             }
         }
     }
-    expect_none(&offences, "leave `Debug` out, and invoke `debug_with_message!` below the type");
+    expect_none(&violations, "public errors must not derive `Debug`; use `debug_with_message!` instead");
 }
 
 #[test]
 fn every_file_starts_with_a_module_doc_comment() {
     let silent = |file: &&Source| !file.lines.first().is_some_and(|line| line.starts_with("//! "));
-    let offences: Vec<_> = sources().iter().filter(silent).map(|file| file.path.clone()).collect();
-    expect_none(&offences, "open the file with `//!` and one sentence");
+    let violations: Vec<_> = sources().iter().filter(silent).map(|file| file.path.clone()).collect();
+    expect_none(&violations, "these files must start with a `//!` summary");
 }
 
 #[test]
 fn every_module_is_listed_in_architecture_md() {
     let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
     let files = sources();
-    // Only the folders directly in `raft/server/src` count. Each of them explains its own files.
+    // Check only the top-level directories in `raft/server/src`. Each one documents its own files.
     let directories =
         files.iter().filter_map(|file| file.path.strip_prefix("raft/server/src/")?.strip_suffix("/mod.rs"));
     let is_on_map =
         |directory: &str| map.contains(&format!("{directory}/")) || map.contains(&format!("`{directory}`"));
     let missing = directories.filter(|directory| !directory.contains('/') && !is_on_map(directory));
-    let offences: Vec<_> = missing.map(str::to_owned).collect();
-    expect_none(&offences, "say in docs/ARCHITECTURE.md what the module is for");
+    let violations: Vec<_> = missing.map(str::to_owned).collect();
+    expect_none(&violations, "these modules are not described in docs/ARCHITECTURE.md");
 }

@@ -1,4 +1,4 @@
-//! Checks the files for Prometheus and Grafana: they may only use metrics that exist.
+//! Checks that the Prometheus and Grafana configurations reference only existing metrics.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -10,14 +10,14 @@ fn read(path: &str) -> String {
     fs::read_to_string(repository().join(path)).unwrap()
 }
 
-/// Returns the names of metrics in a text, without the suffixes of histograms.
+/// Returns the metric names in `text`, without histogram suffixes.
 fn metrics(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = words.filter(|word| word.starts_with("quorate_"));
     names.map(|name| name.strip_suffix("_bucket").unwrap_or(name).to_owned()).collect()
 }
 
-/// Finds all texts with this `key` in the dashboard.
+/// Recursively collects all strings stored under `key` in the dashboard.
 fn texts(value: &Value, key: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
@@ -30,14 +30,14 @@ fn texts(value: &Value, key: &str, found: &mut Vec<String>) {
 }
 
 #[test]
-fn alerts_and_dashboards_ask_for_metrics_that_exist() {
-    // Another test compares this table with the metrics of servers.
+fn alerts_and_dashboards_use_existing_metrics() {
+    // Another test compares this table with the metrics that servers export.
     let known = metrics(&read("docs/metrics.md"));
     let dashboard: Value = serde_json::from_str(&read("docs/monitoring/grafana.json")).unwrap();
     let (mut queries, mut titles) = (Vec::new(), Vec::new());
     texts(&dashboard, "expr", &mut queries);
     texts(&dashboard, "title", &mut titles);
-    assert!(queries.len() > 20 && titles.len() > 10, "the dashboard has another form");
+    assert!(queries.len() > 20 && titles.len() > 10, "found too few queries or titles in grafana.json");
     let pages = ["conditions", "limits", "operations", "recovery", "security", "state_machines"];
     let guide = pages.map(|page| read(&format!("docs/guide/{page}.md"))).concat();
     for (file, text) in [
@@ -46,20 +46,20 @@ fn alerts_and_dashboards_ask_for_metrics_that_exist() {
         ("the guide", guide),
     ] {
         let asked = metrics(&text);
-        assert!(asked.len() > 5, "{file} asks for nothing");
+        assert!(asked.len() > 5, "found too few metrics in {file}");
         let unknown: Vec<_> = asked.difference(&known).cloned().collect();
-        expect_none(&unknown, &format!("{file} asks for metrics that are not in docs/metrics.md"));
+        expect_none(&unknown, &format!("{file} references metrics that are not in docs/metrics.md"));
     }
 }
 
 #[test]
-fn alerts_are_raised_when_they_should_be() {
+fn alert_rules_pass_promtool_tests() {
     let rules = repository().join("docs/monitoring/alerts.test.yml");
     match Command::new("promtool").args(["test", "rules"]).arg(rules).output() {
         Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
         Err(error) if std::env::var_os("CI").is_some() => {
-            panic!("cannot run promtool ({error}): run .ci/tools")
+            panic!("cannot run promtool ({error}); install it with .ci/tools")
         }
-        Err(_) => println!("skipped: there is no promtool, which comes with Prometheus"),
+        Err(_) => println!("skipped: promtool (part of Prometheus) is not installed"),
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo compare`: this library beside others, doing the same work.
+//! `cargo compare`: benchmarks Quorate against other implementations on the same workloads.
 
 use std::{
     fs::File,
@@ -20,24 +20,23 @@ use peers::{
 };
 use serde::Serialize;
 
-/// Compares Quorate with its peers: the same work, on the same machine, in the same minute.
+/// Compares Quorate with other implementations, in interleaved runs of the same workload on the same machine.
 ///
-/// Prints a table for each comparison, and at the end a line for each ratio: how many times better Quorate is. Puts
-/// both into target/compare, as JSON. See benches/README.md for what is measured
-/// and why it is fair.
+/// Prints a table per comparison, then one line per ratio (the factor by which Quorate is better). Writes
+/// both to target/compare as JSON. See benches/README.md for what is measured and why it is fair.
 #[derive(Parser)]
 #[command(name = "cargo compare", after_help = comparisons())]
 struct Arguments {
-    /// Names of comparisons to run them alone; other words select the cases that have them all, such as
+    /// Run only the named comparisons. Any other words select the cases that contain all of them, as in
     /// --only "log_replication batch=16 size=256".
     #[arg(long, value_name = "WORDS", default_value = "")]
     only: String,
 
-    /// How many rounds; in each, each side does the work once.
+    /// Number of rounds. Each side runs the workload once per round.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// How long one side works in a round, in milliseconds, about; each comparison has its own default.
+    /// Approximate run time per side and round, in milliseconds. Each comparison has its own default.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     milliseconds: Option<u16>,
 
@@ -49,28 +48,28 @@ struct Arguments {
     part: Option<Part>,
 }
 
-/// What this program does instead of a comparison. It runs the hidden ones itself.
+/// Subcommands that run instead of a comparison. The hidden ones are for this program's child processes.
 #[derive(Subcommand)]
 enum Part {
-    /// Puts as many values as three of our servers can take, and fails if there is an election.
+    /// Saturates three Quorate servers with puts, and fails if an election occurs.
     FullLoad(FullLoad),
-    /// Writes a million keys to our servers and to those of etcd, and then kills and restarts them.
+    /// Writes a million keys to a Quorate cluster and an etcd cluster, then kills and restarts their servers.
     MillionKeys(MillionKeys),
-    /// Does the work of one library, to be counted.
+    /// Runs one library's workload for instruction counting.
     #[command(hide = true)]
     Work(Workload),
-    /// Starts nodes that have nothing to do, and tells what they cost.
+    /// Starts idle nodes and reports their resource usage.
     #[command(hide = true)]
     IdleNodes(IdleNodes),
-    /// Runs one of the servers of `end_to_end`.
+    /// Runs an `end_to_end` server.
     #[command(hide = true)]
     Server(ServerProcess),
-    /// Runs one of the servers of hiqlite.
+    /// Runs a hiqlite server.
     #[command(hide = true)]
     Hiqlite(HiqliteProcess),
 }
 
-/// What a file in `target/compare` says.
+/// The contents of a result file in `target/compare`.
 #[derive(Serialize)]
 struct Record<'a> {
     machine: &'a Machine,
@@ -93,7 +92,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Where even this cannot be said, the exit code says it.
+            // If stderr is unwritable, the exit code still reports the failure.
             let _ = writeln!(io::stderr(), "error: {error}");
             ExitCode::FAILURE
         }
@@ -139,7 +138,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Puts a comparison where programs find it again.
+/// Saves a comparison as JSON.
 fn keep(machine: &Machine, comparison: &Comparison, directory: &Path) -> Result<(), Failure> {
     let file = File::create(directory.join(format!("{}.json", comparison.name)))?;
     Ok(serde_json::to_writer_pretty(file, &Record { machine, comparison })?)

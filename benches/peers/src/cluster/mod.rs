@@ -1,4 +1,4 @@
-//! Clusters of either library, as `lockstep` drives them.
+//! Quorate and raft-rs clusters, driven by `lockstep`.
 
 mod raft_rs;
 
@@ -12,12 +12,12 @@ use quorate_core_benches::{
 
 use crate::Failure;
 
-/// Whose nodes do the work.
+/// The library under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Library {
-    /// This library.
+    /// Quorate.
     Quorate,
-    /// The crate `raft`, version 0.7.
+    /// The `raft` crate, version 0.7.
     RaftRs,
 }
 
@@ -33,7 +33,7 @@ impl Cluster {
     /// Starts as many nodes as the case wants, elects their leader, and fills their logs.
     ///
     /// # Errors
-    /// If they could not.
+    /// Fails if the election or the initial replication fails.
     pub fn new(library: Library, case: Case) -> Result<Self, Failure> {
         Ok(Self(match library {
             Library::Quorate => {
@@ -49,10 +49,10 @@ impl Cluster {
         }))
     }
 
-    /// Commits so many batches; the time that took.
+    /// Commits `batches` batches and returns the elapsed time.
     ///
     /// # Errors
-    /// Whatever the library says, or that it has lost or doubled entries.
+    /// Fails if the library returns an error, or loses or duplicates entries.
     pub fn time(&mut self, case: Case, batches: usize) -> Result<Duration, Failure> {
         match &mut self.0 {
             Kind::Quorate(cluster) => case.time(cluster, batches),

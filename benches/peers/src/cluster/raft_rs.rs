@@ -1,4 +1,4 @@
-//! The crate `raft`, known as raft-rs, driven as its own examples do.
+//! The `raft` crate (raft-rs), driven as in its own examples.
 
 use quorate_core_benches::lockstep::{
     Applied, Lockstep, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, position_of,
@@ -26,10 +26,10 @@ struct Node {
 }
 
 impl Cluster {
-    /// A cluster of so many nodes that has elected its leader.
+    /// Creates a cluster of `nodes` nodes and elects a leader.
     ///
     /// # Errors
-    /// If it could not.
+    /// Fails if a node cannot be created or the first node is not elected.
     pub(crate) fn new(nodes: usize) -> Result<Self, Failure> {
         let ids: Vec<_> = (1..).take(nodes).collect();
         let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, &ids)).collect();
@@ -42,13 +42,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Executes what every node wants done and delivers their messages, until nobody wants anything.
+    /// Processes each node's Ready and delivers its messages until all nodes are idle.
     fn settle(&mut self) -> Result<(), Failure> {
         loop {
             let mut is_quiet = true;
             for node in &mut self.nodes {
                 if node.raw.has_ready() {
-                    node.carry_out_ready(&mut self.network)?;
+                    node.process_ready(&mut self.network)?;
                     is_quiet = false;
                 }
             }
@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// In the order of `examples/single_mem_node` of raft-rs.
-    fn carry_out_ready(&mut self, network: &mut Vec<Message>) -> Result<(), Failure> {
+    fn process_ready(&mut self, network: &mut Vec<Message>) -> Result<(), Failure> {
         let mut ready = self.raw.ready();
         network.append(&mut ready.take_messages());
         self.apply(&ready.take_committed_entries());
@@ -124,7 +124,7 @@ impl Lockstep for Cluster {
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {
         for node in &self.nodes {
-            // Keeps the last one in any case, whose term the next append names.
+            // Always keeps the last applied entry, because the next append refers to its term.
             node.storage.wl().compact(node.last_applied.saturating_sub(keep))?;
         }
         Ok(())

@@ -1,13 +1,13 @@
-//! The log on disk alone: a batch is staged and synced, beside two others that take turns with it.
+//! Benchmarks the on-disk log in isolation. Each batch is staged and synced, interleaved with two baselines:
 //!
-//! - `raft-engine`, the log of TiKV, with its best settings, writing with `sync`. A write is the same entries
-//!   and the same hard state; its entries are those of raft-rs, as it wants them.
-//! - `write`: as many bytes as our log writes for a batch, written and flushed in a plain file that was written before.
-//!   The least that any log can do: 1 is as fast as the disk.
+//! - `raft-engine`: TiKV's log, with its best settings, writing with `sync`. It writes the same entries and
+//!   hard state, using the raft-rs entry type that it expects.
+//! - `write`: a write and fsync to a plain, prewritten file, of as many bytes as our log writes per batch.
+//!   This is the minimum that any log must do, so a ratio of 1 means raw disk speed.
 //!
-//! Both logs are in their [steady state](steady), in which they are compacted and only write to reused files.
-//! Making the entries and compacting are not in the time; encoding is. A round's value is the median of its
-//! writes, because the disk of a shared machine sometimes pauses.
+//! Both logs are in their [steady state](steady): they are compacted and write only to recycled files. The
+//! timing includes encoding, but not entry creation or compaction. Each round reports its median write,
+//! because the disk of a shared machine sometimes stalls.
 
 mod raft_engine;
 mod steady;
@@ -38,12 +38,12 @@ const ENTRY_BYTES: usize = 256;
 const BATCHES: [usize; 3] = [1, 16, 256];
 /// How long one side works in a round.
 const TURN: Duration = Duration::from_millis(500);
-/// The same payloads on each run.
+/// Fixed, so that every run uses the same payloads.
 const SEED: u64 = 1;
-/// Longer than the largest batch, so that what follows another is not the same.
+/// Larger than the largest batch, so that consecutive batches differ.
 const POOL_BYTES: usize = 1 << 20;
 
-/// Beside whom.
+/// The baseline to compare with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Peer {
     RaftEngine,
@@ -100,7 +100,7 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     Ok(Comparison { name: "disk", peer, rows, notes })
 }
 
-/// All three in turns, for one size of batch.
+/// Measures all three writers, interleaved, for one batch size.
 fn measure(
     batch: usize,
     writers: &mut [&mut dyn Writer; 3],
@@ -122,7 +122,7 @@ fn measure(
     Ok(rows)
 }
 
-/// Writes with each in turn until each has had its time; the median of each, in microseconds.
+/// Interleaves the writers for `3 * turn`. Returns each writer's median write time in microseconds.
 fn time_writes(
     batch: usize,
     turn: Duration,
@@ -134,7 +134,7 @@ fn time_writes(
     let begin = Instant::now();
     while begin.elapsed() < 3 * turn {
         for step in 0..3 {
-            // Forwards and backwards in turn, so that nobody always follows the same one's flush.
+            // Alternate the direction, so that no writer always follows the same writer's fsync.
             let position = if round % 2 == 0 { step } else { 2 - step };
             let entries: Vec<_> = payloads.take(batch).collect();
             let time = writers[(position + round / 2) % 3].write(entries)?;
@@ -145,9 +145,9 @@ fn time_writes(
     Ok(times.map(|times| Spread::of(&times).median))
 }
 
-/// Whoever makes entries durable.
+/// A log or file that persists entries.
 trait Writer {
-    /// Writes an entry for each of the payloads; how long it took until they were durable.
+    /// Writes one entry per payload and returns the time until they were durable.
     fn write(&mut self, payloads: Vec<Bytes>) -> Result<Duration, Failure>;
 }
 
@@ -189,7 +189,7 @@ impl Writer for Raw {
     }
 }
 
-/// Random bytes to write, again and again.
+/// An endless source of random payloads.
 struct Payloads {
     pool: Bytes,
     offset: usize,
@@ -205,7 +205,7 @@ impl Payloads {
     fn take(&mut self, count: usize) -> impl Iterator<Item = Bytes> {
         (0..count).map(|_| {
             let offset = self.offset;
-            // One off each time around, so that the same entry never comes again.
+            // Shift by one byte on each wraparound, so that successive passes yield different entries.
             self.offset = (offset + ENTRY_BYTES) % (POOL_BYTES - ENTRY_BYTES - 1);
             self.pool.slice(offset..offset + ENTRY_BYTES)
         })

@@ -1,4 +1,4 @@
-//! The crate `raft-engine`, with its best settings for this workload.
+//! The `raft-engine` crate, with its best settings for this workload.
 
 use std::{
     path::Path,
@@ -20,7 +20,7 @@ pub(super) struct Log {
     next: u64,
 }
 
-/// How it is told of the entries' type.
+/// Tells the engine which entry type it stores.
 struct Entries;
 
 impl MessageExt for Entries {

@@ -1,6 +1,6 @@
-//! A log as it is after a long time of use: it is compacted regularly, and reuses its old files.
+//! Brings a log into its steady state, in which it is compacted regularly and recycles its files.
 //!
-//! A write to a new file costs more, because the file system must also sync the allocation of its blocks.
+//! Writing to a new file costs more, because the file system must also persist the block allocation.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! The clients of all stores, with the same methods.
+//! A common interface to the clients of all stores.
 
 use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ impl Client {
         expect_done(&client.call(Command::Put { key, value, expires: None })?)
     }
 
-    /// Sets these keys: ours with one command, and etcd with as many requests at once.
+    /// Sets `keys`, with a single command for Quorate and with concurrent requests for etcd.
     pub(super) async fn put_all(&mut self, keys: Vec<String>, value: &str) -> Result<(), LoadError> {
         let Self::Quorate(batches, _) = self else {
             let put = |key| {
@@ -55,7 +55,7 @@ impl Client {
             Self::Quorate(_, client) => match client.query_async(Query::Get { key }).await? {
                 Answer::Value(value) => Ok(value.map(|value| value.len())),
                 other @ Answer::Entries(_) => {
-                    Err(LoadError::Unserved(format!("it replies {other:?} to a read")))
+                    Err(LoadError::Unserved(format!("unexpected response to a read: {other:?}")))
                 }
             },
             Self::Etcd(client) => Ok(client.read(key).await?.map(|value| value.len())),
@@ -69,6 +69,6 @@ fn expect_done(reply: &Reply) -> Result<(), LoadError> {
     if *reply == Reply::Done {
         Ok(())
     } else {
-        Err(LoadError::Unserved(format!("it replies {reply:?} to a put")))
+        Err(LoadError::Unserved(format!("unexpected response to a put: {reply:?}")))
     }
 }

@@ -18,7 +18,7 @@ use super::{
     failure::{EndToEndError, LoadError},
     load::{Data, Extent, Load, Measured, Operation},
 };
-use crate::machine::{file_system_of, cpu_seconds};
+use crate::machine::{cpu_seconds, file_system_of};
 
 pub(super) const SERVERS: usize = 3;
 
@@ -54,19 +54,19 @@ pub(super) struct Cluster {
     directory: TempDir,
 }
 
-/// What one load has cost.
+/// The cost of one load run.
 pub(super) struct Cost {
     pub(super) measured: Measured,
-    /// The processor time of the three servers for each answer, in microseconds.
+    /// The three servers' CPU time per response, in microseconds.
     pub(super) servers: f64,
-    /// The same for the client.
+    /// The client's CPU time per response, in microseconds.
     pub(super) client: f64,
     /// The number of terms that have begun during the load.
     pub(super) elections: u64,
 }
 
 impl Cluster {
-    /// Starts the servers of a store, with their data in a new folder of `parent`.
+    /// Starts a store's servers, with their data in a new subdirectory of `parent`.
     pub(super) fn start<S: Store + 'static>(
         parent: &Path,
         store: impl FnOnce(&Path) -> io::Result<S>,
@@ -108,7 +108,7 @@ impl Cluster {
 
     fn spawn(&self, server: usize) -> io::Result<Child> {
         let log = self.directory.path().join(format!("n{server}.log"));
-        // With `setpriv`, a server ends with this program, however that ends.
+        // `setpriv` ensures that the server is killed when this process exits for any reason.
         Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .args(self.store.command_line(server))
@@ -168,7 +168,7 @@ impl Cluster {
         EndToEndError::Load { name: self.store.name(), source }
     }
 
-    /// Returns the processor time of the servers together, and that of this process.
+    /// Returns the servers' total CPU time and this process's CPU time.
     fn cpu_seconds(&self) -> Result<[f64; 2], EndToEndError> {
         let servers = self.processes.iter().map(|process| cpu_seconds(&process.id().to_string()));
         let both = servers.sum::<Option<f64>>().zip(cpu_seconds("self"));

@@ -1,4 +1,4 @@
-//! The servers of etcd.
+//! Runs etcd servers.
 
 use std::{
     env,
@@ -60,7 +60,7 @@ impl Store for Etcd {
             format!("--initial-advertise-peer-urls=http://{}", peer.advertise),
             format!("--initial-cluster={}", members.join(",")),
             format!("--quota-backend-bytes={}", 8_u64 << 30),
-            // These are our defaults, in milliseconds. Those of etcd are twice as long.
+            // Quorate's defaults, in milliseconds. etcd's are twice as long.
             "--heartbeat-interval=50".to_owned(),
             "--election-timeout=500".to_owned(),
         ];

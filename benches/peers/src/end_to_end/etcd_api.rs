@@ -1,5 +1,5 @@
-//! The few calls of etcd's gRPC interface that clients make here, without a compiler for `.proto` files: the messages
-//! are written down with the fields that are used, under etcd's numbers.
+//! The subset of etcd's gRPC API that the benchmarks use. To avoid a `.proto` compiler, the messages are
+//! written by hand, with only the fields in use and etcd's field numbers.
 
 use tonic::{
     Request, Status,
@@ -9,7 +9,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// A client's way to one server. Those who share a channel share its connection.
+/// A client for one server. Clones share the connection.
 #[derive(Clone)]
 pub(super) struct Client(Grpc<Channel>);
 
@@ -24,7 +24,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// Of one key; linearizable, unless field 7 says otherwise.
+/// Reads one key. The read is linearizable unless field 7 is set.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -58,7 +58,7 @@ pub(super) struct StatusResponse {
 
 impl StatusResponse {
     pub(super) fn leads(&self) -> bool {
-        // 0 stands for nobody.
+        // 0 means that there is no leader.
         self.leader != 0 && self.header.as_ref().is_some_and(|header| header.member_id == self.leader)
     }
 }
@@ -83,7 +83,7 @@ impl Client {
         Ok(())
     }
 
-    /// What a key holds now.
+    /// Reads a key's current value.
     pub(super) async fn read(&mut self, key: String) -> Result<Option<Vec<u8>>, Status> {
         let request = RangeRequest { key: key.into_bytes() };
         let response: RangeResponse = self.call("/etcdserverpb.KV/Range", request).await?;

@@ -1,8 +1,8 @@
-//! The time without a write after the leader has got a signal.
+//! Measures how long writes are unavailable after the leader receives a signal.
 //!
-//! One client writes one value after another. Ours has its default settings, and no call may fail. That of etcd talks to
-//! a follower, and tries again every 100 ms, because it would otherwise wait for seconds for a put that the old leader has
-//! dropped. Unlike ours, it may then write a value twice.
+//! One client writes values sequentially. Quorate's client uses its default settings, and no call may fail.
+//! etcd's client talks to a follower and retries every 100 ms, because it would otherwise wait seconds for a
+//! put that the old leader dropped. Unlike Quorate's client, it may therefore write a value twice.
 
 use std::{
     io, thread,
@@ -30,7 +30,7 @@ const SIGNAL_WINDOW: Duration = Duration::from_millis(50);
 /// Election timeouts are random, so fewer rounds than this would only show noise.
 pub(super) const ROUNDS_MIN: usize = 10;
 
-/// The interval at which the client of etcd tries again.
+/// The etcd client's retry interval.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// How long a put may take with all its attempts.

@@ -1,11 +1,11 @@
-//! Why the comparison ends without a result.
+//! Errors that abort a comparison.
 
 use std::{io, path::PathBuf};
 
-/// Why a load was not executed.
+/// An error during a load run.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoadError {
-    /// A call of the operating system has failed.
+    /// An I/O error occurred.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// Our client has given up.
@@ -14,14 +14,14 @@ pub(super) enum LoadError {
     /// There is no connection to etcd.
     #[error("etcd cannot be reached: {0}")]
     Channel(#[from] tonic::transport::Error),
-    /// etcd says no.
-    #[error("etcd does not serve: {}", .0.message())]
+    /// etcd returned an error.
+    #[error("etcd request failed: {}", .0.message())]
     Status(#[from] tonic::Status),
-    /// An answer that is not the one asked for.
-    #[error("the store does not serve: {0}")]
+    /// The store returned an error or an unexpected response.
+    #[error("request failed: {0}")]
     Unserved(String),
-    /// No client hears anything.
-    #[error("the store has fallen silent")]
+    /// No client received a response in time.
+    #[error("the store is unresponsive")]
     Silent(#[from] tokio::time::error::Elapsed),
 }
 
@@ -29,40 +29,21 @@ pub(super) enum LoadError {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EndToEndError {
     /// A server cannot be started.
-    #[error(
-        "servers cannot be started: see that `setpriv` (util-linux) is installed, and that the disk has room ({0})"
-    )]
+    #[error("cannot start the servers ({0}); check for a missing `setpriv` (util-linux) or a full disk")]
     Start(#[from] io::Error),
-    /// Their data would not be on a disk.
+    /// The data directory is on an in-memory file system.
     #[error("{} is in memory: build on a disk", path.display())]
-    InMemory {
-        /// Which directory.
-        path: PathBuf,
-    },
-    /// They do not agree.
-    #[error("no server of {name} leads within half a minute: see that the machine has room for six of them")]
-    NoLeader {
-        /// Whose.
-        name: &'static str,
-    },
-    /// A process has ended.
-    #[error("a server of {name} has died: see that the disk has room")]
-    Died {
-        /// Whose.
-        name: &'static str,
-    },
+    InMemory { path: PathBuf },
+    /// The servers did not agree on a leader.
+    #[error("{name} elected no leader within 30 s; check that the machine can run six servers")]
+    NoLeader { name: &'static str },
+    /// A server process exited.
+    #[error("one of the {name} servers exited; check for a full disk")]
+    Died { name: &'static str },
     /// A request was faster than the delay of the network allows.
-    #[error("{name} has answered in less than two round trips: some of its connections bypass the proxies")]
-    Undelayed {
-        /// Whose.
-        name: &'static str,
-    },
-    /// The load was not executed.
-    #[error("the client of {name} has failed: see that the machine has room for six servers ({source})")]
-    Load {
-        /// Whose.
-        name: &'static str,
-        /// Why.
-        source: LoadError,
-    },
+    #[error("{name} responded in less than two round trips: some of its connections bypass the proxies")]
+    Undelayed { name: &'static str },
+    /// The load run failed.
+    #[error("the {name} client failed ({source}); check that the machine can run six servers")]
+    Load { name: &'static str, source: LoadError },
 }

@@ -1,4 +1,4 @@
-//! `cargo compare full-load`: our servers alone, as busy as one client can keep them, for a long time.
+//! `cargo compare full-load`: a soak test in which one client saturates a Quorate cluster.
 
 use std::{
     io::{self, Write as _},
@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{Failure, machine};
 
-/// The time for each line of the output.
+/// The reporting interval.
 const TURN: Duration = Duration::from_secs(5);
 
-/// Puts as many values as our servers can take, and fails if there is an election.
+/// Saturates three Quorate servers with puts, and fails if an election occurs.
 #[derive(Args)]
 pub struct FullLoad {
-    /// How long the load goes on.
+    /// Duration of the run, in seconds.
     #[arg(long, default_value_t = 600)]
     seconds: u64,
     /// The number of puts in flight.

@@ -1,4 +1,4 @@
-//! The servers and the client of hiqlite, which replicates SQLite with openraft.
+//! Server and client for hiqlite, which replicates SQLite with openraft.
 
 use std::{
     cell::OnceCell,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::Failure;
 
-/// It only authenticates connections. They are not encrypted.
+/// Used only to authenticate connections, which are not encrypted.
 const SECRET: &str = "the-secret-of-a-benchmark";
 
 /// How long the client may take to find the leader.
@@ -40,7 +40,7 @@ pub(super) struct Hiqlite {
     client: OnceCell<hiqlite::Client>,
 }
 
-/// One server of hiqlite. It has the default settings, except that it syncs its log before it acknowledges.
+/// A hiqlite server with default settings, except that it fsyncs its log before acknowledging.
 #[derive(Args)]
 pub struct HiqliteProcess {
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! What a client does to a store, and how long it took: the same for both stores.
+//! Load generation and latency measurement, shared by all stores.
 
 use std::{
     io,
@@ -41,7 +41,7 @@ impl Data {
 pub(super) enum Operation {
     /// Sets a key.
     Put,
-    /// The same, from a thread for each request in flight.
+    /// Like `Put`, but with one thread per in-flight request.
     BlockingPut,
     /// Sets [`BATCH`] keys with one command. Each key counts as a request.
     BatchPut,
@@ -67,11 +67,11 @@ pub(super) struct Load {
     /// The number of unanswered requests of each client. Each answer is followed by a new request.
     pub(super) in_flight: usize,
     pub(super) extent: Extent,
-    /// For the keys.
+    /// The seed for choosing keys.
     pub(super) seed: u64,
 }
 
-/// What the tasks of a load share.
+/// State shared by a load's tasks.
 struct Progress {
     random: Pcg64,
     used: u32,
@@ -183,7 +183,7 @@ impl Measured {
         self.answers() / self.elapsed.as_secs_f64()
     }
 
-    /// Returns the time within which this number of 1,000 requests were answered, in microseconds.
+    /// Returns the latency at the given per-mille rank, in microseconds.
     pub(super) fn latency(&self, per_mille: usize) -> f64 {
         let last = self.latencies.len().saturating_sub(1);
         let at = (self.latencies.len() * per_mille / 1_000).min(last);

@@ -1,4 +1,5 @@
-//! `cargo compare million-keys`: a large state under load, and a restart after all servers were killed.
+//! `cargo compare million-keys`: measures a large state under load, and recovery after all servers are
+//! killed.
 
 use std::{
     fs,
@@ -31,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// How long random keys are read after the restart, to check that they have survived.
 const SAMPLING: Duration = Duration::from_secs(1);
 
-/// Measures one store after the other with a million keys, and with the same number of puts.
+/// Measures each store in turn with a million keys and the same number of puts.
 #[derive(Args)]
 pub struct MillionKeys {
     /// The number of puts. The first million create the keys, and the others overwrite random ones.

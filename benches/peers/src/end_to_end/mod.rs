@@ -1,17 +1,20 @@
-//! A whole store as it is deployed: three of our servers beside three of etcd.
+//! End-to-end comparison of a three-server Quorate key-value store with a three-server etcd cluster.
 //!
-//! - **The same work.** Puts and linearizable reads (etcd's default) of keys that are drawn from one seed. A fixed number
-//!   of requests is in flight, and every answer is checked.
-//! - **The same machine.** Each store is three processes with their default settings, so everything is on disk before it is
-//!   acknowledged. The only exception is that etcd gets our election timeout. Both stores run all the time, but only one is under load. Which one begins changes with each round.
-//! - **The same kind of client.** A client has one connection to the leader, which is what etcd is best at.
-//!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
-//!   In the case `blockingput`, each is a thread. In `batchput`, we get 64 puts in one command, and etcd does not.
-//! - **The same network.** With `rtt=50`, each connection of a server or a client passes a [proxy](network).
-//! - **The same neighbors.** With `host=busy`, one [busy loop](cpu_hogs) per CPU competes with both stores.
-//! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
-//!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
-//!   `kv_server`, which keeps the keys in memory, and write a snapshot of them from time to time.
+//! - **Same workload.** Puts and linearizable reads (etcd's default) of keys generated from the same seed. A
+//!   fixed number of requests is in flight, and every response is checked.
+//! - **Same machine.** Each store runs as three processes with default settings, so every write is durable
+//!   before it is acknowledged. The only exception is that etcd uses our election timeout. Both stores run
+//!   throughout, but only one is under load at a time. Their order alternates between rounds.
+//! - **Same kind of client.** Each client has one connection to the leader, which is etcd's best case. Each
+//!   in-flight request is a tokio task, and all tasks share one thread. Our client is the public
+//!   [`Client`](::quorate::Client). In the `blockingput` case, each request has its own thread. In
+//!   `batchput`, Quorate receives 64 puts per command, while etcd receives them individually.
+//! - **Same network.** With `rtt=50`, every server and client connection goes through a [proxy](network).
+//! - **Same neighbors.** With `host=busy`, one [busy loop](cpu_hogs) per CPU competes with both stores.
+//! - **Differences.** Quorate encrypts its connections and applies commands exactly once, while etcd does
+//!   neither here. In addition to its log, etcd keeps old versions of each key in an on-disk B-tree. Our
+//!   servers run the store from the `kv_server` example, which keeps its keys in memory, and take periodic
+//!   snapshots.
 
 mod client;
 mod cluster;
@@ -66,7 +69,7 @@ struct LoadCase {
     operation: Operation,
     data: Data,
     clients: usize,
-    /// For each client.
+    /// In-flight requests per client.
     in_flight: usize,
     /// The round-trip time that is added between all servers and clients.
     round_trip: Duration,
@@ -103,22 +106,25 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
             }
             Case::Failover(signal) => {
                 let rounds = options.rounds.max(failover::ROUNDS_MIN);
-                let [ours, theirs] = in_turns(&mut clusters, rounds, |cluster, seed| {
+                let [ours, theirs] = interleave(&mut clusters, rounds, |cluster, seed| {
                     Ok(failover::gap_at_signal(cluster, signal, seed)?.as_secs_f64() * 1e3)
                 })?;
                 rows.push(Row { case: case.to_string(), unit: "ms", better: Better::Lower, ours, theirs });
             }
         }
     }
-    notes.push("in_flight: for each client".to_owned());
-    notes.push("rtt: in ms; the processor time of the proxies counts as that of the client".to_owned());
-    notes.push("cpu: the processor time of the three servers together, for each operation".to_owned());
-    notes.push("failover: the time without a write at the signal, in at least ten rounds; the seed of a round is its number".to_owned());
+    notes.push("in_flight: per client".to_owned());
+    notes.push("rtt: in ms; the proxies' CPU time is attributed to the client".to_owned());
+    notes.push("cpu: total CPU time of the three servers per operation".to_owned());
+    notes.push(
+        "failover: gap between writes at the signal, over at least ten rounds; the round number is the seed"
+            .to_owned(),
+    );
     Ok(Comparison { name: "end_to_end", peer: format!("etcd {version}"), rows, notes })
 }
 
 /// Measures both clusters once in each round. Passes the number of the round as a seed.
-fn in_turns<T>(
+fn interleave<T>(
     clusters: &mut [Cluster; 2],
     rounds: usize,
     mut measure: impl FnMut(&mut Cluster, u64) -> Result<T, EndToEndError>,
@@ -183,7 +189,7 @@ impl LoadCase {
         let _hogs = if is_host_busy { Some(CpuHogs::start()?) } else { None };
         let turn = if round_trip.is_zero() && data != Data::LARGE { TURN } else { 2 * TURN };
         let extent = Extent::Time(options.turn(turn));
-        in_turns(clusters, options.rounds, |cluster, seed| {
+        interleave(clusters, options.rounds, |cluster, seed| {
             let cost = cluster.measure(&Load { operation, data, clients, in_flight, extent, seed })?;
             // Even the fastest request needs one round trip to the leader, and one from there to a follower.
             if cost.measured.latency(0) < 2.0 * round_trip.as_secs_f64() * 1e6 {

@@ -1,4 +1,4 @@
-//! The addresses of servers on the loopback interface, with a proxy that adds the delay of a long distance.
+//! Loopback endpoints for servers, with an optional proxy that adds WAN latency.
 
 use std::{
     io::{self, Read as _, Write as _},

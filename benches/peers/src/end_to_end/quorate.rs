@@ -1,4 +1,4 @@
-//! Our servers, with the store of the example `kv_server`.
+//! Runs Quorate servers with the store from the `kv_server` example.
 
 use std::{
     env,
@@ -36,7 +36,7 @@ pub(super) struct Quorate {
     pub(super) is_unverified: bool,
 }
 
-/// What this program does when it runs itself: the same as `kv_server` with a secret.
+/// A server child process, equivalent to `kv_server` with a secret.
 #[derive(Args)]
 pub struct ServerProcess {
     #[arg(long)]
@@ -53,7 +53,8 @@ pub struct ServerProcess {
     unverified: bool,
 }
 
-/// The same store, with many commands in one. It shows the most that the library's own batches can achieve.
+/// The key-value store with batched commands. Gives an upper bound on what the library's own batching can
+/// achieve.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Batches(kv_store::Store);
 
@@ -74,7 +75,7 @@ impl Replicated for Batches {
     fn query(&self, (): ()) {}
 }
 
-/// The same store, without the verification of its snapshots.
+/// The key-value store with snapshot verification disabled.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Unverified(kv_store::Store);
 

@@ -1,9 +1,9 @@
-//! The rows and notes for a load.
+//! Turns a load's measurements into report rows and notes.
 
 use super::cluster::Cost;
 use crate::report::{Better, Row, Spread};
 
-/// Returns the rows for the costs of both stores in each round: rate, latencies and processor time.
+/// Returns rows with both stores' per-round throughput, latencies and CPU time.
 pub(super) fn rows(case: &str, [ours, theirs]: &[Vec<Cost>; 2]) -> [Row; 4] {
     let row = |what: &str, unit, better, value: &dyn Fn(&Cost) -> f64| Row {
         case: format!("{case}{what}"),
@@ -20,11 +20,11 @@ pub(super) fn rows(case: &str, [ours, theirs]: &[Vec<Cost>; 2]) -> [Row; 4] {
     ]
 }
 
-/// Returns what the rows do not say: the processor time of the clients, and the number of elections.
+/// Returns a note with the clients' CPU time and the number of elections.
 pub(super) fn note(costs: &[Vec<Cost>; 2]) -> String {
     let [ours, theirs] = costs.each_ref().map(|costs| {
         let client = Spread::of(&costs.iter().map(|cost| cost.client).collect::<Vec<_>>()).median;
         format!("{client:.1} µs, {} elections", costs.iter().map(|cost| cost.elections).sum::<u64>())
     });
-    format!("our client {ours}; that of the peer {theirs}")
+    format!("our client {ours}; the peer's client {theirs}")
 }

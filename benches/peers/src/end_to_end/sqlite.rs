@@ -1,7 +1,7 @@
-//! Replicated SQLite: three servers of our example `sqlite` beside three of the crate `hiqlite`.
+//! Replicated SQLite: compares three servers of our `sqlite` example with three `hiqlite` servers.
 //!
-//! Both get the same statements from a client in another process. Both sync the log of Raft before they
-//! acknowledge a write, and neither syncs SQLite for it. Reads are linearizable.
+//! Both receive the same statements from a client in another process. Both fsync the Raft log, but not
+//! SQLite, before acknowledging a write. Reads are linearizable.
 
 use std::{
     env,

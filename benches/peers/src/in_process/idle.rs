@@ -1,6 +1,6 @@
-//! What nodes cost that have nothing to do: clusters of three that only send heartbeats.
+//! Measures the resource usage of idle three-node clusters, which only exchange heartbeats.
 //!
-//! Each side is measured in a process of its own, so that its memory is not what another has left behind.
+//! Each library runs in a separate process, so that the other's allocations do not skew its memory usage.
 
 use std::{
     env, fs,
@@ -22,18 +22,18 @@ use crate::{
 
 /// How long the nodes do nothing in a round.
 const TURN: Duration = Duration::from_secs(2);
-const UNTOLD: &str = "this system does not tell what a process uses";
-/// After their elections, nodes come to rest in this time.
+const USAGE_UNAVAILABLE: &str = "process resource usage is unavailable on this system";
+/// How long to wait for the nodes to go idle after their elections.
 const REST: Duration = Duration::from_secs(1);
 
-/// Whose nodes.
+/// The library under test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Side {
     Quorate,
     Openraft,
 }
 
-/// What this program does when it runs itself: starts nodes, and prints what they cost.
+/// A child process that starts idle nodes and prints their resource usage.
 #[derive(Args)]
 pub struct IdleNodes {
     side: Side,
@@ -44,10 +44,10 @@ pub struct IdleNodes {
 }
 
 impl IdleNodes {
-    /// Prints per cent of a processor, and mebibytes.
+    /// Prints CPU usage in percent of one core, and memory usage in MiB.
     ///
     /// # Errors
-    /// If a cluster could not be started, or the system does not tell.
+    /// Fails if a cluster cannot be started or resource usage is unavailable.
     #[expect(clippy::print_stdout, reason = "the process that has started this one reads it")]
     pub fn run(&self) -> Result<(), Failure> {
         let before = resident_mebibytes()?;
@@ -57,7 +57,8 @@ impl IdleNodes {
                 let start = |_| Cluster::start(&NodeOptions::default());
                 let clusters = (0..self.clusters).map(start).collect::<Result<Vec<_>, _>>()?;
                 let costs = costs(before, time)?;
-                // They end with this process. To stop them in good order, leaders would first hand over, one after another.
+                // Let the nodes exit with the process. A graceful stop would wait for one leadership transfer
+                // after another.
                 std::mem::forget(clusters);
                 costs
             }
@@ -68,18 +69,18 @@ impl IdleNodes {
     }
 }
 
-/// What this process uses, in per cent of a processor, and how much memory more than `before`.
+/// Returns this process's CPU usage in percent of one core, and its memory growth since `before`.
 fn costs(before: f64, time: Duration) -> Result<(f64, f64), Failure> {
     thread::sleep(REST);
-    let (begin, used) = (Instant::now(), cpu_seconds("self").ok_or(UNTOLD)?);
+    let (begin, used) = (Instant::now(), cpu_seconds("self").ok_or(USAGE_UNAVAILABLE)?);
     thread::sleep(time);
-    let used = cpu_seconds("self").ok_or(UNTOLD)? - used;
+    let used = cpu_seconds("self").ok_or(USAGE_UNAVAILABLE)? - used;
     Ok((100.0 * used / begin.elapsed().as_secs_f64(), resident_mebibytes()? - before))
 }
 
 fn resident_mebibytes() -> Result<f64, Failure> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or(UNTOLD)?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or(USAGE_UNAVAILABLE)?;
     let kibibytes: f64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kibibytes / 1_024.0)
 }
@@ -87,7 +88,7 @@ fn resident_mebibytes() -> Result<f64, Failure> {
 pub(super) fn measure(nodes: usize, case: &str, options: &Options) -> Result<Vec<Row>, Failure> {
     let mut processor = Row::new(case.to_owned(), "% of a core", Better::Lower);
     let mut memory = Row::new(format!("{case} memory"), "MiB", Better::Lower);
-    // The system tells processor time in hundredths of a second.
+    // CPU time has a resolution of only 10 ms.
     let time = options.turn(TURN).max(TURN);
     for _ in 0..options.rounds {
         for side in [Side::Quorate, Side::Openraft] {

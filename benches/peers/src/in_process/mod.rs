@@ -1,21 +1,21 @@
-//! Three nodes in one process, with their threads and one client, beside openraft.
+//! Compares Quorate with openraft, using three threaded nodes and a client in one process.
 //!
-//! What both do: three voters; a log in memory that forgets what a snapshot contains; a network that hands messages
-//! over within the process, without encoding them; a state machine that keeps nothing; commands without bytes. One
-//! client keeps a fixed number of commands in progress: it waits, takes all that are done, and proposes as many anew. A
-//! command is done when it was committed, applied on the leader, and its client told.
+//! Both sides use three voters, an in-memory log that is compacted after snapshots, an in-process network
+//! without serialization, a state machine that stores no data, and empty commands. One client keeps a fixed
+//! number of commands in flight: it waits, collects the completed ones, and replaces them. A command is
+//! complete once it is committed and applied on the leader, and its client is notified.
 //!
-//! What ours does beside that: it counts what it does, how long each command takes among it; openraft can too, but that
-//! is turned off. It keeps applied entries for followers that lag, as openraft's store here does.
+//! Quorate also records metrics, including per-command latency. Openraft can too, but that is turned off.
+//! Both sides retain applied entries for lagging followers.
 //!
-//! Openraft at its best: its own benchmark's settings; a store that costs less than the one there; and the fastest of
-//! its ways to propose single commands, `client_write_ff` with a callback (a future for each command, or a task, is
-//! slower). Its nodes run on tokio's runtime with two threads. In each round its client runs once among them and once on
-//! a thread of its own, and the better of the two counts: the one wins with a single command in progress, the other
-//! with many.
+//! Openraft is tuned for its best result. It uses the settings from its own benchmark, a cheaper store than
+//! that benchmark's, and its fastest way to propose single commands: `client_write_ff` with a callback (a
+//! future or task per command is slower). Its nodes run on a two-thread tokio runtime. In each round, its
+//! client runs once on that runtime and once on a dedicated thread, and the better result counts. The former
+//! wins with one command in flight, the latter with many.
 //!
-//! Many commands at a time go through `client_write_many` there, and `propose_all` here. Where there are many clients, each
-//! is a thread that waits for its one command, on both sides.
+//! Batches use `client_write_many` in openraft and `propose_all` in Quorate. In the many-client case, each
+//! client on either side is a thread with one command in flight.
 
 mod idle;
 mod openraft;
@@ -36,16 +36,16 @@ use crate::{
 /// How long one side works in a round.
 const TURN: Duration = Duration::from_millis(400);
 
-/// What is asked of the cluster.
+/// The workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Case {
-    /// One client keeps so many commands in progress.
+    /// One client keeps `outstanding` commands in flight.
     One { outstanding: usize },
-    /// The same, with so many commands proposed at a time.
+    /// Like `One`, but proposes `batch` commands at a time.
     Batches { outstanding: usize, batch: usize },
-    /// So many clients have one command each in progress.
+    /// Each client has one command in flight.
     Many { clients: usize },
-    /// So many nodes have nothing to do.
+    /// All nodes are idle.
     Idle { nodes: usize },
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for Case {
     }
 }
 
-/// Measures commits a second in all cases, and how long one takes that is alone.
+/// Measures throughput and latency, or idle resource usage, for each selected case.
 ///
 /// # Errors
 /// If no case is selected, or a cluster failed.
@@ -115,7 +115,7 @@ fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
 
 type Value = fn(&Load) -> f64;
 
-/// What is told of a case: rows without values, and where those come from.
+/// Returns a case's empty report rows, each with a function that extracts its value.
 fn rows_of(case: Case) -> [(Row, Value); 3] {
     let latency = |name| Row::new(format!("{case} latency={name}"), "µs", Better::Lower);
     [

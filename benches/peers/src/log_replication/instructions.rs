@@ -1,4 +1,5 @@
-//! What each library spends for an entry, counted by callgrind: no clock, so no rounds and no spread.
+//! Counts each library's instructions per entry with callgrind. The counts do not depend on timing, so one
+//! run is enough.
 
 use std::{env, path::Path};
 
@@ -14,7 +15,7 @@ use crate::{
 /// About how many entries are committed while all instructions are counted.
 const ENTRIES: usize = 4_096;
 
-/// What this program does when it runs itself under callgrind.
+/// The workload that a child process runs under callgrind.
 #[derive(Args)]
 pub struct Workload {
     library: Library,
@@ -34,7 +35,7 @@ impl Workload {
     /// Commits the batches.
     ///
     /// # Errors
-    /// Whatever the library says.
+    /// Returns any error from the library.
     pub fn run(&self) -> Result<(), Failure> {
         let Self { nodes, log, batch, size, .. } = *self;
         let case = Case { nodes, log, ..Case::of(batch, size) };
@@ -43,7 +44,7 @@ impl Workload {
     }
 }
 
-/// Fails, and says what to do, where instructions cannot be counted.
+/// Fails with installation advice if valgrind is missing.
 pub(super) fn check() -> Result<(), Failure> {
     if callgrind::is_installed() {
         return Ok(());
@@ -51,7 +52,7 @@ pub(super) fn check() -> Result<(), Failure> {
     Err(format!("--instructions needs valgrind, which is not installed; {}", callgrind::REMEDY).into())
 }
 
-/// The instructions of an entry.
+/// Counts both libraries' instructions per entry.
 pub(super) fn count(case: Case) -> Result<Row, Failure> {
     let program = env::current_exe()?;
     let mut row = Row::new(format!("instructions {case}"), "instructions/entry", Better::Lower);
@@ -62,7 +63,7 @@ pub(super) fn count(case: Case) -> Result<Row, Failure> {
 
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2⁵²")]
 fn per_entry(program: &Path, library: Library, case: Case) -> Result<f64, Failure> {
-    // So many that what a first time costs does not count.
+    // Enough batches to amortize the warm-up cost.
     let batches = (ENTRIES / case.batch).max(64);
     let name = library.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
     let numbers = [

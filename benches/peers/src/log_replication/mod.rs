@@ -1,4 +1,4 @@
-//! The core alone: nodes replicate a log in one thread, in memory, beside raft-rs.
+//! Compares the core with raft-rs on single-threaded, in-memory log replication.
 
 mod instructions;
 
@@ -18,7 +18,7 @@ use crate::{
 /// How long one library works in a round.
 const TURN: Duration = Duration::from_millis(60);
 
-/// Measures how long each library takes for an entry, in all cases; and what it spends, if that is asked for.
+/// Measures each library's time per entry in the selected cases, and its instruction count if requested.
 ///
 /// # Errors
 /// If no case is selected, a cluster failed, or instructions cannot be counted here.
@@ -32,7 +32,7 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
         rows.push(measure(*case, options)?);
     }
     if options.instructions {
-        // What many groups cost is the caches' doing, and nothing to count.
+        // The extra cost of many groups comes from cache misses, which instruction counts do not show.
         for case in cases.iter().filter(|case| case.groups == 1) {
             rows.push(instructions::count(*case)?);
         }

@@ -1,4 +1,4 @@
-//! The clients. Each runs on its own thread until the end of a measurement.
+//! The load-generating clients. Each runs on its own thread for the duration of a measurement.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The number of cheap commands before a burst.
 const WARM_UP: usize = 3_000;
 
-/// What the clients of one measurement have in common.
+/// State shared by the clients of one measurement.
 pub(crate) struct Clients<'a> {
     pub(crate) address: &'a str,
     pub(crate) load: Load,
@@ -34,7 +34,7 @@ pub(crate) struct Clients<'a> {
     pub(crate) replies: AtomicU64,
 }
 
-/// The service that the modest client has got.
+/// The latencies and failures that the modest client observed.
 #[derive(Default)]
 pub(crate) struct Service {
     /// The durations of its requests, the shortest first.
@@ -59,7 +59,7 @@ impl Clients<'_> {
         }
     }
 
-    /// Reads all responses, and sends another request for each. It does not back off if one is refused.
+    /// Reads all responses and sends a new request for each, without backing off after a rejection.
     pub(crate) fn greedy(&self, mut connection: RawClient) -> io::Result<()> {
         let batch = self.depth.div_ceil(8);
         loop {

@@ -1,4 +1,4 @@
-//! Three server processes, and the state that they replicate.
+//! Three server processes and their state machine.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// The number of values in the state.
 pub(crate) const KEYS: u32 = 1_200;
 
-/// The size of each of them.
+/// The size of each value.
 pub(crate) const VALUE_BYTES: usize = 1_000;
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -1,12 +1,14 @@
-//! `cargo run --release -p quorate-benches --bin overload`: overloads three server processes, and checks what
-//! `docs/guide/limits.md` promises about that.
+//! `cargo run --release -p quorate-benches --bin overload`: overloads three server processes and checks the
+//! guarantees in `docs/guide/limits.md`.
 //!
-//! The gates are: no election, memory within the guide's formula, and a modest client and an operator that are served. The
-//! throughput is only reported. The aim is 80 % of the best.
+//! A case passes if no election occurs, memory stays within the guide's formula, and both a modest (low-rate)
+//! client and an operator are still served. Throughput is reported but not checked. The target is 80 % of
+//! peak.
 //!
-//! Each case except for the bursts first measures the best throughput, and the **capacity**: the fewest outstanding requests that
-//! nearly reach it. Then greedy clients keep at least ten times as many outstanding. Clients that do not read, and clients that
-//! vanish, each offer five times the best throughput on top of that.
+//! Except for the burst cases, each case first measures peak throughput and the **capacity**: the fewest
+//! outstanding requests that nearly reach the peak. Greedy clients then keep at least ten times that many
+//! outstanding. In addition, clients that never read and clients that disconnect each offer five times the
+//! peak throughput.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
 
 mod clients;
@@ -38,7 +40,8 @@ const CONNECTIONS: usize = 4;
 /// The modest client may wait for a narrow window of commands, and for one request of each other connection.
 const MODEST_COMMANDS: usize = 256 + 3 * CONNECTIONS;
 
-/// It may always wait for this time. Reads of others delay it by a second at most, and the machine may be busy.
+/// The modest client's minimum latency limit. Other clients' reads delay it by up to a second, and the
+/// machine may be busy.
 const MODEST_TIME: Duration = Duration::from_secs(2);
 
 /// After cheap commands, the default window takes a whole burst. The modest client must not wait for a second one.
@@ -47,12 +50,12 @@ const BURST_TIME: Duration = Duration::from_secs(25);
 /// Overloads a cluster. Fails if that causes an election, takes too much memory, or starves a modest client or an operator
 #[derive(Parser)]
 struct Arguments {
-    /// The cases to run. All of them by default
+    /// The cases to run (default: all)
     cases: Vec<Case>,
-    /// How long the overload of each case lasts. Each of the six measurements before it takes a tenth of this
+    /// Duration of each case's overload phase. Each of the six preceding measurements takes a tenth as long
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// The directory for the data of the servers
+    /// The servers' data directory
     #[arg(long, default_value = "target/overload")]
     directory: PathBuf,
     /// Runs a server at this address instead
@@ -72,13 +75,13 @@ enum Case {
     LargeReplies,
     /// Commands of 1 kB
     Writes,
-    /// One connection that sends 3,000 cheap commands and then 1,024 of 20 ms, again and again
+    /// One connection that repeatedly sends 3,000 cheap commands, then 1,024 that take 20 ms each
     Bursts,
-    /// The same with `max_client_commands` = 64
+    /// Like `bursts`, with `max_client_commands` = 64
     CappedBursts,
 }
 
-/// What one measurement has found.
+/// The result of one measurement.
 #[derive(Default)]
 struct Measurement {
     /// The replies that greedy clients have received, or the commands that were applied, in a second.
@@ -122,7 +125,7 @@ impl Arguments {
         let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
         let (requests, failures) = (modest.times.len(), modest.failures);
         let limit = match case {
-            // The throughput is an average, so half as many commands again are allowed.
+            // The throughput is an average, so allow a 50 % margin.
             Case::LargeReplies | Case::Writes => {
                 Duration::from_secs_f64(1.5 * MODEST_COMMANDS as f64 / throughput.max(1.0)).max(MODEST_TIME)
             }

@@ -1,4 +1,4 @@
-//! No reply and no state may depend on where a batch ends, because that differs between servers.
+//! Tests that replies and state do not depend on batch boundaries, which differ between servers.
 
 use std::{env, fs};
 
@@ -35,11 +35,12 @@ impl Replica {
     }
 }
 
-/// Returns the replies and the state if a batch ends after each command whose bit is set in `ends`.
+/// Runs the commands, ending a batch after each one whose bit is set in `ends`. Returns the replies and the
+/// final digest.
 fn run_split(schema: &str, commands: &[Command], ends: u32) -> (Vec<String>, Digest) {
     let mut replica = Replica::new();
     assert_eq!(replica.run(schema), "");
-    // The schema must be noticed after a restart too.
+    // Deferred keys in the schema must also be detected after a restart.
     let mut replica = replica.reopen();
     let mut replies = Vec::new();
     let mut begin = 0;
@@ -52,7 +53,8 @@ fn run_split(schema: &str, commands: &[Command], ends: u32) -> (Vec<String>, Dig
     (replies, replica.digest())
 }
 
-/// Tries every split of the commands into batches. Each has the reply that is expected, or a part of its error.
+/// Checks every way to split the commands into batches. Each case gives the expected reply or a substring of
+/// the expected error.
 fn check_splits(schema: &str, cases: &[(Command, &str)]) {
     let commands: Vec<_> = cases.iter().map(|(command, _)| command.clone()).collect();
     let singly = run_split(schema, &commands, u32::MAX);
@@ -76,7 +78,7 @@ const TABLE: &str = "CREATE TABLE a (id INTEGER PRIMARY KEY)";
 const CHILDREN: &str = "CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED)";
 
 #[test]
-fn a_later_command_does_not_repair_a_deferred_key() {
+fn later_command_cannot_fix_deferred_key_violation() {
     check(
         &format!("{TABLE}; {CHILDREN}"),
         &[
@@ -90,7 +92,7 @@ fn a_later_command_does_not_repair_a_deferred_key() {
 }
 
 #[test]
-fn a_deferred_key_is_checked_from_the_command_that_declares_it() {
+fn deferred_key_is_enforced_once_declared() {
     check(
         TABLE,
         &[
@@ -104,7 +106,7 @@ fn a_deferred_key_is_checked_from_the_command_that_declares_it() {
 }
 
 #[test]
-fn an_error_that_ends_the_transaction_keeps_the_earlier_commands() {
+fn transaction_rollback_preserves_earlier_commands() {
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
     check(
         &format!("{TABLE}; CREATE TRIGGER no BEFORE DELETE ON a BEGIN SELECT RAISE(ROLLBACK, 'never'); END"),
@@ -143,9 +145,9 @@ fn other_errors_undo_only_their_command() {
 }
 
 #[test]
-fn an_earlier_change_of_the_schema_costs_a_command_no_steps() {
+fn step_count_ignores_earlier_schema_change() {
     let schema: String = (0..300).map(|table| format!("CREATE TABLE t{table} (x);")).collect();
-    // After such a change, each rollback would read the whole schema again.
+    // After a schema change in the same transaction, each rollback would reload the whole schema.
     let rollbacks = "ROLLBACK TO s; DELETE FROM t1;".repeat(20);
     let nearly_all_steps = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 624375)
                             INSERT INTO t0 SELECT count(*) FROM n";
@@ -156,7 +158,7 @@ fn an_earlier_change_of_the_schema_costs_a_command_no_steps() {
 }
 
 #[test]
-fn a_client_reaches_only_its_own_savepoints() {
+fn savepoints_are_scoped_to_their_command() {
     check(
         TABLE,
         &[
@@ -170,7 +172,7 @@ fn a_client_reaches_only_its_own_savepoints() {
 }
 
 #[test]
-fn an_autoincrement_that_the_batch_has_exhausted_is_no_full_disk() {
+fn exhausted_autoincrement_is_not_mistaken_for_full_disk() {
     check(
         "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x UNIQUE)",
         &[
@@ -183,12 +185,12 @@ fn an_autoincrement_that_the_batch_has_exhausted_is_no_full_disk() {
 }
 
 #[test]
-fn a_full_disk_in_a_batch_is_no_reply() {
+fn full_disk_during_batch_is_fatal() {
     if env::var_os("QUORATE_SMALL_DISK").is_none() {
-        return run_on_small_disk("a_full_disk_in_a_batch_is_no_reply");
+        return run_on_small_disk("full_disk_during_batch_is_fatal");
     }
     let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)";
-    // The first one is noticed while it runs, and the second one at the commit.
+    // The large insert fails during execution, and the small one at commit.
     for rows in ["100", "15"] {
         let mut replica = Replica::new();
         replica.run("CREATE TABLE u (x)");
@@ -211,7 +213,7 @@ fn a_full_disk_in_a_batch_is_no_reply() {
 }
 
 #[test]
-fn the_wal_begins_again_although_each_sync_is_overtaken_by_commits() {
+fn wal_resets_under_continuous_commits() {
     let mut replica = Replica::new();
     replica.run("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
     for _ in 0..12 {

@@ -1,4 +1,4 @@
-//! A lock that another connection holds delays the database, but never makes it fail.
+//! Tests that locks held by other connections delay database operations but never make them fail.
 
 use std::{fs, sync::mpsc::channel, thread, time::Duration};
 
@@ -31,7 +31,7 @@ fn hold_checkpoint_lock(replica: &Replica, reader: Connection) -> thread::JoinHa
 }
 
 #[test]
-fn a_busy_checkpoint_is_retried() {
+fn busy_checkpoint_is_retried() {
     let operations: [fn(&mut Replica); 3] = [
         |replica| replica.database.sync().unwrap(),
         |replica| drop(replica.database.snapshot().unwrap()),
@@ -54,7 +54,7 @@ fn a_busy_checkpoint_is_retried() {
 }
 
 #[test]
-fn a_command_waits_for_the_write_lock() {
+fn command_waits_for_write_lock() {
     let mut replica = Replica::new();
     let other = connect(&replica);
     other.execute_batch("BEGIN IMMEDIATE").unwrap();

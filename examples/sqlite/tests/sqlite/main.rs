@@ -1,5 +1,4 @@
-//! Tests of the example: its SQL on one machine, in simulated clusters, and in real processes that are
-//! killed.
+//! Tests the example on a single database, in simulated clusters, and with real processes that get killed.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +12,7 @@ mod sql;
 use quorate::state::OnDiskStateMachine as _;
 use sqlite_example::{Answer, Command, Database, Reply, Sql, Value, View};
 
-/// Returns a command whose time is noon on 3 February 2001.
+/// Returns `Sql` with the time fixed at noon on February 3, 2001.
 fn sql(text: &str, seed: u64) -> Sql {
     Sql { text: text.to_owned(), parameters: Vec::new(), now_ms: 981_201_600_250, seed }
 }
@@ -22,7 +21,7 @@ fn execute(text: &str) -> Command {
     Command::Execute(sql(text, 1))
 }
 
-/// Returns the values of a reply in one line, or its error.
+/// Formats a reply's values, or its error, as a single line.
 fn text(reply: Reply) -> String {
     let text = |value: Value| match value {
         Value::Integer(number) => number.to_string(),

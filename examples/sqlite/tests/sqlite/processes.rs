@@ -1,4 +1,4 @@
-//! The example's program in real processes.
+//! End-to-end tests that run the example binary.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +25,7 @@ use crate::query;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A server's process. Dropping it is `kill -9`.
+/// A server process, killed with `SIGKILL` on drop.
 pub(crate) struct Process(Child);
 
 impl Drop for Process {
@@ -34,7 +34,7 @@ impl Drop for Process {
     }
 }
 
-/// Ends the writers when it is dropped, also if the test fails.
+/// Stops the writer threads on drop, even if the test panics.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -47,10 +47,10 @@ fn program() -> process::Command {
     process::Command::new(env!("CARGO_BIN_EXE_sqlite-example"))
 }
 
-/// Returns free addresses. On Linux they are on an IP address of this process, so no other one takes them
-/// after a kill.
+/// Returns free addresses. On Linux, the loopback IP is derived from the process ID, so that no other process
+/// takes a killed server's port.
 pub(crate) fn addresses() -> [String; 3] {
-    // Each test gets another IP address, because the tests run at the same time.
+    // Tests run concurrently, so each gets its own IP address.
     static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
     let host = NEXT_HOST.fetch_add(1, Ordering::Relaxed);
     let [.., high, low] = process::id().to_be_bytes();
@@ -75,7 +75,7 @@ fn start_with(data: &Path, at: usize, flags: &[&str]) -> Process {
     Process(server.stderr(log.unwrap()).spawn().unwrap())
 }
 
-/// Pipes `input` into the prompt. Returns its output, or its errors if it exits with a failure.
+/// Pipes `input` into the prompt. Returns its stdout on success and its stderr on failure.
 pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
     let mut prompt = program();
     prompt.arg("prompt").args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -92,7 +92,7 @@ pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
 pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < TIMEOUT, "waited in vain until {what}");
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
@@ -146,16 +146,16 @@ fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
         assert_eq!(
             query(&view, "SELECT count(*) FROM rows"),
             expected.len().to_string(),
-            "rows of server {at}"
+            "row count on server {at}"
         );
-        // All rows at once could exceed the size limit of a result.
+        // Paginate, because selecting all rows could exceed the result size limit.
         for page in expected.chunks(50_000) {
             let select = format!(
                 "SELECT number FROM rows WHERE number >= {} ORDER BY number LIMIT {}",
                 page[0],
                 page.len()
             );
-            assert!(query(&view, &select) == page.join(" "), "server {at} has other rows");
+            assert!(query(&view, &select) == page.join(" "), "server {at} has unexpected rows");
         }
         Database::digest(&view).unwrap()
     });
@@ -163,7 +163,7 @@ fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
 }
 
 #[test]
-fn a_learner_joins_with_the_secret_and_replaces_a_server() {
+fn learner_joins_with_secret_and_replaces_server() {
     let data = tempfile::tempdir().unwrap();
     let [old, new, _] = addresses();
     let secret = Secret::generate().unwrap();
@@ -174,40 +174,43 @@ fn a_learner_joins_with_the_secret_and_replaces_a_server() {
     let servers = || admin.status().map_or(0, |status| status.servers.len());
 
     let old_server = start_with(data.path(), 0, &["--listen", &old, "--cluster", &old, &secret_flag]);
-    wait_until("the first server answers", || servers() == 1);
+    wait_until("the first server responds", || servers() == 1);
     prompt(&["--servers", &old, &secret_flag], "CREATE TABLE t AS SELECT 7;").unwrap();
     let flags = ["--listen", &new, "--join", &old, "--learner", &secret_flag];
     let learner = start_with(data.path(), 1, &flags);
-    wait_until("the learner answers", || servers() == 2);
+    wait_until("the learner responds", || servers() == 2);
 
-    // A server that joins as a voter gets its vote within this time, and then no write succeeds without it.
+    // If the server had joined as a voter, it would be promoted within this time, and the next write would
+    // fail without it.
     thread::sleep(Duration::from_secs(3));
     drop(learner);
     prompt(&["--servers", &old, &secret_flag], "INSERT INTO t VALUES (8);").unwrap();
 
     let _new_server = start_with(data.path(), 1, &flags);
-    wait_until("the learner answers again", || servers() == 2);
+    wait_until("the learner responds again", || servers() == 2);
     admin.replace(&old, &new).wait(TIMEOUT).unwrap();
     drop(old_server);
     assert_eq!(prompt(&["--servers", &new, &secret_flag], "SELECT * FROM t;").unwrap(), "7\n8\n");
 }
 
 #[test]
-fn no_acknowledged_row_of_a_batch_is_lost_or_doubled_when_servers_are_killed() {
+fn batched_inserts_apply_exactly_once_when_servers_are_killed() {
     kill_servers("");
 }
 
 #[test]
-fn no_acknowledged_row_with_a_deferred_key_is_lost_or_doubled_when_servers_are_killed() {
+fn deferred_key_inserts_apply_exactly_once_when_servers_are_killed() {
     kill_servers("DEFERRABLE INITIALLY DEFERRED");
 }
 
-/// `QUORATE_ROUNDS` sets the number of kills, and `QUORATE_SEED` which servers they hit.
+/// Kills servers under write load. `QUORATE_ROUNDS` sets the number of rounds, and `QUORATE_SEED` determines
+/// which servers are killed.
 fn kill_servers(key_mode: &str) {
     let number = |name, default| env::var(name).map_or(default, |number| number.parse().unwrap());
     let (rounds, seed) = (number("QUORATE_ROUNDS", 3), number("QUORATE_SEED", 1));
     println!(
-        "again: QUORATE_SEED={seed} QUORATE_ROUNDS={rounds} cargo test --manifest-path examples/sqlite/Cargo.toml killed"
+        "reproduce with: QUORATE_SEED={seed} QUORATE_ROUNDS={rounds} cargo test --manifest-path \
+         examples/sqlite/Cargo.toml killed"
     );
     let (data, addresses, mut random) =
         (tempfile::tempdir().unwrap(), addresses(), Random::new(seed, "kills"));
@@ -222,17 +225,19 @@ fn kill_servers(key_mode: &str) {
         for round in 0..rounds {
             let goal = written.load(Ordering::Relaxed) + 20 + random.below(200);
             wait_until("rows are written", || written.load(Ordering::Relaxed) >= goal);
-            // One server, a majority, or all of them.
+            // Kill one server, a majority, or all three.
             let first = random.index(3);
             let killed: Vec<_> = (0..=round as usize % 3).map(|next| (first + next) % 3).collect();
             for at in &killed {
                 assert!(
                     servers[*at].take().unwrap().0.try_wait().unwrap().is_none(),
-                    "a server has ended by itself"
+                    "a server exited unexpectedly"
                 );
             }
             thread::sleep(random.duration(Duration::ZERO, Duration::from_millis(300)));
-            killed.into_iter().for_each(|at| servers[at] = Some(start(data.path(), addresses, at)));
+            for at in killed {
+                servers[at] = Some(start(data.path(), addresses, at));
+            }
         }
         drop(stop);
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
@@ -290,7 +295,7 @@ fn hog_cpu(is_over: &AtomicBool) {
     }
 }
 
-/// Fails with the log of a server that has exited.
+/// Panics if a server has exited, and prints that server's log.
 pub(crate) fn assert_running(data: &Path, servers: &mut [Process]) {
     for (at, Process(child)) in servers.iter_mut().enumerate() {
         let status = child.try_wait().unwrap();

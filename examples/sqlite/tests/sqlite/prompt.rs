@@ -1,14 +1,15 @@
-//! What the prompt does with piped input.
+//! Tests the prompt with piped input.
 
 use crate::processes::{addresses, assert_running, prompt, start, wait_until};
 
-/// Runs each input on a table `d` with the rows 1 and 2. Checks its error, and the rows after it.
+/// Runs each input against a table `d` containing the rows 1 and 2, then checks the error and the resulting
+/// rows.
 fn check(cases: &[(&str, Option<&str>, &str)]) {
     let data = tempfile::tempdir().unwrap();
     let addresses = addresses();
     let mut servers = [start(data.path(), &addresses[..1], 0)];
     let run = |input| prompt(&["--servers", &addresses[0]], input);
-    wait_until("the server answers", || {
+    wait_until("the server responds", || {
         assert_running(data.path(), &mut servers);
         run("SELECT 1;").is_ok()
     });
@@ -24,7 +25,7 @@ fn check(cases: &[(&str, Option<&str>, &str)]) {
 }
 
 #[test]
-fn a_statement_runs_only_when_it_is_complete() {
+fn statement_runs_only_when_complete() {
     let trigger = "CREATE TRIGGER g AFTER INSERT ON d BEGIN
         SELECT CASE 1 WHEN 1 THEN 2 END;
         DELETE FROM d WHERE x = 1;
@@ -38,12 +39,12 @@ fn a_statement_runs_only_when_it_is_complete() {
         (trigger, None, "2,3"),
         ("DELETE FROM d", Some("incomplete"), "1,2"),
         ("DELETE FROM d /* ;", Some("incomplete"), "1,2"),
-        ("DELETE FROM d\0 WHERE x=1;", Some("zero byte"), "1,2"),
+        ("DELETE FROM d\0 WHERE x=1;", Some("NUL byte"), "1,2"),
     ]);
 }
 
 #[test]
-fn a_transaction_runs_completely_or_not_at_all() {
+fn transaction_is_atomic() {
     check(&[
         ("BEGIN;\nDELETE FROM d;\nROLLBACK;", None, "1,2"),
         ("BEGIN\nDELETE FROM d\nROLLBACK", Some("incomplete"), "1,2"),
@@ -59,7 +60,7 @@ fn a_transaction_runs_completely_or_not_at_all() {
 }
 
 #[test]
-fn a_migration_may_have_several_lines() {
+fn migration_may_span_lines() {
     let migration = ".migrate m\nBEGIN;\nDELETE FROM d\nWHERE x=1;\nINSERT INTO d VALUES (3);\nCOMMIT;";
     check(&[
         (".migrate m", Some("incomplete"), "1,2"),

@@ -1,4 +1,4 @@
-//! The database in simulated clusters, which are updated from the first version of the program meanwhile.
+//! Tests the database in simulated clusters during a rolling upgrade from version 1.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,7 +24,8 @@ const SCHEMA: &str = "
         number, target REFERENCES accounts DEFERRABLE INITIALLY DEFERRED, at DEFAULT CURRENT_TIMESTAMP, code DEFAULT (random())
     )";
 
-/// This fails if the account has too little, and at its commit if the target does not exist.
+/// A transfer, which fails immediately on insufficient funds, or at commit if the target account does not
+/// exist.
 const TRANSFER: &str = "
     INSERT INTO transfers (number, target) VALUES (?1, ?3);
     UPDATE accounts SET balance = balance + ?4 WHERE id = ?3;
@@ -85,7 +86,7 @@ impl TypedWorkload for Transfers {
             let numbers = query(view, "SELECT number FROM transfers ORDER BY number");
             let numbers: Vec<i64> =
                 numbers.split_whitespace().map(|number| number.parse().unwrap()).collect();
-            assert!(numbers.is_sorted_by(|a, b| a < b), "a transfer was made twice");
+            assert!(numbers.is_sorted_by(|a, b| a < b), "a transfer was applied twice");
             let numbers = BTreeSet::from_iter(numbers);
             assert!(
                 self.acknowledged.borrow().is_subset(&numbers) && self.failed.borrow().is_disjoint(&numbers)
@@ -95,7 +96,7 @@ impl TypedWorkload for Transfers {
     }
 }
 
-/// The first version of the program, which had no migrations.
+/// Version 1 of the state machine, which had no migrations.
 struct First(Database);
 
 #[derive(Serialize, Deserialize)]
@@ -144,7 +145,7 @@ impl OnDiskStateMachine for First {
 }
 
 #[test]
-fn transfers_survive_faults_and_a_rolling_update() {
+fn transfers_survive_faults_and_rolling_upgrade() {
     let first = || OnDisk::new(|directory: &Path| Database::open(directory).map(First));
     let checked = Simulation::check(
         1..=2,

@@ -1,4 +1,4 @@
-//! What SQL does to one database, which is called as the library calls it.
+//! Tests SQL behavior on a single database, calling the state machine the way the library does.
 
 use std::{env, fs, process, sync::Arc};
 
@@ -53,8 +53,8 @@ impl Replica {
     }
 }
 
-/// Runs each command on a replica that keeps running, and on one that restarts before it. Both must give the
-/// expected reply, or an error that contains the expected words, and must have the same state afterwards.
+/// Runs each command on two replicas, one of which restarts before every command. Both must return the
+/// expected reply (or an error containing the expected substring) and end up in the same state.
 fn check(commands: &[(&str, &str)]) -> Replica {
     let (mut running, mut restarted) = (Replica::new(), Replica::new());
     for (command, expected) in commands {
@@ -68,7 +68,7 @@ fn check(commands: &[(&str, &str)]) -> Replica {
         match expected.strip_prefix("error: ") {
             Some(words) => {
                 assert!(reply.starts_with("error: ") && reply.contains(words), "{command}: {reply}");
-                assert_eq!(running.digest(), before, "{command} has failed, and has changed something");
+                assert_eq!(running.digest(), before, "{command} failed but changed the state");
             }
             None => assert_eq!(reply, *expected, "{command}"),
         }
@@ -78,7 +78,7 @@ fn check(commands: &[(&str, &str)]) -> Replica {
 }
 
 #[test]
-fn an_error_rolls_back_its_own_command_and_nothing_else() {
+fn error_rolls_back_only_its_command() {
     check(&[
         ("CREATE TABLE a (id INTEGER PRIMARY KEY); INSERT INTO a VALUES (1)", ""),
         ("CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED)", ""),
@@ -101,7 +101,7 @@ fn an_error_rolls_back_its_own_command_and_nothing_else() {
 }
 
 #[test]
-fn the_time_and_random_numbers_come_from_the_command() {
+fn time_and_randomness_come_from_command() {
     let mut replica = check(&[
         ("SELECT CURRENT_TIMESTAMP, CURRENT_DATE, CURRENT_TIME", "2001-02-03 12:00:00 2001-02-03 12:00:00"),
         (
@@ -126,7 +126,7 @@ fn the_time_and_random_numbers_come_from_the_command() {
 }
 
 #[test]
-fn nothing_depends_on_the_connection_or_the_file() {
+fn results_are_independent_of_connection_and_file_layout() {
     check(&[
         ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7), (8)", ""),
         ("SELECT last_insert_rowid(), changes()", "0 0"),
@@ -159,7 +159,7 @@ fn nothing_depends_on_the_connection_or_the_file() {
 }
 
 #[test]
-fn an_exhausted_autoincrement_is_an_error_of_the_command() {
+fn exhausted_autoincrement_fails_command() {
     let exhaust = "INSERT OR IGNORE INTO t VALUES (9223372036854775807, 'a')";
     check(&[
         ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x UNIQUE); CREATE TABLE u (x)", ""),
@@ -174,7 +174,7 @@ fn an_exhausted_autoincrement_is_an_error_of_the_command() {
     ]);
 }
 
-/// Runs a test in a process whose temporary directory has room for 1 MiB. This needs the namespaces of Linux.
+/// Runs a test in a child process whose temporary directory is limited to 1 MiB. Requires Linux namespaces.
 pub(crate) fn run_on_small_disk(test: &str) {
     let directory = TempDir::new().unwrap();
     let on_small_disk = || {
@@ -193,9 +193,9 @@ pub(crate) fn run_on_small_disk(test: &str) {
 }
 
 #[test]
-fn a_full_disk_stops_the_replica() {
+fn full_disk_stops_replica() {
     if env::var_os("QUORATE_SMALL_DISK").is_none() {
-        return run_on_small_disk("a_full_disk_stops_the_replica");
+        return run_on_small_disk("full_disk_stops_replica");
     }
     let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100)";
     let fills_wal = "INSERT INTO u SELECT randomblob(100000) FROM n";
@@ -213,7 +213,7 @@ fn a_full_disk_stops_the_replica() {
 }
 
 #[test]
-fn sql_that_does_not_end_or_is_too_large_fails() {
+fn step_and_size_limits_are_enforced() {
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
     check(&[
         ("CREATE TABLE t (i)", ""),
@@ -227,7 +227,7 @@ fn sql_that_does_not_end_or_is_too_large_fails() {
 }
 
 #[test]
-fn a_migration_runs_once_unless_it_fails() {
+fn migration_runs_once_unless_it_fails() {
     let mut replica = Replica::new();
     let mut migrate = |text| replica.apply(Command::Migrate("first".to_owned(), sql(text, 1)));
     assert!(migrate("CREATE TABLE t (x); nonsense").starts_with("error"));
@@ -237,7 +237,7 @@ fn a_migration_runs_once_unless_it_fails() {
 }
 
 #[test]
-fn a_query_changes_nothing_and_a_view_sees_no_later_commit() {
+fn views_are_read_only_and_isolated() {
     let mut replica = check(&[("CREATE TABLE t (x); INSERT INTO t VALUES (1)", "")]);
     let (view, digest) = (replica.database.view().unwrap(), replica.digest());
     assert_eq!(replica.query("SELECT 1; DELETE FROM t"), "(writes)");
@@ -250,7 +250,7 @@ fn a_query_changes_nothing_and_a_view_sees_no_later_commit() {
 }
 
 #[test]
-fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
+fn backup_includes_wal_pinned_by_slow_reader() {
     let data = TempDir::new().unwrap();
     let start = |name: &str| {
         let server = Server::builder(data.path().join(name)).start(OnDisk::new(Database::open)).unwrap();
@@ -263,7 +263,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
         let of_reader = Arc::clone(&barrier);
         scope.spawn(|| server.read(move |_view| [of_reader.wait(), of_reader.wait()]).unwrap());
         barrier.wait();
-        // The read is running, and neither commands nor the backup wait for it.
+        // The read is now in progress, and must not block commands or the backup.
         let written = server.call(execute("INSERT INTO t VALUES (1), (2)"));
         let saved = server.admin().backup(data.path().join("backup")).wait(crate::processes::TIMEOUT);
         barrier.wait();
@@ -279,7 +279,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
 }
 
 #[test]
-fn the_file_does_not_change_while_a_snapshot_exists() {
+fn database_file_is_frozen_during_snapshot() {
     let mut replica = check(&[("CREATE TABLE t (x)", "")]);
     let snapshot = replica.database.snapshot().unwrap();
     let path = replica.directory.path().join("db");
@@ -311,7 +311,7 @@ fn metadata_may_exceed_the_length_limit() {
 }
 
 #[test]
-fn a_server_survives_a_typo_in_a_large_import() {
+fn server_survives_typo_in_large_import() {
     let data = TempDir::new().unwrap();
     let rows = format!("INSERT INTO t VALUES ('{}');", "x".repeat(1_000)).repeat(5_000);
     let import = execute(&format!("CREATE TABLE t (x); INSRT INTO t VALUES (1); {rows}"));
@@ -368,7 +368,7 @@ fn reserved_names_are_rejected_in_any_spelling() {
 }
 
 #[test]
-fn an_oversized_default_is_an_error_of_the_command() {
+fn oversized_default_fails_command() {
     let mut replica = check(&[("CREATE TABLE t (x)", "")]);
     let half = "1".repeat(2 << 20);
     for default in [format!("'{half};{half}'"), format!("{half}.{half}")] {

@@ -1,8 +1,8 @@
-//! The anomalies, with the names that Adya and Elle use.
+//! Isolation anomalies, named as in Adya's thesis and in Elle.
 
 use std::fmt::{self, Display, Formatter};
 
-/// Something that cannot happen if transactions run one after another.
+/// A behavior that is impossible if transactions execute serially.
 ///
 /// `Display` shows Elle's name, such as `G-single-realtime`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -10,49 +10,47 @@ use std::fmt::{self, Display, Formatter};
 pub enum Anomaly {
     /// A transaction read a value that no transaction wrote.
     GarbageRead,
-    /// A transaction read a list that has the same element twice, although it was appended once.
+    /// A transaction read a list that contains an element twice, although the element was appended only once.
     DuplicateElements,
     /// Two transactions read the elements of a list in contradictory orders.
     IncompatibleOrder,
-    /// A transaction read what an aborted transaction had written.
+    /// A transaction read a value written by an aborted transaction.
     G1a,
     /// A transaction read a value that its writer overwrote, or appended to, before it committed.
     G1b,
     /// A transaction read a value that it wrote later.
     FutureRead,
-    /// A read contradicts what the same transaction had read or written before.
+    /// A read contradicts an earlier read or write in the same transaction.
     Internal,
-    /// Two transactions read the same version of an object, and both replaced it.
+    /// Two transactions read the same version of an object, and both overwrote it.
     LostUpdate,
-    /// The dependencies of some transactions form a cycle, so each of them should have come before the
-    /// others.
+    /// The dependencies between some transactions form a cycle, so they have no serial order.
     Cycle(CycleKind, Order),
 }
 
-/// How the transactions of a cycle depend on each other. The most serious kind comes first.
+/// The class of a dependency cycle, ordered from most to least severe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CycleKind {
-    /// Each transaction overwrote what the one before it had written.
+    /// Each transaction overwrote a value written by its predecessor in the cycle.
     G0,
-    /// Like `G0`, and at least one transaction read what the one before it had written.
+    /// Like `G0`, but at least one transaction read a value written by its predecessor.
     G1c,
-    /// Like `G1c`, and exactly one transaction did not see what the next one wrote.
+    /// Like `G1c`, but with exactly one anti-dependency: a transaction missed its successor's write.
     GSingle,
-    /// Like `GSingle`, but several transactions did not see what the next one wrote. No two of them are
-    /// adjacent in the cycle.
+    /// Like `GSingle`, but with several anti-dependencies, no two of which are adjacent in the cycle.
     GNonadjacent,
-    /// Like `GNonadjacent`, but two of these transactions are adjacent.
+    /// Like `GNonadjacent`, but two of the anti-dependencies are adjacent.
     G2Item,
 }
 
-/// The information that an anomaly depends on, in addition to the data.
+/// The ordering constraint that an anomaly relies on, in addition to data dependencies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Order {
-    /// None: the reads and writes contradict each other.
+    /// Data dependencies only: the reads and writes alone are contradictory.
     Data,
     /// The order in which a client ran its transactions.
     Process,
-    /// The clock: if a transaction ended before another one began, it comes first.
+    /// Real-time order: a transaction precedes all transactions that started after it completed.
     Realtime,
 }
 
@@ -61,16 +59,14 @@ impl Anomaly {
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::GarbageRead => "a transaction read a value that nobody wrote",
-            Self::DuplicateElements => {
-                "an element stands in a list more than once, though it was appended once"
-            }
-            Self::IncompatibleOrder => "a list was read in two orders that contradict each other",
-            Self::G1a => "a transaction read what an aborted transaction had written (aborted read)",
-            Self::G1b => "a transaction read what another had written only for a moment (intermediate read)",
+            Self::GarbageRead => "a transaction read a value that was never written",
+            Self::DuplicateElements => "an element was appended once but appears in a list more than once",
+            Self::IncompatibleOrder => "two reads of a list disagree on the order of its elements",
+            Self::G1a => "a transaction read a value written by an aborted transaction (aborted read)",
+            Self::G1b => "a transaction read another transaction's non-final write (intermediate read)",
             Self::FutureRead => "a transaction read a value before it wrote it",
-            Self::Internal => "a read does not fit what the same transaction had read or written before",
-            Self::LostUpdate => "two transactions read the same version and both replaced it (lost update)",
+            Self::Internal => "a read contradicts an earlier read or write in the same transaction",
+            Self::LostUpdate => "two transactions read the same version and both overwrote it (lost update)",
             Self::Cycle(kind, _) => kind.meaning(),
         }
     }
@@ -81,11 +77,11 @@ impl CycleKind {
 
     const fn meaning(self) -> &'static str {
         match self {
-            Self::G0 => "transactions overwrote each other in a circle (write cycle)",
-            Self::G1c => "transactions saw each other's writes in a circle (circular information flow)",
-            Self::GSingle => "a transaction saw a state that misses an earlier write (read skew)",
-            Self::GNonadjacent => "several transactions saw states that miss earlier writes (long fork)",
-            Self::G2Item => "transactions did not see what the others wrote at the same time (write skew)",
+            Self::G0 => "transactions overwrote each other's writes (write cycle)",
+            Self::G1c => "transactions observed each other's writes (circular information flow)",
+            Self::GSingle => "a transaction failed to observe an earlier write (read skew)",
+            Self::GNonadjacent => "several transactions failed to observe earlier writes (long fork)",
+            Self::G2Item => "concurrent transactions failed to observe each other's writes (write skew)",
         }
     }
 }

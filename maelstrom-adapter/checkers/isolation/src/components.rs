@@ -1,52 +1,54 @@
-//! Finds the nodes of a graph that are on cycles: its strongly connected components, in linear time.
+//! Finds a graph's strongly connected components in linear time, to determine which vertices are on cycles.
 
-/// The result of [`Components::of`]. The nodes of the graph are called places here, and are numbers.
+/// The strongly connected components of a graph whose vertices are identified by index.
 pub(crate) struct Components {
-    /// The component of each place, or `None` if it is not on a cycle.
+    /// The component of each vertex, or `None` if the vertex is not on a cycle.
     component: Vec<Option<usize>>,
-    /// All places that were reached, in reverse topological order: unless there are cycles, each place comes
-    /// after those that it leads to.
-    pub(crate) last_first: Vec<usize>,
+    /// All reachable vertices in reverse topological order: in an acyclic graph, each vertex comes after its
+    /// successors.
+    pub(crate) reverse_topological: Vec<usize>,
 }
 
 impl Components {
-    /// Searches a graph with `count` places, beginning at `roots`. No place may lead to itself.
+    /// Searches a graph with `count` vertices, starting from `roots`. The graph must not have self-loops.
     ///
-    /// This is Tarjan's algorithm, without recursion.
+    /// Uses an iterative version of Tarjan's algorithm.
     pub(crate) fn of<I: Iterator<Item = usize>>(
         count: usize,
         roots: impl Iterator<Item = usize>,
         successors: impl Fn(usize) -> I,
     ) -> Self {
-        let mut found = Self { component: vec![None; count], last_first: Vec::new() };
-        // The time when each place was discovered, and the earliest discovered place that it leads to. 0
-        // means that it was not discovered yet.
+        let mut found = Self { component: vec![None; count], reverse_topological: Vec::new() };
+        // Each vertex's discovery time and low-link (the earliest discovery time reachable from it). 0 means
+        // undiscovered.
         let (mut discovered, mut earliest) = (vec![0_usize; count], vec![0_usize; count]);
         let (mut open, mut is_open) = (Vec::new(), vec![false; count]);
         let mut clock = 0;
         for root in roots {
             let mut path = vec![(root, None)];
-            while let Some((place, left)) = path.last_mut() {
-                let place = *place;
+            while let Some((vertex, left)) = path.last_mut() {
+                let vertex = *vertex;
                 if left.is_none() {
-                    if discovered[place] != 0 {
+                    if discovered[vertex] != 0 {
                         break; // this root was already reached from an earlier one
                     }
                     clock += 1;
-                    (discovered[place], earliest[place], is_open[place]) = (clock, clock, true);
-                    open.push(place);
+                    discovered[vertex] = clock;
+                    earliest[vertex] = clock;
+                    is_open[vertex] = true;
+                    open.push(vertex);
                 }
-                match left.get_or_insert_with(|| successors(place)).next() {
+                match left.get_or_insert_with(|| successors(vertex)).next() {
                     Some(to) if discovered[to] == 0 => path.push((to, None)),
-                    Some(to) if is_open[to] => earliest[place] = earliest[place].min(discovered[to]),
+                    Some(to) if is_open[to] => earliest[vertex] = earliest[vertex].min(discovered[to]),
                     Some(_) => {}
                     None => {
                         path.pop();
                         if let Some((parent, _)) = path.last() {
-                            earliest[*parent] = earliest[*parent].min(earliest[place]);
+                            earliest[*parent] = earliest[*parent].min(earliest[vertex]);
                         }
-                        if earliest[place] == discovered[place] {
-                            found.close(place, &mut open, &mut is_open);
+                        if earliest[vertex] == discovered[vertex] {
+                            found.close(vertex, &mut open, &mut is_open);
                         }
                     }
                 }
@@ -55,14 +57,14 @@ impl Components {
         found
     }
 
-    /// Makes one component of all places that were opened since `first`.
+    /// Pops `first` and all vertices above it off the stack, as one component.
     fn close(&mut self, first: usize, open: &mut Vec<usize>, is_open: &mut [bool]) {
-        let start = open.iter().rposition(|place| *place == first).unwrap_or_default();
+        let start = open.iter().rposition(|vertex| *vertex == first).unwrap_or_default();
         let is_cycle = open.len() - start > 1;
-        for place in open.drain(start..) {
-            is_open[place] = false;
-            self.component[place] = is_cycle.then_some(first);
-            self.last_first.push(place);
+        for vertex in open.drain(start..) {
+            is_open[vertex] = false;
+            self.component[vertex] = is_cycle.then_some(first);
+            self.reverse_topological.push(vertex);
         }
     }
 
@@ -70,7 +72,7 @@ impl Components {
         self.component.iter().all(Option::is_none)
     }
 
-    /// Returns whether both places are on the same cycle.
+    /// Returns whether both vertices are on the same cycle.
     pub(crate) fn are_on_a_cycle(&self, one: usize, other: usize) -> bool {
         self.component[one].is_some() && self.component[one] == self.component[other]
     }

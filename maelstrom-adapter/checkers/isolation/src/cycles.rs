@@ -1,10 +1,8 @@
-//! Searches for cycles. For each kind that excludes more models than the cycles found before, it returns a
-//! short one.
+//! Cycle search. Returns a short cycle of each kind that rules out more models than the cycles already found.
 //!
-//! The kind of a cycle depends on how many anti-dependencies (rw) it has, and whether two of them are
-//! adjacent. So the search goes through the graph with one additional bit, which says whether an
-//! anti-dependency may come next. Then the strongly connected components show in linear time whether there is
-//! a cycle.
+//! A cycle's kind depends on how many anti-dependencies (rw) it has, and whether two of them are adjacent.
+//! The search therefore tracks one extra bit per node: whether the next edge may be an anti-dependency. The
+//! strongly connected components of this extended graph show in linear time whether a cycle exists.
 
 use std::collections::HashMap;
 
@@ -14,13 +12,13 @@ use crate::{
     graph::{Edge, Graph, Kind},
 };
 
-/// Transactions of which each must come before the next one, and the last one before the first.
+/// A dependency cycle: each transaction must precede the next, and the last must precede the first.
 pub(crate) struct Cycle {
     pub(crate) anomaly: Anomaly,
     pub(crate) steps: Vec<Dependency>,
 }
 
-/// One transaction must come before another.
+/// A constraint that one transaction must precede another.
 #[derive(Clone, Copy)]
 pub(crate) struct Dependency {
     pub(crate) before: usize,
@@ -30,36 +28,36 @@ pub(crate) struct Dependency {
 }
 
 /// The maximum number of edges that the search for a shorter cycle may follow.
-const EFFORT: usize = 2_000_000;
+const EDGE_BUDGET: usize = 2_000_000;
 
-/// Returns a cycle for each order that shows something more serious than the orders before it.
+/// Returns a cycle for each [`Order`] that reveals a more severe anomaly than the weaker orders do.
 pub(crate) fn cycles(graph: &Graph) -> Vec<Cycle> {
     let mut found = Vec::new();
-    let mut graver = &CycleKind::ALL[..];
+    let mut more_severe = &CycleKind::ALL[..];
     for order in Order::ALL {
         let walk = |kind| Walk { graph, kind, order, has_inferred: kind >= CycleKind::GSingle };
-        // This kind allows all edges that the others allow.
+        // G2-item allows every edge that the other cycle kinds allow.
         let all = walk(CycleKind::G2Item).components();
         if all.is_acyclic() {
             continue;
         }
-        let search = |index: usize| Some((index, walk(graver[index]).shortest_cycle(&all)?));
-        if let Some((index, steps)) = (0..graver.len()).find_map(search) {
-            found.push(Cycle { anomaly: Anomaly::Cycle(graver[index], order), steps });
-            graver = &graver[..index];
+        let search = |index: usize| Some((index, walk(more_severe[index]).shortest_cycle(&all)?));
+        if let Some((index, steps)) = (0..more_severe.len()).find_map(search) {
+            found.push(Cycle { anomaly: Anomaly::Cycle(more_severe[index], order), steps });
+            more_severe = &more_severe[..index];
         }
     }
     found
 }
 
-/// A node, with the information whether the next edge must not be an anti-dependency.
+/// A vertex of the extended graph: a node, plus a flag that forbids an anti-dependency as the next edge.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Place {
+struct Vertex {
     node: usize,
     is_barred: bool,
 }
 
-impl Place {
+impl Vertex {
     const fn free(node: usize) -> Self {
         Self { node, is_barred: false }
     }
@@ -73,13 +71,13 @@ impl Place {
     }
 }
 
-/// The paths through the graph that can form cycles of one kind and order.
+/// A view of the graph, restricted to paths that can form cycles of one kind and order.
 #[derive(Clone, Copy)]
 struct Walk<'a> {
     graph: &'a Graph,
     kind: CycleKind,
     order: Order,
-    /// Whether the paths may use the inferred order of versions.
+    /// Whether paths may use the inferred version order.
     has_inferred: bool,
 }
 
@@ -89,8 +87,8 @@ impl<'a> Walk<'a> {
         kind == Kind::Rw || matches!(kind, Kind::InferredRw(order) if order <= self.order)
     }
 
-    /// Returns where an edge leads, or `None` if it is not allowed here.
-    fn follow(self, from: Place, edge: &Edge) -> Option<Place> {
+    /// Returns the edge's target, or `None` if this walk does not allow the edge.
+    fn follow(self, from: Vertex, edge: &Edge) -> Option<Vertex> {
         let is_allowed = match edge.kind {
             Kind::Ww | Kind::Onwards => true,
             Kind::InferredWw(order) => self.has_inferred && order <= self.order,
@@ -104,43 +102,45 @@ impl<'a> Walk<'a> {
         let is_barred = match edge.kind {
             Kind::Onwards => from.is_barred,
             Kind::Rw | Kind::InferredRw(_) => self.kind != CycleKind::G2Item,
-            // After another dependency the next anti-dependency is not adjacent, but it would still be a
-            // second one.
+            // After this edge, another anti-dependency would not be adjacent, but G-single allows only one in
+            // total.
             Kind::Ww | Kind::InferredWw(_) | Kind::Wr | Kind::Process | Kind::Realtime => {
                 from.is_barred && self.kind == CycleKind::GSingle
             }
         };
-        is_allowed.then_some(Place { node: edge.to, is_barred })
+        is_allowed.then_some(Vertex { node: edge.to, is_barred })
     }
 
-    fn steps(self, from: Place) -> impl Iterator<Item = (Place, &'a Edge)> {
+    fn steps(self, from: Vertex) -> impl Iterator<Item = (Vertex, &'a Edge)> {
         let edges = self.graph.edges[from.node].iter();
         edges.filter_map(move |edge| Some((self.follow(from, edge)?, edge)))
     }
 
     fn components(self) -> Components {
-        let roots = (0..self.graph.edges.len()).map(|node| Place::free(node).index());
-        let successors = |place| self.steps(Place::of(place)).map(|(to, _)| to.index());
+        let roots = (0..self.graph.edges.len()).map(|node| Vertex::free(node).index());
+        let successors = |vertex| self.steps(Vertex::of(vertex)).map(|(to, _)| to.index());
         Components::of(2 * self.graph.edges.len(), roots, successors)
     }
 
-    /// Returns the shortest cycle of this kind, or a short one if there are very many. There must be no cycle
-    /// of a more serious kind.
+    /// Returns the shortest cycle of this kind, or just a short one if the search budget runs out. The graph
+    /// must not contain a more severe cycle.
     ///
-    /// `all` are the components with all edges of the order.
+    /// `all` holds the components computed over every edge that the order allows.
     fn shortest_cycle(self, all: &Components) -> Option<Vec<Dependency>> {
         if self.kind == CycleKind::GSingle {
-            // If the inferred order contradicts itself, its assumption is wrong: there is a G-single cycle.
+            // The inferred version order assumes that there is no G-single cycle, so a contradiction proves
+            // that one exists.
             if let Some(cycle) = (Walk { kind: CycleKind::G1c, ..self }).shortest_cycle(all) {
                 return Some(cycle);
             }
             let starts = self.starts_with_one_rw(all).into_iter();
-            let index = |place: Place| Place::free(place.node).index();
+            let index = |vertex: Vertex| Vertex::free(vertex.node).index();
             self.shortest_from(starts, |one, other| all.are_on_a_cycle(index(one), index(other)))
         } else {
             let own = self.components();
-            let starts = (0..2 * self.graph.transactions).filter(|place| own.are_on_a_cycle(*place, *place));
-            self.shortest_from(starts.map(Place::of), |one, other| {
+            let starts =
+                (0..2 * self.graph.transactions).filter(|vertex| own.are_on_a_cycle(*vertex, *vertex));
+            self.shortest_from(starts.map(Vertex::of), |one, other| {
                 own.are_on_a_cycle(one.index(), other.index())
             })
         }
@@ -148,49 +148,49 @@ impl<'a> Walk<'a> {
 
     fn shortest_from(
         self,
-        starts: impl Iterator<Item = Place>,
-        are_near: impl Fn(Place, Place) -> bool,
+        starts: impl Iterator<Item = Vertex>,
+        in_same_component: impl Fn(Vertex, Vertex) -> bool,
     ) -> Option<Vec<Dependency>> {
         let mut shortest: Option<Vec<Dependency>> = None;
-        let mut effort = EFFORT;
+        let mut budget = EDGE_BUDGET;
         for start in starts {
             let length = shortest.as_ref().map_or(usize::MAX, Vec::len);
-            if length == 2 || effort == 0 {
+            if length == 2 || budget == 0 {
                 break;
             }
-            shortest = self.cycle_from(start, length, &mut effort, &are_near).or(shortest);
+            shortest = self.cycle_from(start, length, &mut budget, &in_same_component).or(shortest);
         }
         shortest
     }
 
-    /// Returns the shortest cycle through a place, if it has fewer dependencies than `limit`.
+    /// Returns the shortest cycle through `start`, if it has fewer than `limit` dependencies.
     fn cycle_from(
         self,
-        start: Place,
+        start: Vertex,
         limit: usize,
-        effort: &mut usize,
-        are_near: impl Fn(Place, Place) -> bool,
+        budget: &mut usize,
+        in_same_component: impl Fn(Vertex, Vertex) -> bool,
     ) -> Option<Vec<Dependency>> {
-        let goal = Place { is_barred: start.is_barred || self.kind == CycleKind::GSingle, ..start };
-        let mut came_from = HashMap::<Place, (Place, &Edge)>::new();
+        let goal = Vertex { is_barred: start.is_barred || self.kind == CycleKind::GSingle, ..start };
+        let mut came_from = HashMap::<Vertex, (Vertex, &Edge)>::new();
         let mut level = vec![(start, None)];
         for _ in 0..limit {
             let mut next_level = Vec::new();
-            while let Some((place, step)) = level.pop() {
+            while let Some((vertex, step)) = level.pop() {
                 if let Some(step) = step {
-                    if came_from.contains_key(&place) {
+                    if came_from.contains_key(&vertex) {
                         continue;
                     }
-                    came_from.insert(place, step);
-                    if place == goal {
+                    came_from.insert(vertex, step);
+                    if vertex == goal {
                         return Some(self.dependencies(start, goal, &came_from));
                     }
                 }
-                for (to, edge) in self.steps(place).filter(|(to, _)| are_near(start, *to)) {
-                    *effort = effort.saturating_sub(1);
+                for (to, edge) in self.steps(vertex).filter(|(to, _)| in_same_component(start, *to)) {
+                    *budget = budget.saturating_sub(1);
                     // An edge out of a hub does not count as a dependency.
                     let reached = if edge.kind == Kind::Onwards { &mut level } else { &mut next_level };
-                    reached.push((to, Some((place, edge))));
+                    reached.push((to, Some((vertex, edge))));
                 }
             }
             level = next_level;
@@ -204,20 +204,20 @@ impl<'a> Walk<'a> {
     /// Returns the path from `start` to `goal`, without the hubs.
     fn dependencies(
         self,
-        start: Place,
-        goal: Place,
-        came_from: &HashMap<Place, (Place, &Edge)>,
+        start: Vertex,
+        goal: Vertex,
+        came_from: &HashMap<Vertex, (Vertex, &Edge)>,
     ) -> Vec<Dependency> {
         let mut dependencies = Vec::new();
-        let (mut place, mut after) = (goal, goal.node);
-        while let Some((from, edge)) = came_from.get(&place) {
+        let (mut vertex, mut after) = (goal, goal.node);
+        while let Some((from, edge)) = came_from.get(&vertex) {
             if edge.kind != Kind::Onwards {
                 let Edge { kind, version, .. } = **edge;
                 dependencies.push(Dependency { before: from.node, after, kind, version });
                 after = from.node;
             }
-            place = *from;
-            if place == start {
+            vertex = *from;
+            if vertex == start {
                 break;
             }
         }
@@ -225,18 +225,20 @@ impl<'a> Walk<'a> {
         dependencies
     }
 
-    /// Returns the places where cycles with exactly one anti-dependency begin, provided that there are no
-    /// cycles without any.
+    /// Returns start vertices of cycles with exactly one anti-dependency. Assumes that every cycle has at
+    /// least one.
     ///
-    /// For 64 transactions at a time, this follows all paths, to see whether a transaction that is the target
-    /// of an anti-dependency leads back to its source by other dependencies.
-    fn starts_with_one_rw(self, all: &Components) -> Vec<Place> {
+    /// Computes reachability for 64 transactions at a time, to check whether an anti-dependency's target
+    /// leads back to its source through other dependencies.
+    fn starts_with_one_rw(self, all: &Components) -> Vec<Vertex> {
         let others = Walk { kind: CycleKind::G1c, ..self };
-        let first_first: Vec<_> = others.components().last_first.into_iter().rev().map(Place::of).collect();
-        let are_near = |one, other| all.are_on_a_cycle(Place::free(one).index(), Place::free(other).index());
+        let topological: Vec<_> =
+            others.components().reverse_topological.into_iter().rev().map(Vertex::of).collect();
+        let in_same_component =
+            |one, other| all.are_on_a_cycle(Vertex::free(one).index(), Vertex::free(other).index());
         let anti_dependencies = |node: usize| {
             let edges = self.graph.edges[node].iter();
-            edges.filter(move |edge| self.is_anti_dependency(edge.kind) && are_near(node, edge.to))
+            edges.filter(move |edge| self.is_anti_dependency(edge.kind) && in_same_component(node, edge.to))
         };
         let sources: Vec<_> =
             (0..self.graph.transactions).filter(|node| anti_dependencies(*node).next().is_some()).collect();
@@ -245,13 +247,18 @@ impl<'a> Walk<'a> {
             let mut reached_from = vec![0_u64; self.graph.edges.len()];
             let bits = || batch.iter().enumerate().map(|(bit, node)| (1 << bit, *node));
             for (bit, node) in bits() {
-                anti_dependencies(node).for_each(|edge| reached_from[edge.to] |= bit);
+                for edge in anti_dependencies(node) {
+                    reached_from[edge.to] |= bit;
+                }
             }
-            for place in &first_first {
-                let reached = reached_from[place.node];
+            for vertex in &topological {
+                let reached = reached_from[vertex.node];
                 if reached != 0 {
-                    let next = others.steps(*place).filter(|(to, _)| are_near(place.node, to.node));
-                    next.for_each(|(to, _)| reached_from[to.node] |= reached);
+                    let next =
+                        others.steps(*vertex).filter(|(to, _)| in_same_component(vertex.node, to.node));
+                    for (to, _) in next {
+                        reached_from[to.node] |= reached;
+                    }
                 }
             }
             starts.extend(bits().filter(|(bit, node)| reached_from[*node] & bit != 0).map(|(_, node)| node));
@@ -259,6 +266,6 @@ impl<'a> Walk<'a> {
                 break;
             }
         }
-        starts.into_iter().map(Place::free).collect()
+        starts.into_iter().map(Vertex::free).collect()
     }
 }

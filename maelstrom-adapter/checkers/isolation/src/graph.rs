@@ -1,33 +1,33 @@
-//! The graph of all dependencies: which transaction must come before which.
+//! The transaction dependency graph.
 //!
-//! The size of the graph is linear in the length of the history, although the number of ordered pairs can be
-//! quadratic. For example, each transaction comes before all others that began after its end. If many
-//! transactions lead to many others, the edges go through **hubs**, which are additional nodes. An edge to a
-//! hub has the kind of the dependency. An edge from a hub has no meaning of its own.
+//! The graph's size is linear in the history length, although the number of ordered pairs can be quadratic:
+//! for example, each transaction precedes all that started after it completed. Many-to-many dependencies are
+//! therefore routed through auxiliary nodes called **hubs**. An edge into a hub carries the dependency kind.
+//! An edge out of a hub has no meaning of its own.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{Order, Outcome, Transaction};
 
-/// Why one transaction must come before another.
+/// The reason why an edge's source transaction must precede its target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// It wrote a version that the other replaced.
+    /// The source wrote a version that the target overwrote.
     Ww,
-    /// It wrote a version that the other read.
+    /// The source wrote a version that the target read.
     Wr,
-    /// It read a version that the other replaced.
+    /// The source read a version that the target overwrote.
     Rw,
-    /// Like `Ww`, but the order of the two versions is inferred. It holds unless there is a G-single cycle of
-    /// this order.
+    /// Like `Ww`, but the version order is inferred. The edge is valid unless there is a G-single cycle under
+    /// the given [`Order`].
     InferredWw(Order),
-    /// The same for `Rw`.
+    /// Like `Rw`, but the version order is inferred, as for `InferredWw`.
     InferredRw(Order),
-    /// The same client ran it earlier.
+    /// One client ran the source before the target.
     Process,
-    /// It ended before the other began.
+    /// The source completed before the target started.
     Realtime,
-    /// An edge from a hub, without a reason of its own.
+    /// An edge out of a hub, which is not a dependency itself.
     Onwards,
 }
 
@@ -35,14 +35,14 @@ pub(crate) enum Kind {
 pub(crate) struct Edge {
     pub(crate) to: usize,
     pub(crate) kind: Kind,
-    /// The version that the dependency is about, if there is one.
+    /// The version that causes the dependency, if any.
     pub(crate) version: usize,
 }
 
-/// The nodes are numbers: first the transactions in the order of the history, and then the hubs.
+/// A graph whose nodes are indices: first the transactions in history order, then the hubs.
 pub(crate) struct Graph {
     pub(crate) transactions: usize,
-    /// The edges that begin at each node.
+    /// Each node's outgoing edges.
     pub(crate) edges: Vec<Vec<Edge>>,
 }
 
@@ -57,7 +57,7 @@ impl Graph {
         }
     }
 
-    /// Creates a hub for each target. It leads to this target and all later ones.
+    /// Creates one hub per target, from which that target and all later ones are reachable.
     fn chain(&mut self, targets: &[usize]) -> Vec<usize> {
         let first = self.edges.len();
         for (hub, target) in (first..).zip(targets) {
@@ -80,7 +80,9 @@ impl Graph {
         targets.sort_unstable();
         targets.dedup();
         if let [target] = targets[..] {
-            sources.for_each(|(source, kind)| self.link(source, target, kind, version));
+            for (source, kind) in sources {
+                self.link(source, target, kind, version);
+            }
             return;
         }
         let upwards = self.chain(&targets);
@@ -97,8 +99,8 @@ impl Graph {
         }
     }
 
-    /// Adds edges from each committed transaction to the later ones of its client, and to all that began
-    /// after its end.
+    /// Adds edges from each committed transaction to its client's later transactions, and to all transactions
+    /// that started after it completed.
     pub(crate) fn link_by_time<K, V, R>(&mut self, history: &[Transaction<K, V, R>]) {
         let is_there = |index: &usize| history[*index].outcome != Outcome::Aborted;
         let mut by_call: Vec<_> = (0..history.len()).filter(is_there).collect();

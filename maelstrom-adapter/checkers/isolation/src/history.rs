@@ -1,4 +1,4 @@
-//! The history that is being checked, and the texts that describe it.
+//! Records a history's anomalies and formats their explanations.
 
 use std::{collections::HashSet, fmt::Debug};
 
@@ -11,17 +11,17 @@ use crate::{
     writes::Write,
 };
 
-/// The history, and the anomalies that were found in it.
+/// A history and the anomalies found in it.
 pub(crate) struct History<'a, K, V, R> {
     pub(crate) transactions: &'a [Transaction<K, V, R>],
     pub(crate) report: Report,
     /// The verbs for a write, in the present and the past tense.
     pub(crate) verbs: (&'static str, &'static str),
-    /// Describes what was read.
+    /// Formats a read result.
     pub(crate) show: fn(&R) -> String,
 }
 
-/// Short names for the transactions of an example: T1, T2 and so on.
+/// Labels for the transactions in an example: T1, T2 and so on.
 pub(crate) struct Names<'a>(&'a [usize]);
 
 impl Names<'_> {
@@ -32,8 +32,8 @@ impl Names<'_> {
 }
 
 impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
-    /// Records an anomaly among these transactions. Only the first example of each anomaly is explained, by
-    /// `reason`.
+    /// Records an anomaly involving `transactions`. Calls `reason` only for the first occurrence of each
+    /// anomaly.
     pub(crate) fn note(
         &mut self,
         anomaly: Anomaly,
@@ -53,26 +53,26 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
         self.report.findings.push(Finding { anomaly, transactions, count: 1, explanation });
     }
 
-    /// Records an anomaly if a transaction must not see this write. `is_latest` says whether it was the last
-    /// write to the object at that time.
+    /// Records an anomaly if `write` should not have been visible to the reader. `is_latest` is true if it is
+    /// the most recent write that the read observed.
     pub(crate) fn examine_read(&mut self, (reader, step): (usize, usize), write: &Write, is_latest: bool) {
         let writer = write.transaction;
         let (anomaly, but) = if self.transactions[writer].outcome == Outcome::Aborted {
-            (Anomaly::G1a, "and was aborted")
+            (Anomaly::G1a, "aborted")
         } else if writer == reader && write.step > step {
-            (Anomaly::FutureRead, "only later")
+            (Anomaly::FutureRead, "made that write after the read")
         } else if writer != reader && !write.is_last && is_latest {
-            (Anomaly::G1b, "and replaced before it committed")
+            (Anomaly::G1b, "modified the object again before committing")
         } else {
             return;
         };
         self.note(anomaly, vec![writer, reader], |history, names| {
             let (reader, writer) = (names.of(reader), names.of(writer));
-            format!("  {reader} read what {writer} {} {but}.", history.write(write))
+            format!("  {reader} saw that {writer} {}, but {writer} {but}.", history.write(write))
         });
     }
 
-    /// Finds all anomalies that follow from the versions.
+    /// Finds lost updates and dependency cycles, and returns the final report.
     pub(crate) fn judge(mut self, versions: &Versions<'_>) -> Report {
         for version in versions.all.iter().filter(|version| version.updates.len() > 1) {
             let updates = || version.updates.iter().map(|write| &versions.writes[*write]);
@@ -81,7 +81,10 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
                 updates().map(|write| write.transaction).collect(),
                 |history, _| {
                     let writes = updates().map(|write| history.write(write)).collect::<Vec<_>>();
-                    format!("  They all built on the same version when they {}.", writes.join(", and "))
+                    format!(
+                        "  These transactions all updated the same version when they {}.",
+                        writes.join(", and ")
+                    )
                 },
             );
         }
@@ -95,7 +98,7 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
             self.note(cycle.anomaly, transactions, |history, names| {
                 let reasons = cycle.steps.iter().map(|step| history.explain(versions, step, names));
                 reasons.collect::<Vec<_>>().join("\n")
-                    + "\n  So each of them would have to come before itself."
+                    + "\n  These dependencies form a cycle, so no serial order exists."
             });
         }
         self.report
@@ -150,24 +153,22 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
                 format!("{other} {replaced} after {one} {}, {}", written.unwrap_or_default(), evidence(order))
             }
             Kind::InferredRw(order) => {
-                format!("{one} read what was there before {other} {replaced}, {}", evidence(order))
+                format!("{one} read a version from before {other} {replaced}, {}", evidence(order))
             }
-            Kind::Process => "the same client made it earlier".to_owned(),
-            Kind::Realtime | Kind::Onwards => format!("it ended before {other} began"),
+            Kind::Process => "the same client ran it earlier".to_owned(),
+            Kind::Realtime | Kind::Onwards => format!("it completed before {other} started"),
         };
         format!("  {one} comes before {other}: {reason}.")
     }
 }
 
-/// Says how the order of two versions was inferred.
+/// Explains how the order of two versions was inferred.
 const fn evidence(order: Order) -> &'static str {
     match order {
-        Order::Data => {
-            "because a transaction had the later value although it saw the writer of the earlier one"
-        }
-        Order::Process => "because one client had the two values in this order",
+        Order::Data => "because a transaction that saw the earlier value's writer accessed the later value",
+        Order::Process => "because one client accessed the two values in this order",
         Order::Realtime => {
-            "because a transaction with the earlier value ended before one with the later value began"
+            "because an access to the earlier value completed before an access to the later value started"
         }
     }
 }

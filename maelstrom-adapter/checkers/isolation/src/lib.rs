@@ -1,13 +1,12 @@
-//! Finds **isolation anomalies** in a history of transactions, and tells which consistency models they
-//! exclude.
+//! Finds **isolation anomalies** in a transaction history, and reports which consistency models they rule
+//! out.
 //!
 //! Run clients against a database, record what each transaction reads and writes, and check the history. The
-//! checker finds the anomalies of Adya ("Weak Consistency", 1999) with the method and the names of Elle
-//! (Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", 2020). If
-//! there are no anomalies, it takes linear time.
+//! checker finds the anomalies defined by Adya ("Weak Consistency", 1999), using Elle's method and
+//! terminology (Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations",
+//! 2020). It runs in linear time if there are no anomalies.
 //!
-//! In this example there are two transactions on two lists. Each appends to one of them, and reads the other
-//! one as empty:
+//! In this example, two transactions each append to one list and see the other list as empty:
 //!
 //! ```
 //! use std::time::Duration;
@@ -19,61 +18,61 @@
 //!     Transaction::committed(2, ms(5), ms(15), vec![Read("y", vec![]), Write("x", 1)]),
 //! ];
 //! let report = check_lists(&history)?;
-//! assert!(!report.allows(Model::Serializable), "whichever is first, the other one must see what it wrote");
+//! assert!(!report.allows(Model::Serializable), "one transaction must see the other's write");
 //! assert!(report.allows(Model::SnapshotIsolation), "this is write skew");
 //! # Ok::<(), isolation::NotUnique>(())
 //! ```
 //!
 //! # Lists or registers
 //!
-//! Two kinds of objects can be checked. **Prefer lists**: a transaction appends to a list, and reads the
-//! whole list ([`check_lists`]). Each read shows all earlier writes in their order, so almost every anomaly
-//! is found. With registers, a write replaces the old value ([`check_registers`]). The order of two writes
-//! must then be inferred from what else their readers saw, and from the clock, so fewer anomalies are found.
-//! There are no false alarms with either kind.
+//! The checker supports two kinds of objects. **Prefer lists**, which transactions append to and read in full
+//! ([`check_lists`]). Each read reveals the order of all earlier writes, so almost every anomaly is detected.
+//! With registers, a write replaces the old value ([`check_registers`]). The order of two writes must then be
+//! inferred from their readers' other observations and from timestamps, so fewer anomalies are detected.
+//! Neither check produces false positives.
 //!
-//! In both cases, the test must **never write the same value to the same object twice**, so that each read
-//! shows which transaction wrote the value. For example, use a counter.
+//! In both cases, the test must **never write the same value to the same object twice**, so that each value
+//! identifies its writer. For example, generate values with a counter.
 //!
 //! # What to record
 //!
-//! - **Committed transactions** with the results of their reads, and the times of their call and of their
-//!   answer. All clients must use the same clock.
-//! - **Aborted transactions**, which certainly had no effect. No other transaction may see their writes.
+//! - **Committed transactions**, with their read results and their invocation and response times. All clients
+//!   must use the same clock.
+//! - **Aborted transactions**, which definitely had no effect. No other transaction may see their writes.
 //! - **Transactions with an unknown outcome**, for example after a timeout or a broken connection. They may
-//!   take effect at any time after their call, or never.
+//!   take effect at any time after their invocation, or never.
 //!
-//! # What it cannot see
+//! # Limitations
 //!
-//! [`Report::allows`] means that no anomaly was found, which is not always a proof that there is none. The
-//! tests compare it with a search of all executions of small histories, for serializability and snapshot
-//! isolation, each also with the order of clients and with real time. These are the cases:
+//! [`Report::allows`] means that no anomaly was found, which does not always prove that there is none. The
+//! tests compare the checker with an exhaustive search on small histories, for serializability and snapshot
+//! isolation, including their session and real-time variants:
 //!
 //! | history | serializability | snapshot isolation |
 //! |---|---|---|
-//! | lists, and another transaction has read each append | exact | exact |
-//! | lists with appends that no other transaction has read | exact | may miss a violation |
-//! | registers, with one step in each transaction | exact with real time | exact with real time |
-//! | other histories of registers | may miss a violation | may miss a violation |
+//! | lists where every append is read by another transaction | exact | exact |
+//! | lists with appends that no other transaction reads | exact | may miss a violation |
+//! | registers with one step per transaction | exact for the real-time variant | exact for the real-time variant |
+//! | other register histories | may miss a violation | may miss a violation |
 //!
-//! A violation is missed if the order of some writes is unknown, and each possible order leads to another
-//! cycle. The checker does not try these orders, because the problem is NP-complete (Papadimitriou, 1979).
-//! For example, a write skew between two transactions violates snapshot isolation if both also append to the
-//! same list. This is only found if a transaction reads that list. So **end the test with a read of all
-//! lists**.
+//! A violation is missed if the order of some writes is unknown and each possible order produces a different
+//! cycle. The checker does not enumerate these orders, because the problem is NP-complete (Papadimitriou,
+//! 1979). For example, write skew between two transactions violates snapshot isolation if both also append to
+//! the same list, but this is only detected if a transaction reads that list. Therefore, **end the test by
+//! reading all lists**.
 //!
-//! Some models have no anomalies of their own here, and are only ruled out together with a weaker one that
-//! they include. These are `monotonic-view`, `monotonic-snapshot-read`, `monotonic-atomic-view`,
+//! Some models have no dedicated checks, and are only ruled out when a weaker model that they imply is ruled
+//! out. These are `monotonic-view`, `monotonic-snapshot-read`, `monotonic-atomic-view`,
 //! `forward-consistent-view`, `causal-cerone`, `prefix`, `parallel-snapshot-isolation` and
-//! `update-serializable`. A read that sees only some writes of a transaction is reported as G-single, which
-//! does not rule out `read-atomic`. Reads with predicates are not supported.
+//! `update-serializable`. A read that sees only some of a transaction's writes is reported as G-single, which
+//! does not rule out `read-atomic`. Predicate reads are not supported.
 //!
 //! # How it works
 //!
-//! Each transaction is a node of a graph. An edge from one transaction to another means that the first must
-//! come before the second: it wrote what the second one overwrote (ww) or read (wr), it read what the second
-//! one overwrote (rw), or it ended before the second one began. If there is a cycle, no order of the
-//! transactions explains what they saw. The kinds of its edges decide which [`Model`]s are excluded.
+//! Each transaction is a node in a dependency graph. An edge from T1 to T2 means that T1 must precede T2: T1
+//! wrote a version that T2 overwrote (ww) or read (wr), T1 read a version that T2 overwrote (rw), or T1
+//! completed before T2 started. If there is a cycle, no serial order explains what the transactions observed.
+//! The cycle's edge kinds determine which [`Model`]s are ruled out.
 
 mod anomaly;
 mod components;
@@ -97,41 +96,41 @@ pub use registers::check_registers;
 pub use report::{Finding, Report};
 pub use writes::NotUnique;
 
-/// One transaction, as its client saw it. The objects have keys of type `K`.
+/// A transaction as observed by its client. Objects are identified by keys of type `K`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction<K, V, R> {
-    /// The client that ran it. A client runs one transaction at a time.
+    /// The client that ran the transaction. A client runs one transaction at a time.
     pub client: usize,
-    /// When it was called. All transactions must use the same starting point.
+    /// The invocation time. All times in a history must be measured from the same origin.
     pub call: Duration,
-    /// How it ended.
+    /// The transaction's outcome.
     pub outcome: Outcome,
     /// The steps of the transaction, in order.
     pub steps: Vec<Step<K, V, R>>,
 }
 
-/// How a transaction ended.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It has taken effect. The client learned this at the given time.
+    /// The transaction committed. The client received the response at the given time.
     Committed(Duration),
-    /// It certainly had no effect, and never will.
+    /// The transaction definitely had no effect, and never will.
     Aborted,
-    /// The outcome is unknown. It may take effect at any time after its call, or never.
+    /// The transaction may take effect at any time after its invocation, or never.
     Unknown,
 }
 
-/// A step of a transaction.
+/// A read or write within a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step<K, V, R> {
     /// Appends the value to a list, or replaces the value of a register.
     Write(K, V),
-    /// Reads an object, with this result. The result only matters if the transaction has committed.
+    /// Reads an object and returns the given result, which is ignored unless the transaction committed.
     Read(K, R),
 }
 
 impl<K, V, R> Transaction<K, V, R> {
-    /// Creates a transaction that has taken effect.
+    /// Creates a committed transaction.
     pub const fn committed(
         client: usize,
         call: Duration,
@@ -141,7 +140,7 @@ impl<K, V, R> Transaction<K, V, R> {
         Self { client, call, outcome: Outcome::Committed(answer), steps }
     }
 
-    /// Creates a transaction that certainly had no effect.
+    /// Creates a transaction that definitely had no effect.
     pub const fn aborted(client: usize, call: Duration, steps: Vec<Step<K, V, R>>) -> Self {
         Self { client, call, outcome: Outcome::Aborted, steps }
     }
@@ -151,8 +150,8 @@ impl<K, V, R> Transaction<K, V, R> {
         Self { client, call, outcome: Outcome::Unknown, steps }
     }
 
-    /// Returns when the client learned that the transaction had committed. If the client's clock went back,
-    /// this is the time of the call.
+    /// Returns the response time of a committed transaction, clamped to the invocation time in case the
+    /// client's clock went backward.
     fn answer(&self) -> Option<Duration> {
         match self.outcome {
             Outcome::Committed(answer) => Some(answer.max(self.call)),
@@ -161,7 +160,7 @@ impl<K, V, R> Transaction<K, V, R> {
     }
 }
 
-/// Compiles the examples of the README.
+/// Compiles the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

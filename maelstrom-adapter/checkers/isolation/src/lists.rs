@@ -1,8 +1,8 @@
-//! Lists: a write appends an element.
+//! The checker for lists, where a write appends an element.
 //!
-//! Each read shows the order of all earlier appends. If the reads of a list agree, the longest one gives the
-//! order of its versions. Elements that it does not have were appended later. If the reads disagree, only the
-//! part on which they agree is used.
+//! Each read reveals the order of all earlier appends. If all reads of a list agree, the longest one gives
+//! the version order, and any elements missing from it were appended later. If the reads disagree, only their
+//! common prefix is used.
 
 use std::{collections::HashMap, fmt::Debug, hash::Hash};
 
@@ -13,7 +13,7 @@ use crate::{
     writes::Writes,
 };
 
-/// Checks transactions on lists, which are empty at the beginning. The transactions may be in any order.
+/// Checks transactions on initially empty lists. The transactions may be in any order.
 ///
 /// # Errors
 /// Fails if the same value was appended to the same list twice.
@@ -47,7 +47,7 @@ pub fn check_lists<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
     Ok(judge.judge(&versions))
 }
 
-/// Describes the result of a read. Only the end of a long list is shown, with the latest elements.
+/// Formats a read result. Long lists are shortened to their last elements.
 fn show_list<V: Debug>(seen: &Vec<V>) -> String {
     const SHOWN: usize = 12;
     match seen.len().checked_sub(SHOWN) {
@@ -56,13 +56,13 @@ fn show_list<V: Debug>(seen: &Vec<V>) -> String {
     }
 }
 
-/// The results of all reads of committed transactions.
+/// The read results of all committed transactions.
 struct Reads<'a, K, V> {
     writes: &'a Writes<'a, K, V>,
     all: Vec<Read>,
     /// The longest read of each list so far.
     longest: Vec<Option<usize>>,
-    /// For each write, the last read that contains it, counted from 1.
+    /// For each write, the 1-based index of the last read that observed it.
     shown: Vec<usize>,
 }
 
@@ -75,12 +75,13 @@ struct Read {
 
 impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
     fn new(writes: &'a Writes<'a, K, V>) -> Self {
-        let (longest, shown) = (vec![None; writes.object_count()], vec![0; writes.all.len()]);
+        let longest = vec![None; writes.object_count()];
+        let shown = vec![0; writes.all.len()];
         Self { writes, all: Vec::new(), longest, shown }
     }
 
-    /// Adds the result of a read, and returns the write that appended its last element. If an element must
-    /// not be there, an anomaly is noted and the element is left out.
+    /// Adds a read result, and returns the write that appended its last element. Invalid elements are
+    /// recorded as anomalies and skipped.
     fn add(
         &mut self,
         judge: &mut History<'_, K, V, Vec<V>>,
@@ -88,13 +89,17 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
         key: &K,
         seen: &[V],
     ) -> Option<usize> {
-        let (object, number) = (self.writes.object(key), self.all.len() + 1);
+        let object = self.writes.object(key);
+        let number = self.all.len() + 1;
         let guess = self.longest[object].map_or(&[][..], |longest| &self.all[longest].elements);
         let mut elements = Vec::with_capacity(seen.len());
         for (place, value) in seen.iter().enumerate() {
             let Some(element) = self.writes.find(object, value, guess.get(place).copied()) else {
                 judge.note(Anomaly::GarbageRead, vec![reader], |_, names| {
-                    format!("  {} read {value:?} from {key:?}, which nobody appended.", names.of(reader))
+                    format!(
+                        "  {} read {value:?} from {key:?}, but that value was never appended.",
+                        names.of(reader)
+                    )
                 });
                 continue;
             };
@@ -109,7 +114,8 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
                 judge.note(Anomaly::IncompatibleOrder, vec![write.transaction, reader], |_, names| {
                     let (writer, reader) = (names.of(write.transaction), names.of(reader));
                     format!(
-                        "  {reader} read {value:?} from {key:?} without what {writer} had appended before."
+                        "  {reader} read {value:?} from {key:?}, but not preceded by {writer}'s earlier \
+                         append."
                     )
                 });
             }
@@ -118,7 +124,7 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
                 elements.push(element);
             }
         }
-        // Until the transaction commits, others may append elements before its own.
+        // Ignore the reader's own appends: until it commits, other transactions may append ahead of them.
         while elements.pop_if(|last| self.writes.all[*last].transaction == reader).is_some() {}
         let latest = elements.last().copied();
         if self.longest[object].is_none_or(|longest| self.all[longest].elements.len() < elements.len()) {
@@ -128,8 +134,8 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
         latest
     }
 
-    /// Returns the order in which the elements of each list were appended, as far as all reads agree. Notes
-    /// an anomaly for reads that do not.
+    /// Returns each list's append order, up to the point where reads disagree. Records disagreeing reads as
+    /// anomalies.
     fn orders(&self, judge: &mut History<'_, K, V, Vec<V>>) -> Vec<&[usize]> {
         let longest = |object: usize| self.longest[object].map(|longest| &self.all[longest]);
         let whole = |object| longest(object).map_or(&[][..], |longest| &longest.elements);
@@ -144,8 +150,7 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
                     Anomaly::IncompatibleOrder,
                     vec![longest.transaction, read.transaction],
                     |_, _| {
-                        "  They read the same list, and neither read is the beginning of the other."
-                            .to_owned()
+                        "  Both read the same list, but neither result is a prefix of the other.".to_owned()
                     },
                 );
             }
@@ -154,7 +159,7 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
     }
 }
 
-/// Sets the order of the versions. Elements that no read contains were appended after all others.
+/// Sets the version order. Elements that were never read are ordered after all others.
 fn put_in_order(versions: &mut Versions<'_>, orders: &[&[usize]], is_there: impl Fn(usize) -> bool) {
     let mut is_ordered = vec![false; versions.writes.len()];
     let mut latest = Vec::with_capacity(orders.len());
@@ -174,7 +179,7 @@ fn put_in_order(versions: &mut Versions<'_>, orders: &[&[usize]], is_there: impl
     }
 }
 
-/// Records an anomaly if a read contradicts what the same transaction has read or appended before.
+/// Records an anomaly if a read contradicts an earlier read or append in the same transaction.
 fn find_internal<K: Eq + Hash + Debug, V: Eq + Debug>(judge: &mut History<'_, K, V, Vec<V>>, index: usize) {
     // For each list, the result of the last read, and the elements that were appended since.
     let mut expected = HashMap::<&K, (Option<&[V]>, Vec<&V>)>::new();
@@ -193,8 +198,8 @@ fn find_internal<K: Eq + Hash + Debug, V: Eq + Debug>(judge: &mut History<'_, K,
                 if !is_expected {
                     judge.note(Anomaly::Internal, vec![index], |_, names| {
                         let before =
-                            before.map(|before| format!("{before:?}, and then ")).unwrap_or_default();
-                        format!("  {} should have read from {key:?}: {before}{appended:?}.", names.of(index))
+                            before.map(|before| format!("{before:?} followed by ")).unwrap_or_default();
+                        format!("  {} should have read {before}{appended:?} from {key:?}.", names.of(index))
                     });
                 }
             }

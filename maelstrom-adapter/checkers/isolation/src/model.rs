@@ -1,4 +1,4 @@
-//! Consistency models: which anomalies each of them forbids, and which other models it includes.
+//! Consistency models, the anomalies they forbid, and the weaker models they imply.
 //!
 //! The hierarchy is the same as Elle's. It combines the levels of Adya ("Weak Consistency", 1999), of Bailis
 //! et al. ("Highly Available Transactions", 2013) and of Cerone et al. ("A Framework for Transactional
@@ -19,12 +19,12 @@ use crate::{
     Order::{Data, Process, Realtime},
 };
 
-/// What a database guarantees for concurrent transactions.
+/// A consistency model: the guarantees that a database gives to concurrent transactions.
 ///
-/// `Display` and `FromStr` use the names of Elle, such as `snapshot-isolation`. `FromStr` also accepts Adya's
+/// `Display` and `FromStr` use Elle's names, such as `snapshot-isolation`. `FromStr` also accepts Adya's
 /// names, such as `PL-SI`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[expect(missing_docs, reason = "the names are those of the literature")]
+#[expect(missing_docs, reason = "the names are standard in the literature")]
 #[non_exhaustive]
 pub enum Model {
     ReadUncommitted,
@@ -62,14 +62,15 @@ use Model::{
     StrongSessionSerializable, StrongSessionSnapshotIsolation, StrongSnapshotIsolation, UpdateSerializable,
 };
 
-/// A row of the table below.
+/// A model's definition in [`TABLE`].
 struct Row {
     model: Model,
-    /// The first name is the one that is shown.
+    /// The display name, followed by its aliases.
     names: &'static [&'static str],
-    /// If a database satisfies the model, it satisfies these too.
+    /// The weaker models that this model implies.
     includes: &'static [Model],
-    /// The anomalies that it forbids in addition. A cycle stands for all that are at least as serious.
+    /// The anomalies forbidden beyond those inherited from `includes`. Forbidding a cycle also forbids all
+    /// more severe cycles.
     forbids: &'static [Anomaly],
 }
 
@@ -128,7 +129,7 @@ static TABLE: [Row; 25] = [
 ];
 
 impl Model {
-    /// Returns all models. Each comes after those that it includes.
+    /// Returns all models, each after the weaker models that it implies.
     pub fn all() -> impl Iterator<Item = Self> {
         TABLE.iter().map(|row| row.model)
     }
@@ -144,7 +145,7 @@ impl Model {
         self == other || self.row().includes.iter().any(|included| included.includes(other))
     }
 
-    /// Returns whether a database that satisfies the model cannot have this anomaly.
+    /// Returns whether this model forbids `anomaly`.
     #[must_use]
     pub fn forbids(self, anomaly: Anomaly) -> bool {
         let Row { includes, forbids, .. } = self.row();
@@ -171,14 +172,19 @@ impl FromStr for Model {
     }
 }
 
-/// The error for an unknown consistency model, or one that cannot be checked with transactions.
+/// The error returned when parsing an unknown or non-transactional consistency model.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UnknownModel(String);
 
 impl Display for UnknownModel {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = TABLE.iter().map(|row| row.names[0]).collect();
-        write!(f, "{:?} is no consistency model of transactions; choose one of {}", self.0, names.join(", "))
+        write!(
+            f,
+            "unknown transactional consistency model {:?}; expected one of {}",
+            self.0,
+            names.join(", ")
+        )
     }
 }
 

@@ -1,9 +1,8 @@
-//! Registers: a write replaces the old value.
+//! The checker for registers, where a write replaces the old value.
 //!
-//! Reads do not show in which order the values were written. Only two things hold in every model. First, a
-//! register is empty before anything is written. Second, if a transaction read a value and then wrote another
-//! one, its value came later. Elle calls this "writes follow reads". For stronger models, `version_order`
-//! infers more.
+//! Reads do not reveal the write order. Only two rules hold in every model. First, a register is empty before
+//! any write. Second, if a transaction reads a value and then writes another, the written value is newer.
+//! Elle calls this "writes follow reads". For stronger models, `version_order` infers more.
 
 use std::{collections::HashMap, fmt::Debug, hash::Hash};
 
@@ -15,8 +14,7 @@ use crate::{
     writes::Writes,
 };
 
-/// Checks transactions on registers, which are empty (`None`) at the beginning. The transactions may be in
-/// any order.
+/// Checks transactions on initially empty (`None`) registers. The transactions may be in any order.
 ///
 /// # Errors
 /// Fails if the same value was written to the same register twice.
@@ -54,7 +52,8 @@ pub fn check_registers<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
     Ok(judge.judge(&versions))
 }
 
-/// Returns the steps of a transaction. Notes an anomaly if a read has a value that it must not see.
+/// Returns a transaction's accesses. Records an anomaly if a read returned a value that should not have been
+/// visible.
 fn accesses<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
     judge: &mut History<'_, K, V, Option<V>>,
     writes: &Writes<'_, K, V>,
@@ -71,7 +70,10 @@ fn accesses<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
             Step::Read(key, Some(value)) => {
                 let Some(write) = writes.find(writes.object(key), value, None) else {
                     judge.note(Anomaly::GarbageRead, vec![index], |_, names| {
-                        format!("  {} read {value:?} from {key:?}, which nobody wrote.", names.of(index))
+                        format!(
+                            "  {} read {value:?} from {key:?}, but that value was never written.",
+                            names.of(index)
+                        )
                     });
                     continue;
                 };
@@ -83,7 +85,7 @@ fn accesses<K: Eq + Hash + Debug, V: Eq + Hash + Debug>(
     accesses
 }
 
-/// Records an anomaly if a read contradicts what the same transaction has read or written before.
+/// Records an anomaly if a read contradicts an earlier read or write in the same transaction.
 fn find_internal<K: Eq + Hash + Debug, V: Eq + Debug>(
     judge: &mut History<'_, K, V, Option<V>>,
     index: usize,

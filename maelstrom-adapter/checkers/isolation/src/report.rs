@@ -4,9 +4,9 @@ use std::fmt::{self, Display, Formatter};
 
 use crate::{Anomaly, Model};
 
-/// The anomalies of a history.
+/// The anomalies found in a history.
 ///
-/// `Display` explains an example of each anomaly, and tells which consistency models they exclude.
+/// `Display` explains one example of each anomaly, and lists the consistency models that are ruled out.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Report {
     pub(crate) findings: Vec<Finding>,
@@ -17,19 +17,18 @@ pub struct Report {
 pub struct Finding {
     /// The kind of anomaly.
     pub anomaly: Anomaly,
-    /// The transactions of the example, as indices into the history. In a cycle, each comes before the next
-    /// one.
+    /// The example's transactions, as indices into the history. For a cycle, they are in dependency order.
     pub transactions: Vec<usize>,
-    /// How often it was found. Cycles are not counted, because the search only returns a short one.
+    /// The number of occurrences. Always 1 for cycles, because the search returns only one short cycle.
     pub count: usize,
-    /// The transactions of the example, and what is wrong with them, in several lines.
+    /// A multi-line description of the example's transactions and why they are anomalous.
     pub explanation: String,
 }
 
 impl Report {
     /// Returns all anomalies, each with an example.
     ///
-    /// A cycle is left out if there is a more serious one that excludes the same models.
+    /// A cycle is omitted if a more severe one rules out the same models.
     #[must_use]
     pub fn findings(&self) -> &[Finding] {
         &self.findings
@@ -40,15 +39,15 @@ impl Report {
         self.findings.iter().filter(move |finding| model.forbids(finding.anomaly))
     }
 
-    /// Returns whether `model` allows all anomalies that were found. Some violations
-    /// [cannot be found](crate#what-it-cannot-see).
+    /// Returns whether `model` allows all anomalies that were found. Some violations [cannot be
+    /// detected](crate#limitations).
     #[must_use]
     pub fn allows(&self, model: Model) -> bool {
         self.violations(model).next().is_none()
     }
 
-    /// Returns the weakest consistency models that are excluded. All models that include one of them are
-    /// excluded too.
+    /// Returns the weakest consistency models that are ruled out. Any model that implies one of them is also
+    /// ruled out.
     #[must_use]
     pub fn ruled_out(&self) -> Vec<Model> {
         let ruled_out: Vec<_> = Model::all().filter(|model| !self.allows(*model)).collect();
@@ -75,7 +74,7 @@ impl Display for Finding {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.anomaly, self.anomaly.meaning())?;
         if self.count > 1 {
-            write!(f, ", {} times; the first one", self.count)?;
+            write!(f, "; first of {} occurrences:", self.count)?;
         }
         write!(f, "\n{}", self.explanation)
     }

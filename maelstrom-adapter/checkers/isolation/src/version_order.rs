@@ -1,45 +1,47 @@
-//! Infers in which order the values of a register were written.
+//! Infers the order in which a register's values were written.
 //!
-//! All rules have the same reason. If a transaction depends on one version and reads another one, the version
-//! that it reads must be the later one. Otherwise it would miss a write on which it depends, which is a
-//! G-single cycle. A write is later than all versions on which its transaction depends, too. The rules differ
-//! in how a transaction depends on a version:
+//! All rules rest on the same argument. If a transaction depends on one version and reads another, the
+//! version it reads must be newer. Otherwise it would miss a write that it depends on, which is a G-single
+//! cycle. Likewise, a write is newer than all versions that its transaction depends on. The rules differ in
+//! how the dependency arises:
 //!
 //! | order | the transaction depends on a version because |
 //! |---|---|
-//! | data | it read another register from the writer of that version |
-//! | process | its client has read or written that version before |
-//! | real time | it began after a transaction had ended that read or wrote that version |
+//! | data | it read a value that the version's writer wrote to another register |
+//! | process | its client previously read or wrote that version |
+//! | real time | it started after a reader or writer of that version completed |
 //!
-//! So an inferred order only holds for models that forbid G-single. A cycle that relies on it is never
-//! reported as G0 or G1c.
+//! An inferred order is therefore only valid for models that forbid G-single. A cycle that relies on it is
+//! never reported as G0 or G1c.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{Order, Outcome, Transaction, versions::Versions};
 
-/// The maximum number of concurrent versions that the clock puts after one version. This keeps the graph
-/// linear in size.
+/// The maximum number of concurrent successors that the real-time rule infers per version. This keeps the
+/// graph size linear.
 const CONCURRENT_VERSIONS: usize = 16;
 
-/// The first version is earlier than the second one.
+/// An `(earlier, later)` pair of versions.
 type Pair = (usize, usize);
 
-/// Adds the inferred order to the versions. `accessed` has the versions that each committed transaction read
-/// or wrote, in the order of its steps.
+/// Adds the inferred order to `versions`. `accessed` lists the versions that each committed transaction read
+/// or wrote, in step order.
 pub(crate) fn infer<K, V, R>(
     versions: &mut Versions<'_>,
     history: &[Transaction<K, V, R>],
     mut accessed: Vec<Vec<usize>>,
 ) {
-    // The initial version precedes all others anyway. Aborted and intermediate writes have no place in the
-    // order.
+    // The initial version always precedes all others. Aborted and intermediate writes are not part of the
+    // version order.
     let is_installed = |version: &usize| {
         versions
             .write(*version)
             .is_some_and(|write| write.is_last && history[write.transaction].outcome != Outcome::Aborted)
     };
-    accessed.iter_mut().for_each(|accessed| accessed.retain(is_installed));
+    for accessed in &mut accessed {
+        accessed.retain(is_installed);
+    }
     let rules = [
         (Order::Data, by_data(versions, &accessed)),
         (Order::Process, by_process(versions, history, &accessed)),
@@ -53,9 +55,10 @@ pub(crate) fn infer<K, V, R>(
 }
 
 fn by_data(versions: &Versions<'_>, accessed: &[Vec<usize>]) -> Vec<Pair> {
-    let (writes, mut pairs) = (versions.writes, Vec::new());
+    let writes = versions.writes;
+    let mut pairs = Vec::new();
     for (transaction, accessed) in accessed.iter().enumerate() {
-        // In reverse, so that the first access to each register remains.
+        // Iterate in reverse so that the map keeps the first access to each register.
         let first: BTreeMap<_, _> =
             accessed.iter().rev().map(|version| (writes[*version].object, *version)).collect();
         let mut writers: Vec<_> = accessed.iter().map(|version| writes[*version].transaction).collect();
@@ -79,7 +82,8 @@ fn by_process<K, V, R>(
 ) -> Vec<Pair> {
     let mut by_call: Vec<_> = history.iter().zip(accessed).collect();
     by_call.sort_by_key(|(transaction, _)| transaction.call);
-    let (mut latest, mut pairs) = (BTreeMap::new(), Vec::new());
+    let mut latest = BTreeMap::new();
+    let mut pairs = Vec::new();
     for (transaction, accessed) in by_call {
         let key = |version: &usize| (transaction.client, versions.writes[*version].object);
         pairs.extend(accessed.iter().filter_map(|version| Some((*latest.get(&key(version))?, *version))));
@@ -88,9 +92,9 @@ fn by_process<K, V, R>(
     pairs
 }
 
-/// When a version was in use, by its writer and its readers. Gibbons and Korach call this a zone ("Testing
-/// shared memories", 1997). A version is earlier than another one if its first answer is earlier than the
-/// other's last call.
+/// The interval during which a version's writer and readers accessed it. Gibbons and Korach call this a zone
+/// ("Testing shared memories", 1997). A version precedes another if its first response precedes the other's
+/// last invocation.
 #[derive(Clone, Copy)]
 struct Zone {
     version: usize,
@@ -117,11 +121,11 @@ fn by_clock<K, V, R>(
     zones.into_values().flat_map(|zones| successors(zones.into_values().collect())).collect()
 }
 
-/// Pairs each version of a register with the later one that was answered first, and with those that are
-/// concurrent with that one. All other later versions follow from these.
+/// Pairs each version of a register with the successor that has the earliest response, and with the versions
+/// concurrent with that successor. All other successors follow by transitivity.
 fn successors(mut zones: Vec<Zone>) -> Vec<Pair> {
     zones.sort_by_key(|zone| zone.last_call);
-    // For each position, the two zones from there on with the earliest answers. One of them may be the
+    // For each suffix, the two zones with the earliest responses. Two are needed because one may be the
     // version itself.
     let mut earliest: Vec<[Option<&Zone>; 2]> = vec![[None; 2]; zones.len() + 1];
     for (position, zone) in zones.iter().enumerate().rev() {

@@ -1,5 +1,5 @@
-//! The versions of all objects: which transactions wrote, read and replaced each of them. The graph is built
-//! from this.
+//! Tracks which transactions wrote, read and overwrote each object version. The dependency graph is built
+//! from this data.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,28 +12,29 @@ use crate::{
 /// The value of an object between two writes.
 #[derive(Clone, Default)]
 pub(crate) struct Version {
-    /// The committed transactions that read it.
+    /// The committed transactions that read this version.
     pub(crate) readers: Vec<usize>,
-    /// The writes of transactions that built on this version: they read it immediately before, or they saw
-    /// their write appended to it.
+    /// The writes based on this version: their transaction read it immediately before writing, or saw its own
+    /// write appended to it.
     pub(crate) updates: Vec<usize>,
-    /// The writes that came after it. A write that came after one of these may be left out.
+    /// The writes that follow this version. Transitive successors may be omitted.
     pub(crate) next: Vec<usize>,
-    /// Further writes that came after it, unless there is a G-single cycle of that order.
+    /// The writes inferred to follow this version, assuming that there is no G-single cycle under the given
+    /// [`Order`].
     pub(crate) inferred_next: BTreeMap<usize, Order>,
 }
 
-/// What a transaction did to an object.
+/// A transaction's access to an object.
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
-    /// It read this version.
+    /// A read of the version with this index.
     Read(usize),
-    /// It made this write.
+    /// The write with this index.
     Write(usize),
 }
 
-/// All versions. The version that a write creates has the same number as the write. They are followed by the
-/// initial versions, one for each object.
+/// All object versions. A version has the same index as the write that created it. The initial versions, one
+/// per object, come last.
 pub(crate) struct Versions<'a> {
     pub(crate) writes: &'a [Write],
     pub(crate) all: Vec<Version>,
@@ -53,11 +54,11 @@ impl<'a> Versions<'a> {
         self.writes.get(version)
     }
 
-    /// Adds the steps of a committed transaction. `shows_base` says whether a read after a write shows the
-    /// version to which the write was applied, as it does for lists.
+    /// Adds a committed transaction's accesses. `shows_base` is true if a read after a write reveals the
+    /// version that the write was applied to, as it does for lists.
     pub(crate) fn add(&mut self, transaction: usize, accesses: Vec<Access>, shows_base: bool) {
         let (mut seen, mut written) = (HashMap::new(), HashSet::new());
-        // For each object, the first write of the transaction, if it has not read the object before.
+        // The transaction's first write to each object that it has not read yet.
         let mut blind_writes = HashMap::new();
         for access in accesses {
             match access {
@@ -88,15 +89,17 @@ impl<'a> Versions<'a> {
         for (number, version) in self.all.iter().enumerate() {
             let writer = self.write(number).map(|write| write.transaction);
             if let Some(writer) = writer {
-                version.readers.iter().for_each(|reader| graph.link(writer, *reader, Kind::Wr, number));
+                for reader in &version.readers {
+                    graph.link(writer, *reader, Kind::Wr, number);
+                }
             }
             let before = writer.into_iter().map(|writer| (writer, Kind::Ww));
             let before = before.chain(version.readers.iter().map(|reader| (*reader, Kind::Rw)));
             for (write, order) in &version.inferred_next {
                 let after = self.writes[*write].transaction;
-                writer
-                    .into_iter()
-                    .for_each(|writer| graph.link(writer, after, Kind::InferredWw(*order), number));
+                if let Some(writer) = writer {
+                    graph.link(writer, after, Kind::InferredWw(*order), number);
+                }
                 for reader in &version.readers {
                     graph.link(*reader, after, Kind::InferredRw(*order), number);
                 }

@@ -1,4 +1,4 @@
-//! Finds the transaction that wrote a value. Everything else is derived from this.
+//! Maps each value to the transaction that wrote it. All other analysis builds on this index.
 
 use std::{
     collections::HashMap,
@@ -9,20 +9,20 @@ use std::{
 
 use crate::{Step, Transaction};
 
-/// A write of the history.
+/// A write in the history.
 pub(crate) struct Write {
     pub(crate) transaction: usize,
     /// The position of the step in its transaction.
     pub(crate) step: usize,
-    /// The number of the object.
+    /// The object's index.
     pub(crate) object: usize,
-    /// The write of the same transaction to the same object before it.
+    /// The transaction's previous write to the same object.
     pub(crate) previous: Option<usize>,
-    /// Whether this is the last write of the transaction to the object.
+    /// Whether this is the transaction's last write to the object.
     pub(crate) is_last: bool,
 }
 
-/// All writes of a history, by object and value. Objects and writes have numbers.
+/// All writes in a history, keyed by object and value. Objects and writes are identified by index.
 pub(crate) struct Writes<'a, K, V> {
     objects: HashMap<&'a K, usize>,
     by_value: HashMap<(usize, &'a V), usize>,
@@ -43,7 +43,7 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Writes<'a, K, V> {
                 let Step::Write(_, value) = what else { continue };
                 let write = writes.all.len();
                 if writes.by_value.insert((object, value), write).is_some() {
-                    return Err(NotUnique(format!("{value:?} is written to {key:?} more than once")));
+                    return Err(NotUnique(format!("{value:?} was written to {key:?} more than once")));
                 }
                 let previous = latest.insert(object, write);
                 if let Some(previous) = previous {
@@ -60,28 +60,28 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Writes<'a, K, V> {
         self.objects.len()
     }
 
-    /// Returns the number of an object of the history.
+    /// Returns the object index for `key`, which must occur in the history.
     pub(crate) fn object(&self, key: &K) -> usize {
         self.objects[key]
     }
 
-    /// Returns the write of a value, if there is one. The search is faster if `guess` is right.
+    /// Returns the write that produced `value`, if any. A correct `guess` avoids the hash lookup.
     pub(crate) fn find(&self, object: usize, value: &V, guess: Option<usize>) -> Option<usize> {
         let is_right = |guess: &usize| self.values[*guess] == value && self.all[*guess].object == object;
         guess.filter(is_right).or_else(|| self.by_value.get(&(object, value)).copied())
     }
 }
 
-/// The error for a history in which the same value was written to the same object twice, so that reads do not
-/// show which transaction wrote the value.
+/// The error returned if the same value was written to the same object twice, which makes its writer
+/// ambiguous.
 ///
-/// This is a mistake of the test, and not of the database. Use a different value for each write.
+/// This indicates a bug in the test, not in the database. Use a unique value for each write.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NotUnique(String);
 
 impl Display for NotUnique {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, so reads do not show who wrote it; let each write use a value of its own", self.0)
+        write!(f, "{}, so its writer is ambiguous; use a unique value for each write", self.0)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Checks whether the history of a concurrent object, or of a distributed store, is **linearizable**.
 //!
-//! Run clients against it, record what each of them saw, and check the history. It is linearizable (Herlihy
-//! and Wing, 1990) if every operation can have taken effect at a single moment between its call and its
-//! answer. In other words, the object looks to its clients like a single copy that does one thing at a time.
+//! Run clients against the object, record what they observe, and check the history. A history is linearizable
+//! (Herlihy and Wing, 1990) if every operation appears to take effect atomically at some point between its
+//! invocation and its response. In other words, the object behaves like a single copy that executes one
+//! operation at a time.
 //!
-//! A [`Model`] defines what the object does when it has only one client. This is a register with a number:
+//! A [`Model`] defines the object's sequential behavior. This example models an integer register:
 //!
 //! ```
 //! use std::time::Duration;
@@ -15,7 +16,7 @@
 //! #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 //! enum Action {
 //!     Write(u32),
-//!     /// With the value that the client was told.
+//!     /// Holds the value that the read returned.
 //!     Read(u32),
 //! }
 //!
@@ -37,29 +38,27 @@
 //! let ms = Duration::from_millis;
 //! let mut history = vec![
 //!     Operation::answered(1, ms(0), ms(10), Action::Write(7)),
-//!     Operation::answered(2, ms(5), ms(15), Action::Read(7)), // during the write: it may see it or not
+//!     Operation::answered(2, ms(5), ms(15), Action::Read(7)), // concurrent: may or may not see the write
 //! ];
 //! assert!(check::<Register>(&history, &0).is_ok());
 //!
-//! history.push(Operation::answered(2, ms(20), ms(30), Action::Read(0))); // the write is forgotten
+//! history.push(Operation::answered(2, ms(20), ms(30), Action::Read(0))); // stale read
 //! let error = check::<Register>(&history, &0).unwrap_err();
 //! assert_eq!((error.state, error.unexplained), (7, history[2].clone()));
 //! ```
 //!
 //! # What to record
 //!
-//! - **Answered operations** with the times of their call and of their answer. All clients must use the same
-//!   clock.
+//! - **Completed operations**, with their invocation and response times. All clients must use the same clock.
 //! - **Pending operations**, for example after a timeout or a broken connection. They may take effect at any
-//!   time after their call, or never: see [`Operation::pending`].
-//! - **Not** the operations that certainly had no effect, such as refused ones.
+//!   time after their invocation, or never: see [`Operation::pending`].
+//! - **Omit** operations that definitely had no effect, such as rejected ones.
 //!
 //! # Stores with many keys
 //!
-//! Independent objects, such as the keys of a store, can be checked one by one: a history is linearizable if
-//! and only if the history of each object is. This is much faster, and the model only needs to describe a
-//! single object. [`check_by_key`] searches the histories of all objects in turn, and stops at the first
-//! violation:
+//! Independent objects, such as a store's keys, can be checked separately: a history is linearizable if and
+//! only if each object's history is. This is much faster, and the model only needs to describe a single
+//! object. [`check_by_key`] interleaves the per-object searches, and stops at the first violation:
 //!
 //! ```
 //! # use std::time::Duration;
@@ -88,26 +87,25 @@
 //! }
 //! ```
 //!
-//! If the objects begin in different states, or you need a verdict for each of them, split the history with
+//! If the objects have different initial states, or you need a verdict per object, split the history with
 //! [`by_key`].
 //!
-//! # How long it takes
+//! # Performance
 //!
-//! The problem is NP-complete. The time does not depend on the length of the history as much as on how many
-//! operations overlap, and how many are pending. The search is the one of Wing and Gong (1993), with the
-//! memory of visited configurations that Lowe added ("Testing for linearizability", 2017). The README has a
-//! table of times: 100,000 operations of ten clients take less than a second.
+//! The problem is NP-complete. Running time depends less on the history length than on how many operations
+//! overlap and how many are pending. The checker uses the Wing and Gong algorithm (1993) with Lowe's cache of
+//! visited configurations ("Testing for linearizability", 2017). Checking 100,000 operations from ten clients
+//! takes less than a second; the README has more timings.
 //!
-//! These cases are slow. Each additional operation can double the time and the memory:
+//! In the following cases, each additional operation can double the running time and memory usage:
 //!
-//! - **Many overlapping changes.** Twenty increments at the same time have 2²⁰ configurations, if no order
-//!   explains what follows. Use several keys.
-//! - **Many pending changes.** Each may have taken effect before any later operation, or not. Let clients
-//!   wait longer for their answers, and use new keys from time to time.
+//! - **Many overlapping writes.** Twenty concurrent increments produce 2²⁰ configurations if no order
+//!   explains the later results. Use several keys.
+//! - **Many pending writes.** Each may or may not have taken effect before any later operation. Increase the
+//!   client timeout, and periodically switch to new keys.
 //!
-//! [`check_within`] stops at a limit, and then returns [`Verdict::Unknown`]. The search keeps a copy of the
-//! [`State`](Model::State) for each operation of the history. If the state is large, its copies should share
-//! the unchanged parts.
+//! [`check_within`] returns [`Verdict::Unknown`] when it reaches a limit. The search keeps one copy of the
+//! [`State`](Model::State) per operation, so a large state should use structural sharing.
 
 mod remaining;
 mod search;
@@ -124,68 +122,70 @@ use search::{End, Search};
 
 pub use verdict::{NotLinearizable, Verdict};
 
-/// The sequential specification of an object: what it does if its operations run one after another.
+/// The sequential specification of an object: its behavior when operations run one at a time.
 pub trait Model {
     /// The state of the object.
     type State: Clone + Eq + Hash + Debug;
-    /// An operation together with the client's result. A pending operation has no result, so its action must
-    /// be complete without one.
+    /// An operation together with the result that the client observed. Pending operations must be
+    /// representable without a result.
     type Action: Clone + Eq + Hash + Debug;
 
-    /// Returns the state after `action`, or `None` if the object would have given another result in this
-    /// state.
+    /// Returns the state after `action`, or `None` if the object would have returned a different result in
+    /// this state.
     fn step(state: &Self::State, action: &Self::Action) -> Option<Self::State>;
 
-    /// Returns whether the action never changes the state. This is optional, and makes the search much
-    /// faster.
+    /// Returns whether the action is read-only. Implementing this method is optional, but makes the search
+    /// much faster.
     fn is_read(action: &Self::Action) -> bool {
         let _ = action;
         false
     }
 
-    /// Returns whether the action is possible in every state, and always leads to the same new state, like a
-    /// write. This is optional, and makes the search faster if there are pending operations.
+    /// Returns whether the action is valid in every state and always produces the same new state, like a
+    /// blind write. Implementing this method is optional, but speeds up the search if there are pending
+    /// operations.
     fn overwrites(action: &Self::Action) -> bool {
         let _ = action;
         false
     }
 }
 
-/// One operation, as its client saw it.
+/// An operation as observed by its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Operation<A> {
-    /// The client. It is only used in messages, and not by the search.
+    /// The client ID. Only used in error messages, not by the search.
     pub client: usize,
-    /// When it was called. All operations must use the same starting point.
+    /// The invocation time. All times in a history must be measured from the same origin.
     pub call: Duration,
-    /// When it was answered, or `None` if it is pending.
+    /// The response time, or `None` if the operation is pending.
     pub answer: Option<Duration>,
     /// The operation and its result.
     pub action: A,
 }
 
 impl<A> Operation<A> {
-    /// Creates an operation that was answered.
+    /// Creates a completed operation.
     pub const fn answered(client: usize, call: Duration, answer: Duration, action: A) -> Self {
         Self { client, call, answer: Some(answer), action }
     }
 
-    /// Creates an operation with an unknown outcome. It may take effect at any time after its call, or never.
+    /// Creates an operation with an unknown outcome. It may take effect at any time after its invocation, or
+    /// never.
     pub const fn pending(client: usize, call: Duration, action: A) -> Self {
         Self { client, call, answer: None, action }
     }
 }
 
-/// The limits at which [`check_within`] and [`check_by_key`] stop.
+/// Resource limits for [`check_within`] and [`check_by_key`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum time of the search. By default there is no limit.
+    /// The maximum search time. Unlimited by default.
     pub time: Duration,
-    /// The maximum number of configurations. A configuration is a set of operations that have taken effect,
-    /// with the resulting state. By default there is no limit.
+    /// The maximum number of configurations to visit. A configuration is a set of linearized operations plus
+    /// the resulting state. Unlimited by default.
     ///
-    /// This also limits the memory, because each configuration takes about 50 bytes. Unlike a time limit, it
-    /// leads to the same verdict on every machine.
+    /// This also bounds memory usage, at about 50 bytes per configuration. Unlike a time limit, it gives the
+    /// same verdict on every machine.
     pub configurations: usize,
 }
 
@@ -195,22 +195,22 @@ impl Default for Limits {
     }
 }
 
-/// Checks the history of one object, which begins in the state `initial`. The operations may be in any order.
+/// Checks the history of one object, starting from the `initial` state. The operations may be in any order.
 ///
 /// # Errors
-/// If the history is not linearizable, returns the first answer that cannot be explained.
+/// If the history is not linearizable, returns the first response that no linearization explains.
 pub fn check<M: Model>(
     history: &[Operation<M::Action>],
     initial: &M::State,
 ) -> Result<(), NotLinearizable<M>> {
     match check_within(history, initial, Limits::default()) {
         Verdict::NotLinearizable(error) => Err(error),
-        // Without limits, the search never ends with an unknown result.
+        // A search without limits never returns `Unknown`.
         Verdict::Linearizable | Verdict::Unknown => Ok(()),
     }
 }
 
-/// Does the same as [`check`], but stops at a limit.
+/// Like [`check`], but gives up when it reaches a limit.
 #[must_use]
 pub fn check_within<M: Model>(
     history: &[Operation<M::Action>],
@@ -220,15 +220,15 @@ pub fn check_within<M: Model>(
     interleave([history], initial, limits)
 }
 
-/// Checks the history of many independent objects, which all begin in the state `initial`. `key` returns the
-/// object of an action.
+/// Checks the history of many independent objects, each starting from the `initial` state. `key` maps an
+/// action to its object.
 ///
-/// The searches of the objects take turns, and the first violation ends all of them. So an object that is
-/// hard to check does not hide the violation of another one. The violation only lists operations on its own
-/// object.
+/// The per-object searches are interleaved and all stop at the first violation, so an object that is
+/// expensive to check cannot hide a violation on another. A violation lists only the operations on the
+/// affected object.
 ///
-/// The limits apply to all searches together. If they have too many configurations, the largest search is
-/// given up and the others continue. The verdict is then [`Verdict::Unknown`], unless one of them finds a
+/// The limits are shared by all searches. If the configuration limit is exceeded, the largest search is
+/// abandoned and the others continue. The verdict is then [`Verdict::Unknown`], unless one of them finds a
 /// violation.
 #[must_use]
 pub fn check_by_key<M: Model, K: Ord>(
@@ -241,10 +241,11 @@ pub fn check_by_key<M: Model, K: Ord>(
     interleave(histories.values().map(Vec::as_slice), initial, limits)
 }
 
-/// The number of steps of a search before the next one has its turn. The clock is read once for each turn.
+/// The number of steps that a search runs before yielding to the next one. The time limit is checked once per
+/// turn.
 const STEPS_PER_TURN: usize = 64;
 
-/// Runs a search for each history, in turns, until one finds a violation or all have ended.
+/// Runs one search per history, round-robin, until one finds a violation or all complete.
 fn interleave<'a, M: Model<Action: 'a>>(
     histories: impl IntoIterator<Item = &'a [Operation<M::Action>]>,
     initial: &M::State,
@@ -284,16 +285,16 @@ fn interleave<'a, M: Model<Action: 'a>>(
     verdict
 }
 
-/// Returns whether the history is linearizable for an object that begins in one of the states `initial`.
+/// Returns whether the history is linearizable from at least one of the `initial` states.
 ///
-/// Use this for histories of an object that was already in use.
+/// Use this if the object was already in use when recording started.
 #[must_use]
 pub fn is_linearizable<M: Model>(history: &[Operation<M::Action>], initial: &[M::State]) -> bool {
     initial.iter().any(|state| check::<M>(history, state).is_ok())
 }
 
-/// Returns the history as it was at the time `end`, ordered by the calls. Operations that were not answered
-/// by then are pending. Pending reads are left out, because they have no result.
+/// Returns the history as of time `end`, sorted by invocation time. Operations still in flight become
+/// pending. Pending reads are omitted because they have no result.
 fn prefix<M: Model>(history: &[Operation<M::Action>], end: Duration) -> Vec<Operation<M::Action>> {
     let called = history.iter().filter(|operation| operation.call <= end);
     let mut prefix: Vec<_> = called
@@ -307,7 +308,7 @@ fn prefix<M: Model>(history: &[Operation<M::Action>], end: Duration) -> Vec<Oper
     prefix
 }
 
-/// Returns a separate history for each object. `key` returns the object of an action.
+/// Splits a history by object. `key` maps an action to its object.
 pub fn by_key<A, K: Ord>(
     history: impl IntoIterator<Item = Operation<A>>,
     key: impl Fn(&A) -> K,
@@ -319,7 +320,7 @@ pub fn by_key<A, K: Ord>(
     histories
 }
 
-/// Compiles the examples of the README.
+/// Compiles the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

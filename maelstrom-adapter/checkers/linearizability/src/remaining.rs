@@ -1,14 +1,13 @@
-//! The operations that are not in the order yet.
+//! Tracks the operations that are not linearized yet.
 
-/// The indices below a length, except for those that were removed.
+/// An ordered subset of the indices `0..length`.
 ///
-/// This is a doubly linked list ("dancing links"). Removing an index and putting it back takes constant time.
-/// Indices must be put back in reverse order, which is natural for a search with backtracking.
+/// Implemented as a doubly linked list ("dancing links"), so removing or restoring an index takes constant
+/// time. Indices must be restored in reverse order of removal, as a backtracking search naturally does.
 pub(super) struct Remaining {
-    /// The index after each. The list is a ring. It has one additional entry at its end, which is not an
-    /// index.
+    /// Each index's successor. The list is circular, and the last entry is a sentinel.
     next: Vec<usize>,
-    /// The index before each.
+    /// Each index's predecessor.
     previous: Vec<usize>,
 }
 
@@ -40,14 +39,14 @@ impl Remaining {
         self.previous[next] = previous;
     }
 
-    /// Puts back the index that was removed last.
+    /// Restores the most recently removed index.
     pub(super) fn put_back(&mut self, index: usize) {
         let (previous, next) = (self.previous[index], self.next[index]);
         self.next[previous] = index;
         self.previous[next] = index;
     }
 
-    /// Returns the additional entry that closes the ring.
+    /// Returns the sentinel's index.
     fn end(&self) -> usize {
         self.next.len() - 1
     }

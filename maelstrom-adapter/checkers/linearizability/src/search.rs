@@ -1,18 +1,17 @@
-//! Searches for an order of the operations. It is a depth-first search that remembers the configurations that
-//! it has visited.
+//! Depth-first search for a linearization, with a cache of visited configurations.
 //!
-//! A configuration says which operations are in the order so far, and the resulting state of the object. Two
-//! equal configurations have the same future, so each is visited once (Lowe). In each step, the candidates
-//! for the next place are the operations that were called before the first answer of any operation that is
-//! not in the order yet (Wing and Gong).
+//! A configuration consists of the operations linearized so far and the resulting object state. Equal
+//! configurations have the same continuations, so each is visited only once (Lowe). At each step, the
+//! candidates are the operations invoked before the earliest response of any operation that is not linearized
+//! yet (Wing and Gong).
 //!
-//! Three rules make the search fast for long histories and pending operations. If there are valid orders,
-//! each rule keeps at least one of them:
+//! Three pruning rules speed up the search for long histories and pending operations. If valid linearizations
+//! exist, each rule preserves at least one:
 //!
-//! 1. A read whose result matches the current state takes effect at once, because it changes nothing.
-//! 2. Among pending operations with the same action, the one that was called first comes first.
-//! 3. A pending operation only takes effect if that is visible: it must change the state, and the next
-//!    operation must not overwrite its effect. Otherwise the order is also valid without it.
+//! 1. A read whose result matches the current state is linearized immediately, because it changes nothing.
+//! 2. Pending operations with the same action are linearized in invocation order.
+//! 3. A pending operation is only linearized if its effect is observable: it must change the state, and the
+//!    next operation must not overwrite it. Otherwise the linearization is also valid without it.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -24,26 +23,26 @@ use super::{Model, Operation, remaining::Remaining};
 
 /// The result of a search.
 pub(super) enum End<S> {
-    /// An order was found.
+    /// A linearization was found.
     Ordered,
-    /// There is no valid order.
+    /// No linearization exists.
     Stuck(Stuck<S>),
-    /// The limit of configurations was reached before the result was known.
+    /// The configuration limit was reached before the search completed.
     Undecided,
 }
 
-/// The point that no order gets past.
+/// The furthest point in the history that any partial linearization reaches.
 pub(super) struct Stuck<S> {
-    /// The time of the answer that cannot be explained. All earlier answers can be explained.
+    /// The time of the first response that cannot be linearized.
     pub(super) answered: Duration,
-    /// The state of the object when the operation should take effect, in one of the orders that explain all
-    /// earlier answers.
+    /// The object's state when the operation should take effect, in one linearization of all earlier
+    /// responses.
     pub(super) state: S,
     /// The operation, as an index into the history.
     pub(super) operation: usize,
 }
 
-/// An operation that was answered, so it must be in the order.
+/// A completed operation, which must appear in the linearization.
 struct Answered<'a, A> {
     call: Duration,
     answer: Duration,
@@ -52,7 +51,7 @@ struct Answered<'a, A> {
     index: usize,
 }
 
-/// An operation with an unknown outcome, so it may be in the order.
+/// An operation with an unknown outcome, which may or may not appear in the linearization.
 struct Pending<'a, A> {
     call: Duration,
     action: &'a A,
@@ -62,39 +61,38 @@ struct Pending<'a, A> {
 
 #[derive(Clone, Copy)]
 enum Choice {
-    /// An index into the answered operations.
+    /// An index into the completed operations.
     Answered(usize),
     /// An index into the pending operations.
     Pending(usize),
 }
 
-/// An operation that was added to the order, with the information for removing it again.
+/// A linearized operation, with the information needed to undo it.
 struct Step<S> {
     choice: Choice,
     before: S,
-    /// How many reads were in the order before.
+    /// The number of reads linearized before this step.
     reads: usize,
 }
 
 pub(super) struct Search<'a, M: Model> {
-    /// Ordered by their calls.
+    /// The completed operations, sorted by invocation time.
     answered: Vec<Answered<'a, M::Action>>,
-    /// Ordered by their calls.
+    /// The pending operations, sorted by invocation time.
     pending: Vec<Pending<'a, M::Action>>,
-    /// The answered operations that are not in the order yet.
+    /// The completed operations that are not linearized yet.
     answered_left: Remaining,
-    /// The pending operations that are not in the order yet.
+    /// The pending operations that are not linearized yet.
     pending_left: Remaining,
-    /// The pending operations that are in the order, one bit for each.
+    /// A bitset of the pending operations that are linearized.
     pending_placed: Vec<u32>,
     state: M::State,
     path: Vec<Step<M::State>>,
-    /// The answered reads that rule 1 has added to the order.
+    /// The completed reads that were linearized eagerly (rule 1).
     reads: Vec<usize>,
     /// The fingerprints of the visited configurations.
     visited: HashSet<u128>,
-    /// The operation that the previous step has removed from the order. The next step tries the candidates
-    /// after it.
+    /// The operation that the previous step undid. The next step tries the candidates after it.
     tried: Option<Choice>,
     stuck: Option<Stuck<M::State>>,
 }
@@ -106,7 +104,7 @@ impl<'a, M: Model> Search<'a, M> {
         let answered: Vec<_> = sorted
             .iter()
             .filter_map(|(index, Operation { call, answer, action, .. })| {
-                // If the client's clock went back, the answer would come before the call.
+                // Clamp the response time in case the client's clock went backward.
                 let answer = (*answer)?.max(*call);
                 Some(Answered { call: *call, answer, action, index: *index })
             })
@@ -134,7 +132,7 @@ impl<'a, M: Model> Search<'a, M> {
         self.visited.len()
     }
 
-    /// Continues the search for so many steps. Returns `None` if it has not ended by then.
+    /// Runs the search for up to `steps` steps. Returns `None` if it is still incomplete.
     pub(super) fn advance(&mut self, steps: usize, configurations_max: usize) -> Option<End<M::State>> {
         for _ in 0..steps {
             if self.answered_left.first().is_none() {
@@ -156,7 +154,7 @@ impl<'a, M: Model> Search<'a, M> {
         None
     }
 
-    /// Adds the first candidate after `tried` to the order that leads to a new configuration.
+    /// Linearizes the first candidate after `tried` that leads to an unvisited configuration.
     fn place_next(&mut self, tried: Option<Choice>) -> bool {
         let deadline = self.first_answer();
         let (mut answered, mut pending) = match tried {
@@ -179,8 +177,8 @@ impl<'a, M: Model> Search<'a, M> {
         false
     }
 
-    /// Returns the time of the first answer among the operations that are not in the order. Operations that
-    /// were called after it take effect later.
+    /// Returns the earliest response time among the remaining operations. An operation invoked after that
+    /// time cannot be linearized next.
     fn first_answer(&self) -> Duration {
         let mut deadline = Duration::MAX;
         for index in self.answered_left.iter() {
@@ -193,14 +191,13 @@ impl<'a, M: Model> Search<'a, M> {
         deadline
     }
 
-    /// Returns the answered operations that may take effect next.
+    /// Returns the completed operations that may be linearized next.
     fn candidates(&self) -> impl Iterator<Item = usize> + '_ {
         let deadline = self.first_answer();
         self.answered_left.iter().take_while(move |index| self.answered[*index].call <= deadline)
     }
 
-    /// Adds an operation to the order. Returns false if this is impossible, or leads to a visited
-    /// configuration.
+    /// Linearizes an operation. Returns `false` if it is invalid here or leads to a visited configuration.
     fn place(&mut self, choice: Choice) -> bool {
         let Some(after) = self.state_after(choice) else { return false };
         let before = std::mem::replace(&mut self.state, after);
@@ -232,13 +229,13 @@ impl<'a, M: Model> Search<'a, M> {
         twin.is_some_and(|twin| self.pending_placed[twin / 32] & (1 << (twin % 32)) == 0)
     }
 
-    /// Returns whether the last operation in the order is a pending one whose effect is not visible yet.
+    /// Returns whether the last linearized operation is a pending one whose effect has not been observed yet.
     fn is_after_pending(&self) -> bool {
         let last = self.path.last();
         last.is_some_and(|step| matches!(step.choice, Choice::Pending(_)) && step.reads == self.reads.len())
     }
 
-    /// Applies rule 1: adds every read to the order whose result matches the current state.
+    /// Applies rule 1: linearizes every candidate read whose result matches the current state.
     fn place_reads(&mut self) {
         while let Some(read) = self.fitting_read() {
             self.answered_left.take_out(read);
@@ -253,7 +250,7 @@ impl<'a, M: Model> Search<'a, M> {
         })
     }
 
-    /// Removes the last operation from the order, and the reads after it.
+    /// Undoes the last linearized operation and the reads that follow it.
     fn undo(&mut self) -> Option<Choice> {
         let step = self.path.pop()?;
         for read in self.reads.drain(step.reads..).rev() {
@@ -275,25 +272,25 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Returns 128 bits that identify the current configuration, so that a long search needs little memory. A
-    /// collision is less likely than a memory error.
+    /// Returns a 128-bit hash of the current configuration. Storing only hashes keeps memory usage low, and a
+    /// collision is less likely than a hardware memory error.
     fn fingerprint(&self) -> u128 {
         let mut halves = [DefaultHasher::new(), DefaultHasher::new()];
         for (half, number) in halves.iter_mut().zip(0_u8..) {
             (number, &self.state, &self.pending_placed).hash(half);
-            // The candidates determine which answered operations are in the order: all others that were
-            // called before the first answer. There are never more candidates than operations that overlap.
+            // Hashing the candidates is enough: every other completed operation invoked before the earliest
+            // remaining response is already linearized. The number of candidates is bounded by the number of
+            // overlapping operations.
             self.candidates().for_each(|index| index.hash(half));
         }
         let [high, low] = halves.map(|half| u128::from(half.finish()));
         high << 64 | low
     }
 
-    /// Remembers the current configuration, from which there is no way on, if no other has explained as many
-    /// answers.
+    /// Records the current dead end if it explains more responses than any previous one.
     ///
-    /// If the last operation is a pending one without a visible effect, it is left out, because the
-    /// configuration before it explains the same answers.
+    /// A configuration that ends with an unobserved pending operation is skipped, because its predecessor
+    /// explains the same responses.
     fn note_stuck(&mut self) {
         let answered = self.first_answer();
         if self.is_after_pending() || self.stuck.as_ref().is_some_and(|stuck| stuck.answered >= answered) {
@@ -304,7 +301,8 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// Returns the pending operations with their twins. Pending reads have no result, and are left out.
+/// Returns the pending operations, each linked to the previous one with the same action. Pending reads are
+/// omitted because they have no result.
 fn pending<'a, M: Model>(
     sorted: impl Iterator<Item = &'a Operation<M::Action>>,
 ) -> Vec<Pending<'a, M::Action>>

@@ -1,4 +1,4 @@
-//! The result of a check, and its description.
+//! Check results and their formatting.
 
 use std::{
     error::Error,
@@ -18,34 +18,34 @@ pub enum Verdict<M: Model> {
     Unknown,
 }
 
-/// Why a history is not linearizable: the first answer that cannot be explained.
+/// A linearizability violation: the first response that no linearization explains.
 ///
-/// `Display` and `Debug` both show this answer, and list the latest operations before it.
+/// `Display` and `Debug` both show the response and the operations leading up to it.
 pub struct NotLinearizable<M: Model> {
-    /// The history up to that answer, ordered by the calls. At every earlier time it was linearizable.
-    /// Operations that were not answered by then are pending. Pending reads are left out.
+    /// The history up to the offending response, sorted by invocation time. The history was linearizable at
+    /// every earlier time. Operations still in flight are pending, and pending reads are omitted.
     pub operations: Vec<Operation<M::Action>>,
-    /// The operation with that answer.
+    /// The operation that returned the offending response.
     pub unexplained: Operation<M::Action>,
-    /// The state of the object when the operation should take effect, in one of the orders that explain all
-    /// earlier answers. Other orders may lead to other states, but the answer is wrong in all of them.
+    /// The object's state when the operation should take effect, in one linearization of all earlier
+    /// responses. Other linearizations may produce other states, but the response is invalid in all of them.
     pub state: M::State,
 }
 
-/// The maximum number of operations in the description.
+/// The maximum number of operations listed in the error message.
 const LISTED: usize = 12;
 
 impl<M: Model> Display for NotLinearizable<M> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Self { operations, unexplained, state } = self;
-        writeln!(f, "not linearizable: no order of the operations explains this answer:")?;
+        writeln!(f, "not linearizable: no order of operations explains this response:")?;
         show(f, unexplained)?;
-        writeln!(f, "\nIn an order that explains all earlier ones, the state is then {state:?}.")?;
+        writeln!(f, "\nAfter one linearization of all earlier responses, the state is {state:?}.")?;
         let left_out = operations.len().saturating_sub(LISTED);
         if left_out == 0 {
-            write!(f, "All operations up to that answer:")?;
+            write!(f, "All operations up to that response:")?;
         } else {
-            write!(f, "The latest operations up to that answer ({left_out} earlier ones are left out):")?;
+            write!(f, "Last operations up to that response ({left_out} earlier ones omitted):")?;
         }
         for operation in &operations[left_out..] {
             writeln!(f)?;

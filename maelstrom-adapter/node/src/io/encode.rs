@@ -1,4 +1,4 @@
-//! Writes messages as lines.
+//! Encodes messages as JSON lines.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::error::{Error, ErrorCode};
 
-/// Returns the beginning of a line, up to its body.
+/// Encodes the start of a message, up to its body.
 pub(crate) fn route(from: &str, to: &str) -> Vec<u8> {
     let mut route = b"{\"src\":".to_vec();
     append_string(&mut route, from);
@@ -25,13 +25,13 @@ fn append_string(out: &mut Vec<u8>, text: &str) {
 /// The fields that the library adds to a body.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Reserved<'a> {
-    /// The `type`, unless the body has one.
+    /// The `type` to add if the body has none.
     pub(crate) kind: Option<&'a str>,
-    /// `msg_id` or `in_reply_to`. It replaces the one that the body has.
+    /// The `msg_id` or `in_reply_to` field. Overrides the same field in the body.
     pub(crate) number: Option<(&'static str, i64)>,
 }
 
-/// Appends an object with the given fields, after the reserved ones. `()` has no fields.
+/// Appends a JSON object with the reserved fields followed by `fields`. `()` is treated as an empty object.
 pub(crate) fn append_body<T: Serialize + ?Sized>(
     out: &mut Vec<u8>,
     fields: &T,
@@ -80,14 +80,13 @@ pub(crate) fn append_body<T: Serialize + ?Sized>(
     Ok(())
 }
 
-/// The error for a value that cannot be the body of a message, because it is not an object or cannot be
-/// written as JSON.
+/// The error returned if a message body does not serialize to a JSON object.
 #[derive(Debug)]
 pub(crate) struct NotAnObject;
 
 impl From<NotAnObject> for Error {
     fn from(_: NotAnObject) -> Self {
-        let text = "a body must be an object that JSON can express, such as json!({ \"value\": 1 }), or () without fields";
+        let text = "message body must be () or serialize to a JSON object, such as json!({ \"value\": 1 })";
         Self::new(ErrorCode::Crash, text)
     }
 }
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn type_and_number_are_filled_in() {
+    fn type_and_in_reply_to_are_added() {
         assert_eq!(
             reply(&json!({ "value": [1] })).unwrap(),
             r#"{"type":"read_ok","in_reply_to":-7,"value":[1]}"#

@@ -1,17 +1,17 @@
-//! Splits a stream of bytes into lines of limited length.
+//! Splits a byte stream into lines of bounded length.
 
 use std::io::{self, Read};
 
-/// How many bytes are read at once. A pipe on Linux holds 64 KiB.
+/// The read buffer size. For comparison, a Linux pipe holds 64 KiB.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Splits a stream into lines.
 ///
-/// A line that is longer than the limit is skipped and counted, without using more memory than the limit.
+/// Lines that exceed the length limit are counted and skipped without being buffered in full.
 pub(crate) struct LineReader<R> {
     source: R,
-    /// `buffer[..filled]` contains input that was read. It begins with a line, or with the rest of a line
-    /// that is being skipped.
+    /// `buffer[..filled]` holds unprocessed input. It starts at a line boundary, unless a line is being
+    /// skipped.
     buffer: Vec<u8>,
     filled: usize,
     line_bytes_max: usize,
@@ -25,13 +25,13 @@ impl<R: Read> LineReader<R> {
         Self { source, buffer, filled: 0, line_bytes_max, is_skipping: false, skipped: 0 }
     }
 
-    /// Waits for more input, and calls `on_line` for every complete line, without its line end. Returns false
-    /// at the end of the stream.
+    /// Blocks until more input arrives, and calls `on_line` for every complete line, without the newline.
+    /// Returns `false` at EOF.
     ///
-    /// If there is input after the last line end, it counts as a line.
+    /// Trailing input without a newline counts as a line.
     ///
     /// # Errors
-    /// Returns the error of the stream, except for interruptions.
+    /// Returns any read error other than `Interrupted`.
     pub(crate) fn read_lines(&mut self, mut on_line: impl FnMut(&[u8])) -> io::Result<bool> {
         let count = loop {
             match self.source.read(&mut self.buffer[self.filled..]) {
@@ -53,19 +53,21 @@ impl<R: Read> LineReader<R> {
         Ok(true)
     }
 
-    /// Returns how many lines were too long so far.
+    /// Returns the number of oversized lines skipped so far.
     pub(crate) fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// Calls `on_line` for the complete lines. There is no line end before `searched`. Returns where the
-    /// incomplete line begins.
+    /// Calls `on_line` for each complete line, and returns the offset of the remaining partial line. The
+    /// first `searched` bytes must not contain a newline.
     fn split(&mut self, searched: usize, mut on_line: impl FnMut(&[u8])) -> usize {
         let mut start = 0;
         let mut from = searched;
         while let Some(offset) = position_of_newline(&self.buffer[from..self.filled]) {
             let end = from + offset;
-            if !std::mem::take(&mut self.is_skipping) {
+            if self.is_skipping {
+                self.is_skipping = false;
+            } else {
                 on_line(&self.buffer[start..end]);
             }
             start = end + 1;
@@ -86,7 +88,7 @@ impl<R: Read> LineReader<R> {
             self.filled = 0;
         }
         if self.filled == 0 && self.buffer.len() > CHUNK_BYTES {
-            // The memory was only needed for a long line.
+            // Release the extra memory allocated for a long line.
             self.buffer = vec![0; CHUNK_BYTES];
         } else if self.buffer.len() - self.filled < CHUNK_BYTES / 4 {
             self.buffer.resize(self.buffer.len() * 2, 0);
@@ -94,9 +96,8 @@ impl<R: Read> LineReader<R> {
     }
 }
 
-/// Returns the position of the first line end.
 fn position_of_newline(bytes: &[u8]) -> Option<usize> {
-    // The search works in blocks, so that the compiler can use vector instructions.
+    // Search in blocks so that the compiler can vectorize the loop.
     const BLOCK: usize = 64;
     let is_newline = |byte: &u8| *byte == b'\n';
     let blocks = bytes.chunks(BLOCK).enumerate();
@@ -111,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// A stream that returns its bytes in pieces of the given lengths, repeatedly.
+    /// A reader that returns its bytes in chunks, cycling through the given lengths.
     struct Pieces {
         bytes: Vec<u8>,
         position: usize,
@@ -153,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn input_without_a_last_line_end_is_a_line() {
+    fn last_line_needs_no_newline() {
         assert_eq!(lines_of(b"a\nb", &[1], 10).0, [b"a", b"b"]);
     }
 
     #[test]
-    fn a_line_over_the_bound_is_skipped_and_the_next_one_is_read() {
+    fn oversized_line_is_skipped() {
         let mut bytes = b"before\n".to_vec();
         bytes.extend(std::iter::repeat_n(b'x', 3 * CHUNK_BYTES));
         bytes.extend(b"\nafter\n");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_within_the_bound_is_read_and_its_memory_given_back() {
+    fn buffer_shrinks_after_long_line() {
         let long = vec![b'x'; 10 * CHUNK_BYTES];
         let bytes = [&long[..], b"\n"].concat();
         let source = Pieces { bytes, position: 0, lengths: vec![usize::MAX], turn: 0 };

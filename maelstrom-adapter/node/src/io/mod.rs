@@ -1,4 +1,4 @@
-//! The lines on stdin and stdout, in which Maelstrom's messages travel, and the notices on stderr.
+//! Line-based I/O: Maelstrom messages on stdin and stdout, and log messages on stderr.
 
 pub(crate) mod encode;
 pub(crate) mod lines;

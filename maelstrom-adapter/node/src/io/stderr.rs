@@ -1,4 +1,4 @@
-//! Writes the library's notices to stderr on a separate thread, so that a node goes on if nobody reads them.
+//! Writes the library's log messages on a separate thread, so that a blocked stderr does not stall the node.
 
 use std::io::{self, Write as _};
 use std::sync::OnceLock;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::raw::spawn;
 
-/// If this many notices are waiting, further ones are dropped.
+/// The maximum number of queued log messages. Further messages are dropped.
 const NOTICES_MAX: usize = 1_024;
 
 /// How long [`flush`] waits.
@@ -19,15 +19,15 @@ static DROPPED: AtomicU64 = AtomicU64::new(0);
 
 enum Job {
     Write(String),
-    /// The sender is dropped when everything before it is written.
+    /// Drops the sender once all earlier lines are written.
     Flush(Sender<()>),
 }
 
-/// Writes a line to stderr. Does not wait.
+/// Queues a line for stderr without blocking.
 pub(crate) fn notice(text: &str) {
     let queue = QUEUE.get_or_init(|| {
         let (queue, jobs) = mpsc::sync_channel(NOTICES_MAX);
-        // Without a thread, all notices are dropped.
+        // If the thread cannot be spawned, all log messages are dropped.
         let _ = spawn("stderr", move || write_all(&jobs));
         queue
     });
@@ -36,17 +36,17 @@ pub(crate) fn notice(text: &str) {
     }
 }
 
-/// Waits a moment until all notices are written.
+/// Waits up to [`FLUSH_TIMEOUT`] for all queued lines to be written.
 pub(crate) fn flush() {
     let (sender, written) = mpsc::channel();
     if QUEUE.get().is_some_and(|queue| queue.try_send(Job::Flush(sender)).is_ok()) {
-        // It does not matter whether this ends with the timeout.
+        // Flushing is best effort, so ignore a timeout.
         let _ = written.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
 fn write_all(jobs: &Receiver<Job>) {
-    // There is no other place to report an error.
+    // Ignore write errors: there is nowhere else to report them.
     let write = |line: &str| drop(io::stderr().write_all(line.as_bytes()));
     for job in jobs {
         match job {
@@ -55,7 +55,7 @@ fn write_all(jobs: &Receiver<Job>) {
         }
         let dropped = DROPPED.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            write(&format!("maelstrom: dropped {dropped} lines, because stderr was not read\n"));
+            write(&format!("maelstrom: dropped {dropped} log lines because stderr was blocked\n"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The queue for stdout. Many threads append lines, and one thread writes everything that has accumulated.
+//! The stdout queue. Any thread can append lines, and one thread writes them in batches.
 
 use std::{
     fmt,
@@ -8,11 +8,11 @@ use std::{
 
 use crate::sync::{lock, wait};
 
-/// If more than this waits to be written, messages that may be lost are dropped. Answers to clients are never
-/// dropped. There are no more of them than unanswered requests.
+/// The queue size above which best-effort messages are dropped. Client responses are never dropped, but are
+/// bounded by the number of outstanding requests.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// If a buffer is larger than this after it was written, its memory is freed.
+/// The maximum buffer capacity retained after a write.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// The queue of lines to be written. Clones share the same queue.
@@ -25,7 +25,7 @@ pub struct Outbox {
 struct Shared {
     lines: Mutex<Lines>,
     /// Signals that there is something to write, or that the queue was closed.
-    news: Condvar,
+    wakeup: Condvar,
 }
 
 #[derive(Default)]
@@ -41,13 +41,12 @@ impl fmt::Debug for Outbox {
 }
 
 impl Outbox {
-    /// Sends messages that you have written yourself: lines of JSON, each with its line end.
+    /// Queues pre-encoded messages, which must be newline-terminated JSON.
     pub fn push(&self, lines: &[u8]) {
         self.push_below(usize::MAX, lines);
     }
 
-    /// Does the same as [`push`](Self::push), for messages that may be lost. If the queue is full, it drops
-    /// them and returns false.
+    /// Like [`push`](Self::push), but drops the messages and returns `false` if the queue is full.
     pub fn push_unless_full(&self, lines: &[u8]) -> bool {
         self.push_below(WAITING_BYTES_MAX, lines)
     }
@@ -57,25 +56,25 @@ impl Outbox {
         if waiting.waiting.len() > bound {
             return false;
         }
-        let is_news = waiting.waiting.is_empty() && !lines.is_empty();
+        let needs_wakeup = waiting.waiting.is_empty() && !lines.is_empty();
         waiting.waiting.extend_from_slice(lines);
         drop(waiting);
-        if is_news {
-            self.shared.news.notify_one();
+        if needs_wakeup {
+            self.shared.wakeup.notify_one();
         }
         true
     }
 
-    /// Closes the queue. Everything in it is still written.
+    /// Closes the queue. Lines that are already queued are still written.
     pub(crate) fn close(&self) {
         lock(&self.shared.lines).is_closed = true;
-        self.shared.news.notify_one();
+        self.shared.wakeup.notify_one();
     }
 
-    /// Writes lines to `out` until the queue is closed and empty. Each write contains everything that waits.
+    /// Writes lines to `out` until the queue is closed and empty. Each write drains the whole queue.
     ///
     /// # Errors
-    /// Returns the error of `out`.
+    /// Fails if writing to `out` fails.
     pub(crate) fn write_all_to(&self, mut out: impl Write) -> io::Result<()> {
         let mut batch = Vec::new();
         loop {
@@ -84,7 +83,7 @@ impl Outbox {
                 if lines.is_closed {
                     return Ok(());
                 }
-                lines = wait(&self.shared.news, lines);
+                lines = wait(&self.shared.wakeup, lines);
             }
             std::mem::swap(&mut lines.waiting, &mut batch);
             drop(lines);
@@ -100,7 +99,7 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Counts the calls, and keeps what was written.
+    /// A writer that records each `write` call.
     #[derive(Default)]
     struct Calls(Vec<Vec<u8>>);
 

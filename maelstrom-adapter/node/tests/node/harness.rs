@@ -1,4 +1,4 @@
-//! A node with two pipes, and the messages on them.
+//! A test harness that talks to a node over a pair of pipes.
 
 use std::io::{BufRead, BufReader, PipeWriter, Write, pipe};
 use std::sync::mpsc::{self, Receiver};
@@ -21,7 +21,7 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
-    /// Starts the node `n1` of three, and waits until it has answered `init`.
+    /// Starts node `n1` of a three-node cluster, and waits for its response to `init`.
     pub(crate) fn start<Q, A, F>(handler: F) -> Self
     where
         Q: DeserializeOwned + 'static,
@@ -55,12 +55,12 @@ impl Conversation {
         writeln!(self.input.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Sends `body` to the node, with the sender `src`.
+    /// Sends `body` from `src` to the node.
     pub(crate) fn send(&mut self, src: &str, body: &Value) {
         self.write(&json!({"src": src, "dest": "n1", "body": body}).to_string());
     }
 
-    /// Sends a request of the client `c1`, and returns its number.
+    /// Sends a request as client `c1`, and returns its message ID.
     pub(crate) fn ask(&mut self, mut body: Value) -> i64 {
         self.last_id += 1;
         body["msg_id"] = json!(self.last_id);
@@ -68,19 +68,20 @@ impl Conversation {
         self.last_id
     }
 
-    /// Returns the next message of the node.
+    /// Returns the next message from the node.
     pub(crate) fn line(&self) -> Value {
-        self.lines.recv_timeout(TIMEOUT).expect("the node says nothing more")
+        self.lines.recv_timeout(TIMEOUT).expect("expected another message from the node")
     }
 
-    /// Sends a request as the client `c1`, and returns the answer without its number. It must be the next
-    /// message.
+    /// Sends a request as client `c1`, and returns the response without `in_reply_to`. The response must be
+    /// the node's next message.
     pub(crate) fn call(&mut self, body: Value) -> Value {
         let id = self.ask(body);
         self.answer_to(id)
     }
 
-    /// Returns the next message of the node without its number. It must be the answer to this request.
+    /// Asserts that the next message is the response to request `id`, and returns its body without
+    /// `in_reply_to`.
     pub(crate) fn answer_to(&self, id: i64) -> Value {
         let mut line = self.line();
         assert_eq!((&line["src"], &line["dest"]), (&json!("n1"), &json!("c1")), "{line}");
@@ -90,7 +91,7 @@ impl Conversation {
         body
     }
 
-    /// Ends the node's input. Returns the remaining messages of the node, and its result.
+    /// Closes the node's input, and returns its remaining messages and its result.
     pub(crate) fn end(mut self) -> (Vec<Value>, Result) {
         self.input = None;
         let rest = self.lines.iter().collect();
@@ -98,7 +99,7 @@ impl Conversation {
     }
 }
 
-/// Returns the code of an error. The error must have a text, and no other fields.
+/// Returns an error response's code. Asserts that it has a non-empty `text` and no extra fields.
 pub(crate) fn code(answer: &Value) -> i64 {
     assert_eq!(answer["type"], "error", "{answer}");
     assert!(answer["text"].as_str().is_some_and(|text| !text.is_empty()), "{answer}");

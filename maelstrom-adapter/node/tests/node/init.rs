@@ -22,7 +22,7 @@ fn messages_that_come_before_init_are_handled_after_it() {
     });
     let early = node.ask(json!({"type": "who"}));
     let init = node.ask(json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n0"]}));
-    // A handler that accepts any JSON has also handled `init`.
+    // A handler that accepts any JSON also receives `init`.
     assert_eq!(node.answer_to(init)["type"], "init_ok");
     let answer = json!({"type": "who_ok", "me": "n1", "you": "c1", "all": ["n1", "n0"], "was": "who"});
     assert_eq!(node.answer_to(early), answer);
@@ -37,7 +37,7 @@ fn requests_are_rejected_if_input_ends_before_init() {
 }
 
 #[test]
-fn a_variant_for_init_is_handled_before_everything_else() {
+fn init_variant_is_handled_first() {
     let is_ready = AtomicBool::new(false);
     let mut node = Conversation::uninitialized(move |_, request| match request {
         Request::Init {} => {
@@ -54,7 +54,7 @@ fn a_variant_for_init_is_handled_before_everything_else() {
 }
 
 #[test]
-fn an_error_of_the_handler_for_init_is_the_answer() {
+fn init_handler_error_is_sent_as_response() {
     let mut node = Conversation::uninitialized(|_, request| match request {
         Request::Init {} => Err(Error::new(ErrorCode::Crash, "the disk is full")),
         Request::Who => Ok(()),
@@ -69,7 +69,7 @@ fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
     let mistakes = [
         (json!({"type": "init"}), "node_id"),
         (json!({"type": "init", "node_id": "n1"}), "node_ids"),
-        (json!({"type": "init", "node_id": "n1", "node_ids": []}), "not among"),
+        (json!({"type": "init", "node_id": "n1", "node_ids": []}), "missing from"),
         (json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2", "n2"]}), "twice"),
         (json!({"type": "init", "node_id": "n1", "node_ids": ["n1", ""]}), "empty name"),
         (json!({"type": "init", "node_id": 1, "node_ids": ["n1"]}), "string"),
@@ -81,6 +81,6 @@ fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
     }
     let init = json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]});
     assert_eq!(node.call(init.clone()), json!({"type": "init_ok"}));
-    assert_eq!(node.call(init), json!({"type": "init_ok"}), "a second copy of the same");
+    assert_eq!(node.call(init), json!({"type": "init_ok"}), "a duplicate init is accepted");
     assert_eq!(code(&node.call(json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2"]}))), 12);
 }

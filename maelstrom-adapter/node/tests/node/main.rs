@@ -1,11 +1,11 @@
-//! Tests whole nodes with lines of input and output, as Maelstrom does. The tests play the clients, the other
-//! nodes, and the services.
+//! End-to-end tests that drive a node through its input and output, as Maelstrom does. The tests act as the
+//! clients, peers and services.
 
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
-    reason = "a test should fail at once if an assumption is wrong"
+    reason = "a test should fail immediately if an assumption is wrong"
 )]
 
 mod harness;

@@ -1,4 +1,4 @@
-//! Tests requests and their answers.
+//! Tests requests and responses.
 
 use std::sync::Barrier;
 
@@ -29,7 +29,7 @@ fn answer(node: &Node, request: Request) -> Result<Value> {
 }
 
 #[test]
-fn an_answer_has_the_fields_of_the_handler_and_the_type_of_the_request() {
+fn response_has_handler_fields_and_request_type() {
     let mut node = Conversation::start(answer);
     let echo = json!({"a": [1, null, "ß → 😀"], "b": 0.1});
     assert_eq!(node.call(json!({"type": "echo", "echo": echo})), json!({"type": "echo_ok", "echo": echo}));
@@ -40,13 +40,13 @@ fn an_answer_has_the_fields_of_the_handler_and_the_type_of_the_request() {
 }
 
 #[test]
-fn a_handler_without_fields_returns_nothing() {
+fn unit_result_yields_empty_response() {
     let mut node = Conversation::start(|_, _: Request| Ok(()));
     assert_eq!(node.call(json!({"type": "echo", "echo": 1})), json!({"type": "echo_ok"}));
 }
 
 #[test]
-fn errors_have_the_numbers_of_the_protocol() {
+fn errors_use_protocol_codes() {
     let mut node = Conversation::start(answer);
     assert_eq!(code(&node.call(json!({"type": "fail", "code": 1234}))), 1234);
     assert_eq!(code(&node.call(json!({"type": "subtract", "delta": 2}))), 10);
@@ -56,8 +56,8 @@ fn errors_have_the_numbers_of_the_protocol() {
         assert_eq!(code(&node.call(malformed.clone())), 12, "{malformed}");
     }
     assert_eq!(code(&node.call(json!({"type": "panic"}))), 13);
-    assert_eq!(code(&node.call(json!({"type": "list"}))), 13, "an answer that is no object");
-    assert_eq!(node.call(json!({"type": "echo", "echo": 1}))["echo"], 1, "it lives on");
+    assert_eq!(code(&node.call(json!({"type": "list"}))), 13, "the response is not an object");
+    assert_eq!(node.call(json!({"type": "echo", "echo": 1}))["echo"], 1, "the node keeps serving");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn malformed_lines_are_dropped() {
         r#"{"src":"c1","dest":"n1","body":[]}"#,
         r#"{"src":"c1","dest":"n2","body":{"type":"echo","echo":1,"msg_id":1}}"#,
         r#"{"src":"n2","dest":"n1","body":{"type":"echo_ok","echo":1,"in_reply_to":99}}"#,
-        // The senders of these do not wait for answers.
+        // These messages have no `msg_id`, so they get no response.
         r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":1}}"#,
         r#"{"src":"n2","dest":"n1","body":{"type":"unheard_of"}}"#,
     ];
@@ -110,7 +110,7 @@ fn blocked_handlers_do_not_delay_other_requests() {
 }
 
 #[test]
-fn at_the_end_of_input_every_answer_is_given() {
+fn pending_requests_complete_at_eof() {
     let mut node = Conversation::start(answer);
     let asked: Vec<i64> = (0..500).map(|number| node.ask(json!({"type": "echo", "echo": number}))).collect();
     let (rest, result) = node.end();

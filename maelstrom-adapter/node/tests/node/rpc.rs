@@ -38,7 +38,7 @@ fn answer(node: &Node, request: Request) -> Result<Value> {
 }
 
 #[test]
-fn a_message_to_another_node_has_no_number_and_wants_no_answer() {
+fn one_way_message_has_no_msg_id() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "send"}));
     assert_eq!(node.line(), json!({"src": "n1", "dest": "n2", "body": {"type": "tick", "number": 1}}));
@@ -46,7 +46,7 @@ fn a_message_to_another_node_has_no_number_and_wants_no_answer() {
 }
 
 #[test]
-fn an_answer_of_another_node_reaches_the_handler_that_waits() {
+fn response_reaches_waiting_handler() {
     let mut node = Conversation::start(answer);
     let (first, second) = (node.ask(json!({"type": "call"})), node.ask(json!({"type": "call"})));
     let (one, other) = (node.line(), node.line());
@@ -59,22 +59,22 @@ fn an_answer_of_another_node_reaches_the_handler_that_waits() {
     let error = json!({"type": "error", "in_reply_to": number(&one), "code": 22, "text": "no"});
     node.send("n2", &error);
     let rejected = if answer["in_reply_to"] == first { second } else { first };
-    assert_eq!(code(&node.answer_to(rejected)), 22, "the error of a call passes on");
+    assert_eq!(code(&node.answer_to(rejected)), 22, "the call's error is propagated");
 }
 
 #[test]
-fn a_call_that_is_not_answered_ends_with_a_timeout() {
+fn call_times_out_without_response() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "hurry"}));
     let call = node.line();
     let answer = node.answer_to(id);
     assert_eq!(code(&answer), 0);
-    assert!(answer["text"].as_str().unwrap().contains("n2 has not answered"), "{answer}");
+    assert!(answer["text"].as_str().unwrap().contains("n2 did not respond"), "{answer}");
     node.send("n2", &json!({"type": "square_ok", "in_reply_to": call["body"]["msg_id"]}));
     assert_eq!(
         node.call(json!({"type": "neighbours"}))["type"],
         "neighbours_ok",
-        "a late answer does no harm"
+        "a late response is ignored"
     );
 }
 
@@ -88,13 +88,13 @@ fn pending_calls_fail_at_the_end_of_input() {
 }
 
 #[test]
-fn a_delivery_is_sent_again_until_it_is_answered() {
+fn deliver_retransmits_until_acknowledged() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "deliver"}));
     let first = node.line();
     assert_eq!(node.answer_to(id), json!({"type": "deliver_ok"}));
     let again = node.line();
-    assert_eq!(again, first, "the same number: it can be told that it is the same message");
+    assert_eq!(again, first, "a retransmission keeps its msg_id, so that it can be deduplicated");
     let msg_id = &first["body"]["msg_id"];
     let not_yet =
         json!({"type": "error", "in_reply_to": msg_id, "code": ErrorCode::TemporarilyUnavailable.number()});
@@ -103,7 +103,7 @@ fn a_delivery_is_sent_again_until_it_is_answered() {
 }
 
 #[test]
-fn neighbours_are_those_of_the_topology_and_else_all() {
+fn neighbors_default_to_all_until_topology_arrives() {
     let mut node = Conversation::start(answer);
     assert_eq!(node.call(json!({"type": "neighbours"}))["neighbours"], json!(["n2", "n3"]));
     let topology = json!({"n1": ["n3"], "n2": [], "n3": ["n1"]});
@@ -112,7 +112,7 @@ fn neighbours_are_those_of_the_topology_and_else_all() {
 }
 
 #[test]
-fn a_broadcast_reaches_all_neighbours_but_the_sender() {
+fn broadcast_skips_sender() {
     let mut node = Conversation::start(answer);
     node.send("n3", &json!({"type": "broadcast"}));
     assert_eq!(node.line()["dest"], "n2");
@@ -122,14 +122,14 @@ fn a_broadcast_reaches_all_neighbours_but_the_sender() {
 }
 
 #[test]
-fn a_timer_is_a_message_of_the_node_to_itself() {
+fn timer_sends_message_to_self() {
     let mut node = Conversation::start(answer);
     node.send("c1", &json!({"type": "remind"}));
     assert_eq!(node.line()["body"], json!({"number": 4, "from": "n1"}));
 }
 
 #[test]
-fn a_repeated_timer_waits_for_the_handler() {
+fn periodic_timer_waits_for_handler() {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "type", rename_all = "snake_case")]
     enum Timer {

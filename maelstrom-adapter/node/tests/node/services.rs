@@ -1,4 +1,4 @@
-//! Tests Maelstrom's services, which are played by the tests.
+//! Tests the service clients against mock services.
 
 use maelstrom::{Node, Result};
 use serde::Deserialize;
@@ -34,7 +34,7 @@ fn answer(node: &Node, request: Request) -> Result<Value> {
     Ok(json!({}))
 }
 
-/// Expects the node to send `request` to a service, and answers with `answer`.
+/// Expects the node to send `request` to a service, and responds with `answer`.
 fn serve(node: &mut Conversation, service: &str, request: &Value, answer: &Value) {
     let mut line = node.line();
     let msg_id = line["body"].as_object_mut().unwrap().remove("msg_id").unwrap();

@@ -1,4 +1,4 @@
-//! Tests the real `lin-kv` program, in the same way as Maelstrom runs it.
+//! Tests the real `lin-kv` binary by running it the way Maelstrom does.
 
 mod network;
 mod one_node;

@@ -1,4 +1,4 @@
-//! Several nodes, the network between them, and a client.
+//! A multi-node test harness with a simulated network and one client.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,24 +8,24 @@ use serde_json::{Value, json};
 
 use super::process::{Process, TIMEOUT};
 
-/// What the network does with a message between nodes.
+/// The network's action on a peer message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Deliver,
     Drop,
-    /// Deliver it, and deliver it again when the test calls [`deliver_kept`](Cluster::deliver_kept).
+    /// Deliver the message now, and again when the test calls [`deliver_kept`](Cluster::deliver_kept).
     DeliverAndKeep,
 }
 
-/// The nodes `n1`, `n2`, … and the network between them. The network works while the test waits for a reply.
+/// Nodes `n1`, `n2`, … and the network between them. Messages are delivered while the test waits for a reply.
 pub(crate) struct Cluster {
     names: Vec<String>,
-    /// The arguments of all nodes.
+    /// The command-line arguments for every node.
     arguments: Vec<String>,
     nodes: BTreeMap<String, Process>,
     sender: Sender<Value>,
     lines: Receiver<Value>,
-    /// Replies that the test has not asked for yet, by `in_reply_to`.
+    /// Replies that the test has not consumed yet, keyed by `in_reply_to`.
     replies: BTreeMap<i64, Value>,
     pub(crate) kept: Vec<Value>,
     last_id: i64,
@@ -35,12 +35,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts nodes with a network that delivers everything, and waits until there is a leader.
+    /// Starts nodes on a reliable network, and waits for a leader.
     pub(crate) fn start(count: usize) -> Self {
         Self::start_with(count, &[])
     }
 
-    /// Does the same, and starts all nodes with these arguments.
+    /// Like [`start`](Self::start), but passes `arguments` to every node.
     pub(crate) fn start_with(count: usize, arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         let (sender, lines) = crossbeam_channel::unbounded();
@@ -52,7 +52,7 @@ impl Cluster {
             Self { names, arguments, nodes, sender, lines, replies, kept, last_id: 0, fate, delivered };
         cluster.start_processes();
         for name in cluster.names.clone() {
-            cluster.insist(&name, &json!({"type": "write", "key": "ready", "value": 1}));
+            cluster.call_with_retry(&name, &json!({"type": "write", "key": "ready", "value": 1}));
         }
         cluster
     }
@@ -70,16 +70,15 @@ impl Cluster {
         }
     }
 
-    /// Kills all nodes, and starts them again with the same directories. All messages on the network are
-    /// lost.
-    pub(crate) fn kill_all_and_start_again(&mut self) {
+    /// Kills all nodes and restarts them on the same directories. In-flight messages are lost.
+    pub(crate) fn restart_all(&mut self) {
         self.nodes.clear();
         let (sender, lines) = crossbeam_channel::unbounded();
         (self.sender, self.lines) = (sender, lines);
         self.start_processes();
     }
 
-    /// Sends a body to a node, and returns the number of the request.
+    /// Sends a request to a node, and returns its message ID.
     pub(crate) fn ask(&mut self, node: &str, body: &Value) -> i64 {
         self.last_id += 1;
         let mut body = body.clone();
@@ -89,7 +88,7 @@ impl Cluster {
         self.last_id
     }
 
-    /// Runs the network until that reply has arrived, and returns its body.
+    /// Runs the network until the reply to request `id` arrives, and returns its body.
     pub(crate) fn reply(&mut self, id: i64) -> Value {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -97,22 +96,21 @@ impl Cluster {
                 return reply;
             }
             // Heartbeats keep arriving even if the reply never does.
-            assert!(Instant::now() < deadline, "request {id} was not answered in {TIMEOUT:?}");
+            assert!(Instant::now() < deadline, "no response to request {id} within {TIMEOUT:?}");
             let line = self.lines.recv_timeout(TIMEOUT).unwrap();
             self.route(line);
         }
     }
 
-    /// Sends a request and waits for the answer.
+    /// Sends a request and waits for the response.
     pub(crate) fn call(&mut self, node: &str, body: &Value) -> Value {
         let id = self.ask(node, body);
         self.reply(id)
     }
 
-    /// Does the same as [`call`](Self::call), and repeats the request while it is not possible now, or while
-    /// its outcome is unknown. That can happen on a busy machine, when the leader has to step down. Only for
-    /// requests that may be executed twice.
-    pub(crate) fn insist(&mut self, node: &str, body: &Value) -> Value {
+    /// Like [`call`](Self::call), but retries if the cluster is unavailable or the outcome is unknown, which
+    /// can happen when the leader steps down on a busy machine. Only use this for idempotent requests.
+    pub(crate) fn call_with_retry(&mut self, node: &str, body: &Value) -> Value {
         loop {
             let reply = self.call(node, body);
             if reply["code"] != 11 && reply["code"] != 13 {
@@ -127,11 +125,11 @@ impl Cluster {
         self.delivered.get(kind).copied().unwrap_or(0)
     }
 
-    /// Runs the network until a message of that type was delivered between nodes.
+    /// Runs the network until a peer message of type `kind` has been delivered.
     pub(crate) fn wait_for(&mut self, kind: &str) {
         let deadline = Instant::now() + TIMEOUT;
         while self.count(kind) == 0 {
-            assert!(Instant::now() < deadline, "no {kind:?} between nodes in {TIMEOUT:?}");
+            assert!(Instant::now() < deadline, "no {kind:?} peer message within {TIMEOUT:?}");
             self.run_for(Duration::from_millis(20));
         }
     }
@@ -144,7 +142,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers the messages again that were kept.
+    /// Redelivers the messages saved by [`Fate::DeliverAndKeep`].
     pub(crate) fn deliver_kept(&mut self) {
         for message in std::mem::take(&mut self.kept) {
             self.deliver(&message);
@@ -154,7 +152,7 @@ impl Cluster {
     fn route(&mut self, line: Value) {
         if line["dest"] == "c1" {
             let id = line["body"]["in_reply_to"].as_i64().unwrap();
-            assert_eq!(self.replies.insert(id, line["body"].clone()), None, "one reply for each request");
+            assert_eq!(self.replies.insert(id, line["body"].clone()), None, "duplicate reply");
             return;
         }
         match (self.fate)(&line) {

@@ -1,4 +1,4 @@
-//! Tests a single `lin-kv` process: its answers, and the errors that it survives.
+//! Tests the responses and error handling of a single `lin-kv` process.
 
 use std::{
     io::{Read as _, Write as _},
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use super::{
     process::{SILENCE, TIMEOUT, spawn},
-    single_node::Lone,
+    single_node::SingleNode,
 };
 
-fn alive(node: &mut Lone) {
+fn alive(node: &mut SingleNode) {
     assert_eq!(node.call(&json!({"type": "read", "key": "ready"})), json!({"type": "read_ok", "value": 1}));
 }
 
-/// Returns the code of an error. The error must have a text, and no other fields.
+/// Returns an error response's code. Asserts that it has a non-empty `text` and no extra fields.
 fn code(reply: &Value) -> i64 {
     assert_eq!(reply["type"], "error", "{reply}");
     assert!(reply["text"].as_str().is_some_and(|text| !text.is_empty()), "{reply}");
@@ -26,8 +26,8 @@ fn code(reply: &Value) -> i64 {
 }
 
 #[test]
-fn read_write_and_cas_are_answered_with_the_fields_of_the_workload() {
-    let mut node = Lone::start();
+fn read_write_and_cas_follow_workload_protocol() {
+    let mut node = SingleNode::start();
     assert_eq!(code(&node.call(&json!({"type": "read", "key": 1}))), 20);
     assert_eq!(code(&node.call(&json!({"type": "cas", "key": 1, "from": 1, "to": 2}))), 20);
     assert_eq!(node.call(&json!({"type": "write", "key": 1, "value": null})), json!({"type": "write_ok"}));
@@ -44,8 +44,8 @@ fn read_write_and_cas_are_answered_with_the_fields_of_the_workload() {
 }
 
 #[test]
-fn keys_are_compared_by_content_and_values_come_back_as_they_were_sent() {
-    let mut node = Lone::start();
+fn json_keys_and_values_round_trip() {
+    let mut node = SingleNode::start();
     let value = r#"[0.30000000000000004,1.0,-1,18446744073709551615,"\u0041→",{"b":[],"a":null}]"#;
     let value: Value = serde_json::from_str(value).unwrap();
     let key: Value = serde_json::from_str(r#"{ "y" : [ 2 ], "\u0078" : 1 }"#).unwrap();
@@ -57,7 +57,7 @@ fn keys_are_compared_by_content_and_values_come_back_as_they_were_sent() {
 
 #[test]
 fn malformed_lines_are_dropped_and_the_node_keeps_running() {
-    let mut node = Lone::start();
+    let mut node = SingleNode::start();
     let lines: [&[u8]; 14] = [
         b"hello\n",
         b"\n",
@@ -70,7 +70,7 @@ fn malformed_lines_are_dropped_and_the_node_keeps_running() {
         b"{\"src\":\"c1\",\"dest\":\"n1\"}\n",
         b"{\"src\":5,\"dest\":\"n1\",\"body\":{\"type\":\"read\",\"key\":1,\"msg_id\":1}}\n",
         b"{\"src\":\"c1\",\"dest\":\"n1\",\"body\":17}\n",
-        // Without `msg_id`, the request cannot be answered.
+        // A request without `msg_id`, which cannot get a response.
         b"{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"read\",\"key\":1}}\n",
         // A reply to a request that does not exist.
         b"{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"read_ok\",\"in_reply_to\":99,\"msg_id\":1,\"key\":1}}\n",
@@ -87,7 +87,7 @@ fn malformed_lines_are_dropped_and_the_node_keeps_running() {
 
 #[test]
 fn invalid_requests_get_definite_errors() {
-    let mut node = Lone::start();
+    let mut node = SingleNode::start();
     assert_eq!(code(&node.call(&json!({"type": "delete", "key": 1}))), 10);
     assert_eq!(code(&node.call(&json!({"type": "append_request", "raft": "AAAA"}))), 10);
     let malformed = [
@@ -105,8 +105,8 @@ fn invalid_requests_get_definite_errors() {
 }
 
 #[test]
-fn before_init_requests_wait_and_peers_are_not_answered() {
-    let mut node = Lone::uninitialized();
+fn node_sends_no_responses_before_init() {
+    let mut node = SingleNode::uninitialized();
     let early = node.ask(&json!({"type": "delete", "key": 1}));
     node.process.send(
         &json!({"src": "n2", "dest": "n1", "body": {"type": "heartbeat", "msg_id": 5, "raft": "AAAA"}}),
@@ -119,8 +119,8 @@ fn before_init_requests_wait_and_peers_are_not_answered() {
 }
 
 #[test]
-fn requests_to_a_node_without_init_are_rejected_in_the_end() {
-    let mut node = Lone::uninitialized();
+fn uninitialized_node_rejects_requests_at_eof() {
+    let mut node = SingleNode::uninitialized();
     let early = node.ask(&json!({"type": "read", "key": 1}));
     let (lines, (status, log)) = (node.lines.clone(), node.process.end());
     assert!(status.success(), "{log}");
@@ -130,12 +130,12 @@ fn requests_to_a_node_without_init_are_rejected_in_the_end() {
 
 #[test]
 fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
-    let mut node = Lone::uninitialized();
+    let mut node = SingleNode::uninitialized();
     let mistakes = [
         (json!({"type": "init"}), "node_id"),
         (json!({"type": "init", "node_id": "n1"}), "node_ids"),
-        (json!({"type": "init", "node_id": "n1", "node_ids": []}), "not among"),
-        (json!({"type": "init", "node_id": "n1", "node_ids": ["n2", "n3"]}), "not among"),
+        (json!({"type": "init", "node_id": "n1", "node_ids": []}), "missing from"),
+        (json!({"type": "init", "node_id": "n1", "node_ids": ["n2", "n3"]}), "missing from"),
         (json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2", "n2"]}), "twice"),
         (json!({"type": "init", "node_id": 1, "node_ids": ["n1"]}), "a string"),
     ];
@@ -146,7 +146,7 @@ fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
     }
     let init = json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]});
     assert_eq!(node.call(&init), json!({"type": "init_ok"}));
-    assert_eq!(node.call(&init), json!({"type": "init_ok"}), "a second copy of the same");
+    assert_eq!(node.call(&init), json!({"type": "init_ok"}), "a duplicate init is accepted");
     let other = json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2"]});
     assert_eq!(code(&node.call(&other)), 12);
     while node.call(&json!({"type": "write", "key": "ready", "value": 1}))["code"] == 11 {}
@@ -154,17 +154,17 @@ fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
 }
 
 #[test]
-fn names_are_any_strings() {
-    let mut node = Lone::uninitialized();
+fn node_names_can_be_arbitrary_strings() {
+    let mut node = SingleNode::uninitialized();
     let name = "ein \"Knoten\" → 😀\n";
     let body = json!({"type": "init", "msg_id": 1, "node_id": name, "node_ids": ["zwei", name]});
     node.process.send(&json!({"src": "c\\1", "dest": name, "body": body}));
-    // Raft has its own thread, so the node may ask for votes before it answers `init`.
+    // Raft runs on its own thread, so the node may request votes before it responds to `init`.
     let (mut answer, mut has_asked) = (None, false);
     let deadline = Instant::now() + TIMEOUT;
     while answer.is_none() || !has_asked {
-        // Vote requests keep arriving even if the answer never does.
-        assert!(Instant::now() < deadline, "init was not answered in {TIMEOUT:?}");
+        // Vote requests keep arriving even if the response never does.
+        assert!(Instant::now() < deadline, "no response to init within {TIMEOUT:?}");
         let mut line = node.line();
         assert_eq!(line["src"], name);
         match line["dest"].as_str() {
@@ -177,16 +177,16 @@ fn names_are_any_strings() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_accepted_and_the_error_says_why() {
-    let mut node = Lone::uninitialized();
+fn requests_are_rejected_without_quorum() {
+    let mut node = SingleNode::uninitialized();
     node.ask(&json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2", "n3"]}));
     let write = node.ask(&json!({"type": "write", "key": 1, "value": 1}));
     let read = node.ask(&json!({"type": "read", "key": 1}));
     let mut answered = Vec::new();
     let deadline = Instant::now() + TIMEOUT;
     while answered.len() < 2 {
-        // Vote requests keep arriving even if the answers never do.
-        assert!(Instant::now() < deadline, "only {answered:?} were refused in {TIMEOUT:?}");
+        // Vote requests keep arriving even if the responses never do.
+        assert!(Instant::now() < deadline, "only {answered:?} were rejected within {TIMEOUT:?}");
         let line = node.line();
         let id = line["body"]["in_reply_to"].as_i64();
         if line["dest"] == "c1" && line["body"]["type"] == "error" {
@@ -199,8 +199,8 @@ fn without_a_majority_nothing_is_accepted_and_the_error_says_why() {
 }
 
 #[test]
-fn a_body_of_ten_megabytes_is_served_and_a_larger_one_rejected() {
-    let mut node = Lone::start();
+fn large_body_is_accepted_up_to_limit() {
+    let mut node = SingleNode::start();
     let large = "x".repeat(10 << 20);
     assert_eq!(node.call(&json!({"type": "write", "key": 1, "value": large})), json!({"type": "write_ok"}));
     assert_eq!(node.call(&json!({"type": "read", "key": 1}))["value"], json!(large));
@@ -210,8 +210,8 @@ fn a_body_of_ten_megabytes_is_served_and_a_larger_one_rejected() {
 }
 
 #[test]
-fn a_line_without_end_is_skipped_and_the_next_one_answered() {
-    let mut node = Lone::start();
+fn node_survives_oversized_line() {
+    let mut node = SingleNode::start();
     let piece = vec![b'x'; 1 << 20];
     node.process
         .write(b"{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"read\",\"msg_id\":1,\"key\":\"");
@@ -225,8 +225,8 @@ fn a_line_without_end_is_skipped_and_the_next_one_answered() {
 }
 
 #[test]
-fn at_the_end_of_input_every_answer_is_given_and_the_node_ends_cleanly() {
-    let mut node = Lone::start();
+fn node_drains_requests_and_exits_at_eof() {
+    let mut node = SingleNode::start();
     let ids: Vec<i64> =
         (0..500).map(|number| node.ask(&json!({"type": "write", "key": number, "value": number}))).collect();
     let (lines, (status, log)) = (node.lines.clone(), node.process.end());
@@ -240,14 +240,14 @@ fn at_the_end_of_input_every_answer_is_given_and_the_node_ends_cleanly() {
 
 #[test]
 fn node_exits_cleanly_without_init() {
-    let node = Lone::uninitialized();
+    let node = SingleNode::uninitialized();
     let (status, log) = node.process.end();
     assert!(status.success(), "{log}");
 }
 
 #[test]
-fn a_last_line_without_line_end_is_answered() {
-    let mut node = Lone::start();
+fn last_line_without_newline_is_handled() {
+    let mut node = SingleNode::start();
     node.process.write(
         b"{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"read\",\"msg_id\":1,\"key\":\"ready\"}}",
     );
@@ -257,8 +257,8 @@ fn a_last_line_without_line_end_is_answered() {
 }
 
 #[test]
-fn malformed_messages_of_peers_are_dropped_and_the_node_lives_on() {
-    let mut node = Lone::uninitialized();
+fn node_survives_malformed_peer_messages() {
+    let mut node = SingleNode::uninitialized();
     node.ask(&json!({"type": "init", "node_id": "n1", "node_ids": ["n1", "n2", "n3"]}));
     while node.line()["body"]["type"] != "init_ok" {}
     let bodies = [
@@ -273,7 +273,7 @@ fn malformed_messages_of_peers_are_dropped_and_the_node_lives_on() {
     }
     thread::sleep(SILENCE);
     let answered = node.lines.try_iter().any(|line| line["body"].get("in_reply_to").is_some());
-    assert!(!answered, "peers are never answered");
+    assert!(!answered, "peer messages must not get a response");
     let id = node.ask(&json!({"type": "delete", "key": 1}));
     let reply = node.lines.iter().find(|line| line["body"]["in_reply_to"] == id).unwrap();
     assert_eq!(reply["body"]["code"], 10);
@@ -284,8 +284,8 @@ fn node_exits_with_an_error_when_stdout_is_closed() {
     let mut child = spawn();
     drop(child.stdout.take());
     let mut stdin = child.stdin.take().unwrap();
-    // The input of the node stays open. The request is repeated, because a reply may succeed once: while
-    // another test starts a process, that process has a copy of the pipe for a moment.
+    // Keep stdin open and keep sending requests, because a reply can still be written at first: a process
+    // spawned by another test briefly holds a copy of the pipe.
     let asking = thread::spawn(move || {
         let line = r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1}}"#;
         while writeln!(stdin, "{line}").is_ok() {
@@ -295,18 +295,18 @@ fn node_exits_with_an_error_when_stdout_is_closed() {
     let mut log = String::new();
     child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1));
-    assert!(log.contains("writing replies failed"), "{log}");
+    assert!(log.contains("cannot write responses"), "{log}");
     asking.join().unwrap();
 }
 
 #[test]
-fn a_node_whose_stderr_is_never_read_answers_and_ends() {
+fn blocked_stderr_does_not_stall_node() {
     let mut child = spawn();
     let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let (sender, output) = crossbeam_channel::bounded(1);
     thread::spawn(move || {
         let body = json!({"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1"]});
-        // The node warns about each invalid line, which is more than a pipe holds.
+        // The node logs a warning per invalid line, which is enough to fill the stderr pipe.
         let input =
             format!("{}{}\n", "invalid\n".repeat(3_000), json!({"src": "c1", "dest": "n1", "body": body}));
         stdin.write_all(input.as_bytes()).unwrap();

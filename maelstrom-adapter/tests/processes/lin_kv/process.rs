@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// If something takes longer than this, it will never happen.
+/// How long to wait for an expected event before failing the test.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// This is long enough for a node to write something that it must not write.
+/// How long to wait when asserting that a node produces no output.
 pub(crate) const SILENCE: Duration = Duration::from_millis(300);
 
-/// A `lin-kv` process. It is killed when this is dropped.
+/// A `lin-kv` process that is killed on drop.
 pub(crate) struct Process {
     child: Child,
     stdin: Option<ChildStdin>,
     stderr: Option<JoinHandle<String>>,
 }
 
-/// Starts `lin-kv` with pipes for all three of its streams.
+/// Starts `lin-kv` with piped stdin, stdout and stderr.
 pub(crate) fn spawn() -> Child {
     spawn_with(&[])
 }
 
 fn spawn_with(arguments: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_lin-kv"))
-        // The tests wait for every answer, even on a very busy machine.
+        // The tests need every response, even on a very busy machine.
         .args(["--client-timeout-ms", "30000"])
         .args(arguments)
         .stdin(Stdio::piped())
@@ -37,15 +37,14 @@ fn spawn_with(arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Returns a function that parses lines. If a line is not JSON, the test fails, because the thread panics and
-/// the later replies are missing.
+/// Wraps `on_line` to parse each line as JSON. Invalid JSON panics the reader thread, so the test fails
+/// waiting for later replies.
 fn parsed(mut on_line: impl FnMut(Value)) -> impl FnMut(&str) {
     move |line| on_line(serde_json::from_str(line).unwrap())
 }
 
 impl Process {
-    /// Starts a process with these arguments. `on_line` is called for each line that it writes, in a separate
-    /// thread.
+    /// Starts a process with `arguments`. A separate thread calls `on_line` for each output line.
     pub(crate) fn start_with(arguments: &[&str], on_line: impl FnMut(Value) + Send + 'static) -> Self {
         Self::run(spawn_with(arguments), parsed(on_line))
     }
@@ -70,7 +69,7 @@ impl Process {
         Self { child, stdin, stderr: Some(stderr) }
     }
 
-    /// Writes bytes unchanged.
+    /// Writes raw bytes to stdin.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         self.stdin.as_mut().unwrap().write_all(bytes).unwrap();
     }
@@ -80,7 +79,7 @@ impl Process {
         self.write(format!("{message}\n").as_bytes());
     }
 
-    /// Ends the input of the process, and waits until it has ended. Returns its log.
+    /// Closes stdin and waits for the process to exit. Returns its exit status and log.
     pub(crate) fn end(mut self) -> (ExitStatus, String) {
         drop(self.stdin.take());
         let status = self.child.wait().unwrap();

@@ -1,4 +1,4 @@
-//! A single node, and its clients.
+//! A single-node test harness.
 
 use std::path::Path;
 
@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 use super::process::{Process, SILENCE, TIMEOUT};
 
-/// A single node, and its clients.
-pub(crate) struct Lone {
+/// A node process and a client for it.
+pub(crate) struct SingleNode {
     pub(crate) process: Process,
     pub(crate) lines: Receiver<Value>,
     last_id: i64,
 }
 
-impl Lone {
+impl SingleNode {
     /// Starts a node that has not received `init` yet.
     pub(crate) fn uninitialized() -> Self {
         let (sender, lines) = crossbeam_channel::unbounded();
@@ -22,7 +22,7 @@ impl Lone {
         Self { process, lines, last_id: 100 }
     }
 
-    /// Starts the same node, with its log below `directory`.
+    /// Starts an uninitialized node that stores its log under `directory`.
     pub(crate) fn on(directory: &Path) -> Self {
         let (sender, lines) = crossbeam_channel::unbounded();
         let process = Process::start_with(&["--data-dir", directory.to_str().unwrap()], move |line| {
@@ -31,19 +31,19 @@ impl Lone {
         Self { process, lines, last_id: 100 }
     }
 
-    /// Starts the only node of a cluster, named `n1`.
+    /// Starts a single-node cluster whose node is named `n1`.
     pub(crate) fn start() -> Self {
         let mut node = Self::uninitialized();
         assert_eq!(
             node.call(&json!({"type": "init", "node_id": "n1", "node_ids": ["n1"]}))["type"],
             "init_ok"
         );
-        // A single node becomes leader at once, but its own thread has to do it first.
+        // A single node elects itself immediately, but on another thread, so retry until it has.
         while node.call(&json!({"type": "write", "key": "ready", "value": 1}))["code"] == 11 {}
         node
     }
 
-    /// Sends a body from `c1` with a new `msg_id`, and returns this number.
+    /// Sends a request from `c1`, and returns its new `msg_id`.
     pub(crate) fn ask(&mut self, body: &Value) -> i64 {
         self.last_id += 1;
         let mut body = body.clone();
@@ -52,12 +52,13 @@ impl Lone {
         self.last_id
     }
 
-    /// Returns the next line of the node.
+    /// Returns the node's next output line.
     pub(crate) fn line(&self) -> Value {
         self.lines.recv_timeout(TIMEOUT).unwrap()
     }
 
-    /// Sends a request, and returns the body of the answer without `in_reply_to`. It must be the next line.
+    /// Sends a request, and returns the response body without `in_reply_to`. The response must be the next
+    /// line.
     pub(crate) fn call(&mut self, body: &Value) -> Value {
         let id = self.ask(body);
         let mut line = self.line();
@@ -67,9 +68,8 @@ impl Lone {
         reply
     }
 
-    /// Does the same as [`call`](Self::call), and repeats the request while the answer is that it is not
-    /// possible now.
-    pub(crate) fn insist(&mut self, body: &Value) -> Value {
+    /// Like [`call`](Self::call), but retries while the node is temporarily unavailable.
+    pub(crate) fn call_with_retry(&mut self, body: &Value) -> Value {
         loop {
             let reply = self.call(body);
             if reply["code"] != 11 {

@@ -1,8 +1,8 @@
-//! Checks `g-counter` and `pn-counter`: every node must have the right sum in the end.
+//! Checker for `g-counter` and `pn-counter`: every node must converge to the correct sum.
 //!
-//! An addition with an unknown outcome may count or not, so several sums can be right. Before the end, a node
-//! may lack some additions. But no answer can be less than the sum of all subtractions up to then, or more
-//! than the sum of all additions.
+//! An addition with an unknown outcome may or may not count, so several final sums can be valid. Before the
+//! final reads, a node may be missing some additions. Even then, a read must lie between the sum of all
+//! negative deltas and the sum of all positive deltas requested so far.
 
 use super::describe::{SHOWN, count, line};
 use crate::{
@@ -34,17 +34,17 @@ pub(crate) fn check(history: &History, names: &Names) -> Findings {
     }
     let right: Vec<_> = sums.iter().map(|range| show(*range)).collect();
     let right = right.join(", or ");
-    let of_wrong = format!("in the end the sum of all additions is {right}");
-    let of_impossible = "no additions that clients had asked for by then make this sum";
+    let of_wrong = format!("the final value must be {right}");
+    let of_impossible = "no combination of the additions requested so far gives this sum";
     let problems = [
-        problem("wrong value", "in the end", &of_wrong, &wrong, history, names),
+        problem("wrong value", "in the final reads", &of_wrong, &wrong, history, names),
         problem("impossible value", "", of_impossible, &impossible, history, names),
         (is_added && !is_read).then(|| Problem {
-            summary: "there were additions, but no read succeeded in the end".to_owned(),
+            summary: "additions succeeded, but no final read did".to_owned(),
             ..Problem::default()
         }),
     ];
-    let remark = format!("right values in the end: {right}");
+    let remark = format!("valid final values: {right}");
     Findings { problems: problems.into_iter().flatten().collect(), remarks: vec![remark] }
 }
 
@@ -55,7 +55,7 @@ fn delta(operation: &Operation<Request, Reply>) -> i64 {
     }
 }
 
-/// Returns the sums that are right in the end, as ranges in ascending order.
+/// Returns the valid final sums as ranges in ascending order.
 fn sums(history: &History) -> Vec<(i64, i64)> {
     let is_certain = |operation: &&Operation<_, _>| matches!(operation.outcome, Outcome::Ok(_));
     let certain: i64 = history.iter().filter(is_certain).map(delta).sum();
@@ -74,7 +74,7 @@ fn sums(history: &History) -> Vec<(i64, i64)> {
     ranges
 }
 
-/// Returns the lowest and the highest sum that is possible after each number of calls.
+/// Returns the lowest and highest possible sum for each prefix of the history.
 fn bounds(history: &History) -> Vec<(i64, i64)> {
     let mut bounds = vec![(0, 0)];
     let (mut least, mut most) = (0, 0);
@@ -120,7 +120,7 @@ mod tests {
         ok(number, Request::Read, Reply::ReadOk { value })
     }
 
-    /// Returns the problems if this value is read in the end.
+    /// Returns the problems reported when the final read returns `value`.
     fn found(history: &[Operation<Request, Reply>], value: i64) -> Vec<String> {
         let history = [history, &[at_the_end(read(9, value))]].concat();
         problems(&check(&history, &names())).into_iter().map(str::to_owned).collect()
@@ -130,7 +130,7 @@ mod tests {
     fn final_read_must_equal_the_sum() {
         let history = [add(1, 3), add(2, -2), read(3, 0), failed(4, Request::Add { delta: 5 })];
         for value in -3..9 {
-            let expected = if value == 1 { vec![] } else { vec!["1 wrong value in the end"] };
+            let expected = if value == 1 { vec![] } else { vec!["1 wrong value in the final reads"] };
             assert_eq!(found(&history, value), expected, "{value}");
         }
     }
@@ -166,6 +166,6 @@ mod tests {
     #[test]
     fn missing_final_read_is_reported() {
         let findings = check(&[add(1, 3), read(2, 3)], &names());
-        assert_eq!(problems(&findings), ["there were additions, but no read succeeded in the end"]);
+        assert_eq!(problems(&findings), ["additions succeeded, but no final read did"]);
     }
 }

@@ -1,7 +1,8 @@
-//! Checks `kafka`: logs must keep every message, each at its own offset, and clients must read them in order.
+//! Checker for `kafka`: logs must retain every message at a unique offset, and clients must read the messages
+//! in order.
 //!
-//! The problems have the same names as in Jepsen's checker. The answers to `send` and `poll` of the whole run
-//! show which message is at which offset.
+//! Anomalies are named as in Jepsen's checker. The mapping from offsets to messages is reconstructed from all
+//! `send` and `poll` responses in the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +15,12 @@ use crate::{
 
 type History = [Operation<Request, Reply>];
 
-/// What is known about a log. Operations are identified by their positions in the history.
+/// The observed contents of a log. Operations are identified by their index in the history.
 #[derive(Default)]
 struct Log {
-    /// The messages at each offset. There should be one.
+    /// The messages observed at each offset. A correct log has exactly one.
     messages: BTreeMap<Offset, BTreeSet<u32>>,
-    /// The offsets of each message. There should be one.
+    /// The offsets observed for each message. A correct log has exactly one.
     offsets: BTreeMap<u32, BTreeSet<Offset>>,
     /// The operation that sent each message.
     sent_by: BTreeMap<u32, usize>,
@@ -27,18 +28,17 @@ struct Log {
     read_by: BTreeMap<u32, usize>,
 }
 
-/// A problem with a log.
+/// An anomaly found in a log.
 struct Case<'a> {
     kind: Kind,
     log: &'a str,
-    /// The offset in the log.
     offset: Offset,
     reason: String,
-    /// The operations that show the problem.
+    /// History indices of the offending operations.
     places: Vec<usize>,
 }
 
-/// The kinds of problems, beginning with the worst.
+/// Anomaly types, most severe first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     LostWrite,
@@ -89,7 +89,7 @@ pub(crate) fn check(history: &History, names: &Names) -> Findings {
     let mut remarks =
         vec![format!("logs: {}, from which {} were read", logs.len(), count(delays.len(), "message"))];
     if !delays.is_empty() {
-        remarks.push(format!("time until a message was first read: {}", latencies(delays)));
+        remarks.push(format!("time to first read of a message: {}", latencies(delays)));
     }
     Findings { problems, remarks }
 }
@@ -140,7 +140,7 @@ impl Log {
             note(
                 Kind::InconsistentOffset,
                 *offset,
-                format!("offset {offset} holds the messages {messages:?}"),
+                format!("offset {offset} holds messages {messages:?}"),
                 who,
             );
         }
@@ -154,26 +154,21 @@ impl Log {
                 note(
                     Kind::Duplicate,
                     offset,
-                    format!("message {message} is at the offsets {offsets:?}"),
+                    format!("message {message} appears at offsets {offsets:?}"),
                     who,
                 );
             } else if !self.read_by.contains_key(message) {
                 let is_lost = last_read.is_some_and(|last| offset < last);
                 let kind = if is_lost { Kind::LostWrite } else { Kind::Unseen };
                 let but = if is_lost { ", though later ones were read" } else { "" };
-                note(
-                    kind,
-                    offset,
-                    format!("message {message} was acknowledged, and nobody has read it{but}"),
-                    who,
-                );
+                note(kind, offset, format!("message {message} was acknowledged but never read{but}"), who);
             }
         }
         for message in self.read_by.keys() {
             let sent = self.sent_by.get(message).map(|place| &history[*place].outcome);
             let (kind, reason) = match sent {
-                None => (Kind::GarbageRead, "was read, and nobody has sent it"),
-                Some(Outcome::Failed(_)) => (Kind::AbortedRead, "was read, though the node had refused it"),
+                None => (Kind::GarbageRead, "was read but never sent"),
+                Some(Outcome::Failed(_)) => (Kind::AbortedRead, "was read although the node rejected it"),
                 Some(Outcome::Ok(_) | Outcome::Unknown(_)) => continue,
             };
             let offset = self.offsets[message].first().copied().unwrap_or_default();
@@ -183,7 +178,7 @@ impl Log {
     }
 }
 
-/// Finds messages that a client sent one after another, and that are in the log in reverse order.
+/// Finds messages whose offsets contradict the order in which one client sent them.
 fn sends(history: &History) -> Vec<Case<'_>> {
     let mut cases = Vec::new();
     let mut last = BTreeMap::<(u32, &str), (Offset, usize)>::new();
@@ -200,7 +195,7 @@ fn sends(history: &History) -> Vec<Case<'_>> {
                 log: key,
                 offset: *offset,
                 reason: format!(
-                    "a client's message got offset {offset} after an earlier one had got {earlier}"
+                    "a client's message got offset {offset} after its previous message got offset {earlier}"
                 ),
                 places: vec![sent, place],
             });
@@ -209,7 +204,7 @@ fn sends(history: &History) -> Vec<Case<'_>> {
     cases
 }
 
-/// Finds polls whose messages are not consecutive, or do not begin where the client wanted.
+/// Finds polls whose messages are not consecutive or do not start at the requested offset.
 fn polls<'a>(history: &'a History, logs: &BTreeMap<&str, Log>) -> Vec<Case<'a>> {
     let mut cases = Vec::new();
     for (place, operation) in history.iter().enumerate() {
@@ -225,12 +220,9 @@ fn polls<'a>(history: &'a History, logs: &BTreeMap<&str, Log>) -> Vec<Case<'a>> 
                     cases.push(Case { kind, log: key, offset: *offset, reason, places: vec![place] });
                 };
                 if *offset < next {
-                    note(
-                        Kind::NonmonotonicPoll,
-                        format!("offset {offset} was read where {next} or a later one should follow"),
-                    );
+                    note(Kind::NonmonotonicPoll, format!("read offset {offset}, expected {next} or higher"));
                 } else if let Some((skipped, _)) = logs[key.as_str()].messages.range(next..*offset).next() {
-                    note(Kind::PollSkip, format!("offset {offset} was read where {skipped} should follow"));
+                    note(Kind::PollSkip, format!("read offset {offset}, expected {skipped}"));
                 }
                 next = offset.saturating_add(1);
             }
@@ -256,7 +248,7 @@ fn problem(kind: Kind, cases: &[Case<'_>], history: &History, names: &Names) -> 
     }
 }
 
-/// Describes what an operation did to a log near an offset.
+/// Describes a send or poll of `log`, showing only the polled messages close to offset `near`.
 fn describe(operation: &Operation<Request, Reply>, log: &str, near: Offset) -> String {
     match (&operation.request, operation.answer()) {
         (Request::Send { message, .. }, Some(Reply::SendOk { offset })) => {
@@ -301,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_may_have_gaps_and_messages_of_unknown_outcome() {
+    fn offset_gaps_and_unknown_outcomes_are_allowed() {
         let history = [
             send(1, 10, 3),
             send(2, 11, 7),
@@ -315,14 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_not_lost() {
+    fn lost_and_unseen_messages_are_reported() {
         let sent = [send(1, 10, 0), send(2, 11, 1), send(3, 12, 2)];
         assert_found(&[&sent[..], &[poll(4, 0, &[(0, 10), (1, 11)])]].concat(), &["1 unseen message"]);
         assert_found(&[&sent[..], &[poll(4, 1, &[(1, 11), (2, 12)])]].concat(), &["1 lost write"]);
     }
 
     #[test]
-    fn an_offset_has_one_message_and_a_message_one_offset() {
+    fn inconsistent_offsets_and_duplicates_are_reported() {
         let sent = [send(1, 10, 0), send(2, 11, 0)];
         assert_found(
             &[&sent[..], &[poll(3, 0, &[(0, 10)]), poll(4, 0, &[(0, 11)])]].concat(),
@@ -332,13 +324,13 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_sent_is_read() {
+    fn aborted_and_garbage_reads_are_reported() {
         assert_found(&[failed(1, request(10)), poll(2, 0, &[(0, 10)])], &["1 aborted read"]);
         assert_found(&[poll(2, 0, &[(0, 10)])], &["1 garbage read"]);
     }
 
     #[test]
-    fn clients_read_and_write_in_order() {
+    fn out_of_order_polls_and_sends_are_reported() {
         let sent =
             || [send(1, 10, 0), send(2, 11, 1), send(3, 12, 2), poll(4, 0, &[(0, 10), (1, 11), (2, 12)])];
         let with = |operation| [&sent()[..], &[operation]].concat();
@@ -360,12 +352,12 @@ mod tests {
         let findings = check(&sent.chain([poll(11, 0, &read)]).collect::<Vec<_>>(), &names());
         assert_eq!(problems(&findings), ["1 lost write", "1 poll skip"]);
         let explanation = "\
-in log 5, message 16 was acknowledged, and nobody has read it, though later ones were read
+in log 5, message 16 was acknowledged but never read, though later ones were read
   c7 at n1        7.000000 s … 7.500000 s     send 16: offset 6
 ";
         assert_eq!(findings.problems[0].explanation, explanation);
         let explanation = "\
-in log 5, offset 7 was read where 6 should follow
+in log 5, read offset 7, expected 6
   c11 at n2      11.000000 s … 11.500000 s    poll from 0: …, 5: 15, 7: 17, 8: 18, …
 ";
         assert_eq!(findings.problems[1].explanation, explanation);

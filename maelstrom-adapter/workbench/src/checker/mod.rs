@@ -1,8 +1,8 @@
-//! The checkers of histories, one for each kind of workload. They are pure functions, without clocks, files
-//! or nodes.
+//! History checkers, one per workload type. They are pure functions, with no access to clocks, files or
+//! nodes.
 //!
-//! A history contains what the clients saw: when each operation was called and answered, and the answer. The
-//! checkers find the same problems as those of Maelstrom, and use the same names.
+//! A history records what the clients observed: each operation's invocation time, completion time and
+//! response. The checkers detect the same anomalies as Maelstrom's and use the same names for them.
 
 pub(crate) mod counter;
 mod describe;

@@ -1,9 +1,9 @@
-//! Checks `broadcast` and `g-set`: all elements that were added must be there in the end. This follows
+//! Checker for `broadcast` and `g-set`: every added element must be present at the end of the run. Modeled on
 //! Jepsen's `set-full`.
 //!
-//! An element is **known** after a client was told that it was added, or has read it. Later reads without it
-//! are **stale**, which is allowed, because it takes time to inform all nodes. But if the latest reads lack
-//! it, or the last read of any node, it is **lost**.
+//! An element is **known** once its addition is acknowledged or a client reads it. Later reads that miss it
+//! are **stale**, which is allowed because propagation takes time. The element is **lost** if it is missing
+//! from the latest reads or from any node's final read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(crate) enum Request {
     Read,
 }
 
-/// Their results.
+/// The results of set operations.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Reply {
     Added,
@@ -29,29 +29,29 @@ pub(crate) enum Reply {
 
 type History = [Operation<Request, Reply>];
 
-/// The state of an element. Operations are identified by their positions in the history, which is ordered by
-/// the calls.
+/// Observations of one element. Operations are identified by their index in the history, which is sorted by
+/// invocation time.
 #[derive(Default)]
 struct Element {
     added_by: Option<usize>,
-    /// When it was known.
+    /// When the element was first acknowledged or read.
     known: Option<u64>,
-    /// The latest read with the element, and the latest one without it.
+    /// The latest read that returned the element; `missed_by` is the latest one that did not.
     seen_by: Option<usize>,
     missed_by: Option<usize>,
-    /// The latest read at the end of the run without it.
+    /// The latest final read that did not return the element.
     missed_at_the_end: Option<usize>,
 }
 
 impl Element {
-    /// Returns the read that shows that the element is lost.
+    /// Returns the read that proves the element was lost, if any.
     fn lost(&self, history: &History) -> Option<usize> {
         let is_latest = self.missed_by > self.seen_by;
         let missed = if is_latest { self.missed_by } else { self.missed_at_the_end };
         missed.filter(|missed| self.known.is_some_and(|known| history[*missed].call > known))
     }
 
-    fn is_known(&mut self, time: u64) {
+    fn mark_known(&mut self, time: u64) {
         self.known = Some(self.known.map_or(time, |known| known.min(time)));
     }
 }
@@ -71,9 +71,10 @@ pub(crate) fn check(history: &History, names: &Names) -> Findings {
     let problems = [lost_elements(&lost, history, names), wrong_reads(&elements, history, names)];
     let late = delays.iter().filter(|delay| **delay > 0).count();
     let mut remarks =
-        vec![format!("elements: {} read, {late} of them missing from some reads at first", delays.len())];
+        vec![format!("elements: {} read, {late} of them initially missing from some reads", delays.len())];
     if !delays.is_empty() {
-        remarks.push(format!("stable latency, until every read has an element: {}", latencies(delays)));
+        remarks
+            .push(format!("stable latency (until an element appears in every read): {}", latencies(delays)));
     }
     Findings { problems: problems.into_iter().flatten().collect(), remarks }
 }
@@ -96,7 +97,7 @@ fn elements(history: &History) -> BTreeMap<u32, Element> {
             while seen.next_if(|seen| seen < number).is_some() {}
             if seen.peek() == Some(number) {
                 element.seen_by = Some(place);
-                element.is_known(operation.end);
+                element.mark_known(operation.end);
                 continue;
             }
             element.missed_by = Some(place);
@@ -110,8 +111,7 @@ fn elements(history: &History) -> BTreeMap<u32, Element> {
 
 fn lost_elements(lost: &[(u32, &Element, usize)], history: &History, names: &Names) -> Option<Problem> {
     let (number, element, missed) = lost.first()?;
-    let told =
-        [(element.added_by, "add"), (element.seen_by, "read, and saw"), (Some(*missed), "read, and missed")];
+    let told = [(element.added_by, "add"), (element.seen_by, "read saw"), (Some(*missed), "read missed")];
     let mut told: Vec<_> = told.into_iter().filter_map(|(place, what)| Some((place?, what))).collect();
     told.sort_unstable();
     let lines =
@@ -121,7 +121,7 @@ fn lost_elements(lost: &[(u32, &Element, usize)], history: &History, names: &Nam
     Some(Problem {
         summary: count(lost.len(), "lost element"),
         explanation: format!(
-            "{}\nclients knew of the first one, and later reads miss it\n{}",
+            "{}\nthe first of these was acknowledged or read, but is missing from later reads\n{}",
             list(&numbers),
             lines.collect::<String>()
         ),
@@ -129,7 +129,7 @@ fn lost_elements(lost: &[(u32, &Element, usize)], history: &History, names: &Nam
     })
 }
 
-/// Finds impossible reads: with an element that was never added, or with one twice.
+/// Finds reads that return a duplicate element or one that was never added.
 fn wrong_reads(elements: &BTreeMap<u32, Element>, history: &History, names: &Names) -> Option<Problem> {
     let (mut places, mut lines) = (Vec::new(), String::new());
     for (place, operation) in history.iter().enumerate() {
@@ -141,8 +141,8 @@ fn wrong_reads(elements: &BTreeMap<u32, Element>, history: &History, names: &Nam
         };
         places.push(place);
         if places.len() <= SHOWN {
-            let what = if is_added(wrong) { "twice" } else { "which nobody has added" };
-            lines += &line(operation, names, &format!("read, and saw {wrong} {what}"));
+            let what = if is_added(wrong) { "twice" } else { "(never added)" };
+            lines += &line(operation, names, &format!("read saw {wrong} {what}"));
         }
     }
     let summary = format!("{} with duplicate or unknown elements", count(places.len(), "read"));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_may_come_late_but_not_vanish() {
+    fn element_may_be_delayed_but_not_lost() {
         assert_found(&[add(1, 0), read(2, &[]), read(3, &[0])], &[]);
         assert_found(&[add(1, 0), read(2, &[0]), read(3, &[])], &["1 lost element"]);
         assert_found(&[add(1, 0), add(2, 1), read(3, &[0])], &["1 lost element"]);
@@ -186,21 +186,21 @@ mod tests {
     }
 
     #[test]
-    fn in_the_end_every_node_has_every_element() {
+    fn every_final_read_must_contain_all_elements() {
         let end = |read| [add(1, 0), at_the_end(read), at_the_end(self::read(3, &[0]))];
         assert_found(&end(read(2, &[0])), &[]);
         assert_found(&end(read(2, &[])), &["1 lost element"]);
     }
 
     #[test]
-    fn a_read_during_an_addition_may_miss_it() {
+    fn concurrent_read_may_miss_addition() {
         let mut early = read(1, &[]);
         early.call += 1;
         assert_found(&[add(1, 0), early], &[]);
     }
 
     #[test]
-    fn a_set_has_each_element_once_and_no_others() {
+    fn duplicate_and_unknown_elements_are_reported() {
         assert_found(&[add(1, 0), read(2, &[0, 0])], &["1 read with duplicate or unknown elements"]);
         assert_found(&[add(1, 0), read(2, &[0, 7])], &["1 read with duplicate or unknown elements"]);
     }
@@ -211,10 +211,10 @@ mod tests {
         let findings = check(&history, &names());
         let explanation = "\
 0
-clients knew of the first one, and later reads miss it
+the first of these was acknowledged or read, but is missing from later reads
   c1 at n1        1.000000 s … 1.500000 s     add 0
-  c3 at n0        3.000000 s … 3.500000 s     read, and saw 0
-  c4 at n1        4.000000 s … 4.500000 s     read, and missed 0
+  c3 at n0        3.000000 s … 3.500000 s     read saw 0
+  c4 at n1        4.000000 s … 4.500000 s     read missed 0
 ";
         assert_eq!(findings.problems[0].explanation, explanation);
         assert_eq!(findings.problems[0].operations, [0, 3]);

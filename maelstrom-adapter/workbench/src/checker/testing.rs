@@ -1,18 +1,18 @@
-//! Short histories for the tests of checkers.
+//! Helpers for building short histories in checker tests.
 
 use crate::{
     cluster::node_names::Names,
     history::{Findings, Operation, Outcome, UnknownReason},
 };
 
-/// A second. Operation number *n* happens in second *n*.
+/// One second in nanoseconds. Operation *n* starts at second *n*.
 const SECOND: u64 = 1_000_000_000;
 
 pub(super) fn names() -> Names {
     Names::numbered(3)
 }
 
-/// Returns an operation that takes half a second. Its number decides the client and the node.
+/// Returns an operation that takes half a second. `number` determines the client and the node.
 fn operation<Q, A>(number: u32, request: Q, outcome: Outcome<A>) -> Operation<Q, A> {
     let call = u64::from(number) * SECOND;
     let end = call + SECOND / 2;
@@ -40,7 +40,7 @@ pub(super) fn unknown<Q, A>(number: u32, request: Q) -> Operation<Q, A> {
     operation(number, request, Outcome::Unknown(UnknownReason::TimedOut))
 }
 
-/// Returns the same operation at the end of the run.
+/// Marks an operation as a final request.
 pub(super) fn at_the_end<Q, A>(operation: Operation<Q, A>) -> Operation<Q, A> {
     Operation { is_final: true, ..operation }
 }

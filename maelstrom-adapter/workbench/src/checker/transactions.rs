@@ -1,7 +1,7 @@
-//! Checks `txn-list-append` and `txn-rw-register`: the transactions must satisfy the requested consistency
+//! Checker for `txn-list-append` and `txn-rw-register`: transactions must satisfy the requested consistency
 //! models.
 //!
-//! The crate [`isolation`] finds the anomalies. This module converts the messages for it.
+//! The [`isolation`] crate detects the anomalies. This module converts the history to its input format.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use isolation::{Model, NotUnique, Report, Transaction, check_lists, check_regist
 use crate::history::{Findings, Operation, Outcome, Problem};
 use crate::workload::transaction::{Held, Reply, Request, Step};
 
-/// The value of a key, in the form that [`isolation`] needs.
+/// A value type that [`isolation`] can check.
 pub(crate) trait Checked: Held + Clone {
     /// The result of a read.
     type Seen;
@@ -18,7 +18,7 @@ pub(crate) trait Checked: Held + Clone {
     /// Converts the result of a read. `None` means that the key does not exist.
     fn seen(value: Option<Self>) -> Self::Seen;
 
-    /// Checks transactions on keys with such values.
+    /// Checks a history of transactions on values of this type.
     fn judge(history: &[Transaction<u32, u32, Self::Seen>]) -> Result<Report, NotUnique>;
 }
 
@@ -64,12 +64,12 @@ pub(crate) fn check<V: Checked>(history: &[Operation<Request<V>, Reply<V>>], mod
             models.iter().filter(|model| model.forbids(finding.anomaly)).map(Model::to_string).collect();
         let summary = format!("{}, {}", finding.anomaly, finding.anomaly.meaning());
         if broken.is_empty() {
-            findings.remarks.push(format!("allowed here: {summary}"));
+            findings.remarks.push(format!("allowed anomaly: {summary}"));
             continue;
         }
         findings.problems.push(Problem {
             summary,
-            explanation: format!("this is not {}\n{}\n", broken.join(" nor "), finding.explanation),
+            explanation: format!("violates {}\n{}\n", broken.join(" and "), finding.explanation),
             operations: finding.transactions.clone(),
         });
     }
@@ -112,22 +112,22 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_breaks_the_strictest_model_only() {
+    fn stale_read_violates_only_strict_serializability() {
         let history = [txn(1, &[write(5, 1)]), txn(2, &[Step::Read { key: 5, value: None::<Vec<u32>> }])];
         let findings = check(&history, &[Model::StrictSerializable]);
-        let summary = "G-single-realtime, a transaction saw a state that misses an earlier write (read skew)";
+        let summary = "G-single-realtime, a transaction failed to observe an earlier write (read skew)";
         assert_eq!(problems(&findings), [summary]);
         assert_eq!(findings.problems[0].operations, [1, 0]);
         assert!(
-            findings.problems[0].explanation.starts_with("this is not strict-serializable\n  T1: client 2 ")
+            findings.problems[0].explanation.starts_with("violates strict-serializable\n  T1: client 2 ")
         );
         let findings = check(&history, &[Model::Serializable]);
         assert_eq!(problems(&findings), [""; 0]);
-        assert_eq!(findings.remarks, [format!("allowed here: {summary}")]);
+        assert_eq!(findings.remarks, [format!("allowed anomaly: {summary}")]);
     }
 
     #[test]
-    fn registers_are_judged_as_registers() {
+    fn aborted_register_read_is_reported() {
         let read = |value| Step::Read { key: 5, value };
         let aborted = failed(1, Request::Txn { txn: vec![write(5, 1)] });
         let history =
@@ -135,8 +135,6 @@ mod tests {
         assert_eq!(problems(&check(&history[..3], &[Model::StrictSerializable])), [""; 0]);
         let findings = check(&history, &[Model::ReadCommitted, Model::Serializable]);
         assert!(problems(&findings)[0].starts_with("G1a, "), "{findings:?}");
-        assert!(
-            findings.problems[0].explanation.starts_with("this is not read-committed nor serializable\n")
-        );
+        assert!(findings.problems[0].explanation.starts_with("violates read-committed and serializable\n"));
     }
 }

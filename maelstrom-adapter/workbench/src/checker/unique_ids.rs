@@ -1,4 +1,4 @@
-//! Checks `unique-ids`: no id may be returned twice.
+//! Checker for `unique-ids`: no ID may be returned twice.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{
     workload::unique_ids::Reply,
 };
 
-/// Looks for ids that were returned more than once.
+/// Finds IDs that were returned more than once.
 pub(crate) fn check<Q>(history: &[Operation<Q, Reply>], names: &Names) -> Findings {
     let mut places = BTreeMap::<String, Vec<usize>>::new();
     for (place, operation) in history.iter().enumerate() {
@@ -23,8 +23,8 @@ pub(crate) fn check<Q>(history: &[Operation<Q, Reply>], names: &Names) -> Findin
     let given = |place: &usize| line(&history[*place], names, &format!("got {id}"));
     let lines: String = first.iter().take(SHOWN).map(given).collect();
     let problem = Problem {
-        summary: count(duplicates.len(), "duplicate id"),
-        explanation: format!("several clients hold the same id\n{lines}"),
+        summary: count(duplicates.len(), "duplicate ID"),
+        explanation: format!("several requests returned the same ID\n{lines}"),
         operations: duplicates.into_iter().flat_map(|(_, places)| places).collect(),
     };
     Findings { problems: vec![problem], remarks: Vec::new() }
@@ -39,13 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_given_once() {
+    fn duplicate_id_is_reported() {
         let generate = |number, id: Value| ok(number, (), Reply::GenerateOk { id });
         let mut history = vec![generate(1, json!(1)), generate(2, json!("1")), generate(3, json!([1, "n1"]))];
         assert_eq!(check(&history, &names()), Findings::default());
         history.extend([generate(4, json!(7)), generate(5, json!([1, "n1"]))]);
         let findings = check(&history, &names());
-        assert_eq!(problems(&findings), ["1 duplicate id"]);
+        assert_eq!(problems(&findings), ["1 duplicate ID"]);
         assert_eq!(findings.problems[0].operations, [2, 4]);
     }
 }

@@ -1,4 +1,4 @@
-//! The verdict of a run: the result of the workload's checker, and the requirements of all workloads.
+//! Computes a run's verdict from the workload's checker and the checks common to all workloads.
 
 use crate::{
     cluster::node_names::Names,
@@ -32,21 +32,21 @@ pub(crate) fn judge(
     findings
 }
 
-/// Checks that there were successful operations, and also some after the last fault. A system that never
-/// answers is not correct.
+/// Checks that some operations succeeded, including after the last fault, so that an unresponsive system
+/// cannot pass.
 fn check_responsiveness(finished: &Finished) -> Option<String> {
     let statistics = &finished.statistics;
     if statistics.last_success.is_none() && finished.is_service_due {
         Some("no operation succeeded".to_owned())
     } else if finished.is_recovery_due && statistics.last_success < statistics.last_heal {
-        Some("no operation succeeded after the last fault had ended".to_owned())
+        Some("no operation succeeded after the last fault healed".to_owned())
     } else {
         None
     }
 }
 
-/// Checks that each kind of request has succeeded at least once, as Jepsen's `stats` checker does. Otherwise,
-/// a node could pass by refusing every request whose answer might show a mistake.
+/// Checks that each request type succeeded at least once, as Jepsen's `stats` checker does. Otherwise a node
+/// could pass by rejecting every request that might expose a bug.
 fn check_kinds(finished: &Finished) -> Option<String> {
     let never = finished.statistics.kinds.iter().filter(|(_, counts)| counts.ok == 0);
     let never: Vec<_> =
@@ -62,7 +62,7 @@ fn check_availability(finished: &Finished, expected: Availability) -> Option<Str
     };
     let missed = || {
         let (ok, all) = (total.ok, total.all());
-        format!("{ok} of {all} operations succeeded; --availability {expected} asks for more")
+        format!("{ok} of {all} operations succeeded, fewer than --availability {expected} requires")
     };
     (!is_enough).then(missed)
 }
@@ -95,7 +95,7 @@ mod tests {
     const FAILED: Outcome<()> = Outcome::Failed(11);
 
     #[test]
-    fn a_run_in_which_nothing_succeeded_is_not_valid() {
+    fn run_without_successes_is_invalid() {
         assert_eq!(problem(&run(&[], None), None).as_deref(), Some("no operation succeeded"));
         assert_eq!(problem(&run(&[(1, FAILED)], None), None).as_deref(), Some("no operation succeeded"));
         assert_eq!(problem(&run(&[(1, OK)], None), None), None);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_does_not_recover_is_not_valid_if_it_had_the_time() {
+    fn run_is_invalid_if_recovery_is_overdue() {
         let late = run(&[(2, OK)], Some(9));
         assert!(problem(&late, None).is_some_and(|problem| problem.contains("after the last fault")));
         assert_eq!(problem(&Finished { is_recovery_due: false, ..late }, None), None);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_protocol_is_the_verdict_whatever_the_history() {
+    fn protocol_violation_overrides_history_check() {
         let finished = Finished { violation: Some("n0 ended\nwhy".to_owned()), ..Finished::default() };
         assert_eq!(problem(&finished, None).as_deref(), Some("n0 ended"));
     }

@@ -1,4 +1,4 @@
-//! The beginning of a run: all nodes receive `init`, and answer it.
+//! The `init` handshake with all nodes at the start of a run.
 
 use std::time::Instant;
 
@@ -14,11 +14,11 @@ use crate::{
     },
 };
 
-/// Waits until every node has answered `init`. Nodes may already send messages to each other.
+/// Waits until every node has responded to `init`, routing messages between nodes in the meantime.
 ///
 /// # Errors
 ///
-/// Fails if a node ends, writes anything unexpected, or does not answer in time.
+/// Fails if a node exits, writes unexpected output or does not respond in time.
 pub(crate) fn initialize(cluster: &mut Cluster, network: &mut Network) -> Result<(), Error> {
     while let Some((deadline, silent)) = cluster.time_until_deadline() {
         cluster.flush();
@@ -31,7 +31,7 @@ pub(crate) fn initialize(cluster: &mut Cluster, network: &mut Network) -> Result
             match news {
                 FromNode::Lines(batch) => accept(&batch, cluster, network)?,
                 FromNode::Violation(violation) => return Err(Error::Protocol { violation }),
-                FromNode::Ended(speaker) => return Err(ended_early(cluster, speaker.node)),
+                FromNode::Ended(origin) => return Err(ended_early(cluster, origin.node)),
             }
         }
         while let Some((node, message)) = network.due(Instant::now()) {
@@ -45,7 +45,7 @@ pub(crate) fn initialize(cluster: &mut Cluster, network: &mut Network) -> Result
 }
 
 fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Result<(), Error> {
-    let node = batch.speaker.node;
+    let node = batch.origin.node;
     for line in &batch.lines {
         let kind = line.kind();
         match line.destination {
@@ -59,7 +59,8 @@ fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Re
             }
             Destination::Client { client, .. } => {
                 let name = cluster.name(node);
-                let violation = format!("{name} wrote to c{client}, which has not asked yet");
+                let violation =
+                    format!("{name} sent a message to c{client}, which has not sent a request yet");
                 return Err(Error::Protocol { violation });
             }
         }
@@ -72,7 +73,7 @@ fn ended_early(cluster: &mut Cluster, node: usize) -> Error {
     Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.stderr_tail(node) }
 }
 
-/// Returns the error for a node that did not answer `init` in time.
+/// Returns the error for a node that did not respond to `init` in time.
 pub(crate) fn no_init(cluster: &Cluster, node: usize) -> Error {
     let seconds = INIT_TIMEOUT.as_secs();
     Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.stderr_tail(node) }

@@ -1,4 +1,4 @@
-//! Manages all nodes: starts, initializes, kills and restarts them, and ends them with the run.
+//! Node lifecycle: starting, initializing, killing, restarting and shutting down nodes.
 
 pub(crate) mod init;
 pub(crate) mod node_binary;
@@ -26,16 +26,16 @@ use crate::{
     report::store::Store,
 };
 
-/// How long nodes have to answer `init`.
+/// How long nodes have to respond to `init`.
 pub(crate) const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long nodes have to end by themselves after their stdin was closed.
+/// How long nodes have to exit after their stdin is closed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// All nodes.
+/// The nodes under test.
 pub(crate) struct Cluster {
     program: NodeProgram,
-    /// The message that nodes get after `init`, each time that they are started.
+    /// The request sent to a node after `init`, on every start.
     setup_request: Option<Body>,
     nodes: Vec<Node>,
     inbox: Arc<Inbox>,
@@ -44,16 +44,16 @@ pub(crate) struct Cluster {
 struct Node {
     log_path: PathBuf,
     data_directory: PathBuf,
-    /// Counts how often the node was started, from 1.
+    /// The number of times the node has been started.
     life: u64,
     state: State,
     process: Process,
 }
 
-/// The state of a node since its last start.
+/// The state of a node's current process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// It has received `init` or the introduction, and must answer before this deadline.
+    /// The node was sent `init` or the setup request and must respond by `deadline`.
     Starting {
         deadline: Instant,
         awaited: Awaited,
@@ -62,14 +62,14 @@ enum State {
     Killed,
 }
 
-/// The next reply that is expected from a starting node.
+/// The next reply expected from a starting node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Awaited {
     Init,
-    Introduction,
+    Setup,
 }
 
-/// A reply without fields of its own.
+/// A reply with no payload.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Acknowledgement {
@@ -78,8 +78,8 @@ struct Acknowledgement {
 }
 
 impl Cluster {
-    /// Starts all nodes, and sends them `init` and then the `setup_request`. They end with the calling
-    /// thread.
+    /// Starts all nodes and sends them `init`, followed by `setup_request`. The nodes are tied to the
+    /// lifetime of the calling thread.
     pub(crate) fn start(
         program: NodeProgram,
         setup_request: Option<Body>,
@@ -96,22 +96,22 @@ impl Cluster {
                 let failed = |source| Error::Store { path: data_directory.clone(), source };
                 fs::create_dir_all(&data_directory).map_err(failed)?;
             }
-            let speaker = Origin { node, life: 1 };
+            let origin = Origin { node, life: 1 };
             let process =
-                start_process(&cluster.program, &data_directory, speaker, &log_path, &cluster.inbox)?;
+                start_process(&cluster.program, &data_directory, origin, &log_path, &cluster.inbox)?;
             cluster.nodes.push(Node { log_path, data_directory, life: 1, state: State::Killed, process });
         }
         (0..count).for_each(|node| cluster.send_init(node));
         Ok(cluster)
     }
 
-    /// Returns the output of the nodes. Waits for some until `deadline`.
+    /// Returns pending node output, waiting until `deadline` if there is none.
     pub(crate) fn news(&self, deadline: Instant) -> Vec<FromNode> {
         self.inbox.take(deadline)
     }
 
-    /// Queues a line for a node; `flush` sends it. Returns false if it is dropped, because the node was
-    /// killed, or is paused and has too many waiting messages.
+    /// Queues a line for a node; `flush` sends it. Returns false if the line was dropped because the node is
+    /// down, or is paused with a full queue.
     pub(crate) fn send(&mut self, node: usize, line: &[u8]) -> bool {
         let node = &mut self.nodes[node];
         node.state != State::Killed && node.process.send(line)
@@ -122,12 +122,11 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|node| node.process.flush());
     }
 
-    /// Pauses a node.
     pub(crate) fn pause(&mut self, node: usize) {
         self.nodes[node].process.pause();
     }
 
-    /// Continues a paused node.
+    /// Resumes a paused node.
     pub(crate) fn resume(&mut self, node: usize) {
         let node = &mut self.nodes[node];
         node.process.resume();
@@ -136,30 +135,28 @@ impl Cluster {
         }
     }
 
-    /// Kills a node.
     pub(crate) fn kill(&mut self, node: usize) {
         let node = &mut self.nodes[node];
         node.process.kill();
         node.state = State::Killed;
     }
 
-    /// Starts a killed node again with the same directory, and sends it `init`.
+    /// Restarts a killed node with the same data directory and sends it `init`.
     ///
     /// # Errors
-    /// The same as for [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), Error> {
-        let speaker = Origin { node, life: self.nodes[node].life + 1 };
+        let origin = Origin { node, life: self.nodes[node].life + 1 };
         let killed = &mut self.nodes[node];
-        // The process has to be gone before its files can be used again.
+        // The old process must exit before its files can be reused.
         killed.process.end();
         let (data_directory, log_path) = (&killed.data_directory, &killed.log_path);
-        killed.process = start_process(&self.program, data_directory, speaker, log_path, &self.inbox)?;
-        killed.life = speaker.life;
+        killed.process = start_process(&self.program, data_directory, origin, log_path, &self.inbox)?;
+        killed.life = origin.life;
         self.send_init(node);
         Ok(())
     }
 
-    /// Returns the name of a node.
     pub(crate) fn name(&self, node: usize) -> &str {
         self.program.names.of(node)
     }
@@ -177,55 +174,55 @@ impl Cluster {
         node.process.send(line.as_bytes());
     }
 
-    /// Handles a node's answer to `init` or to the introduction. Returns true when the node has confirmed
-    /// everything.
+    /// Handles a node's reply to `init` or the setup request. Returns true once the node is fully
+    /// initialized.
     ///
     /// # Errors
     ///
-    /// Describes what is wrong with the answer.
+    /// Returns a description of the problem if the reply is invalid or an error.
     pub(crate) fn confirmed(&mut self, node: usize, in_reply_to: u64, body: &str) -> Result<bool, String> {
         let State::Starting { awaited, .. } = self.nodes[node].state else { return Ok(false) };
         let name = self.name(node);
         let setup_request = self.setup_request.as_ref();
         let asked = match (awaited, setup_request.and_then(|body| body.get("type")).and_then(Value::as_str)) {
-            (Awaited::Introduction, Some(kind)) => kind,
-            (Awaited::Init | Awaited::Introduction, _) => "init",
+            (Awaited::Setup, Some(kind)) => kind,
+            (Awaited::Init | Awaited::Setup, _) => "init",
         };
         let msg_id = message_id(self.nodes[node].life, awaited);
         if in_reply_to != msg_id {
             return Err(format!(
-                "{name} was asked to {asked} with msg_id {msg_id}, and replied to {in_reply_to}: {body}"
+                "{name} replied to {asked} with in_reply_to {in_reply_to}, expected {msg_id}: {body}"
             ));
         }
         match parse_answer::<Acknowledgement>(body, asked) {
             Ok(Answer::Ok(_)) => {}
             Ok(Answer::Error { code, text }) => {
-                return Err(format!("{name} refused {asked} with error {code} ({text})"));
+                return Err(format!("{name} rejected {asked} with error {code} ({text})"));
             }
             Err(problem) => {
-                return Err(format!("{name} wrote a malformed reply to {asked} ({problem}): {body}"));
+                return Err(format!("{name} sent a malformed reply to {asked} ({problem}): {body}"));
             }
         }
         match setup_request.filter(|_| awaited == Awaited::Init).cloned() {
-            Some(setup_request) => self.tell(node, Awaited::Introduction, setup_request),
+            Some(setup_request) => self.tell(node, Awaited::Setup, setup_request),
             None => self.nodes[node].state = State::Up,
         }
         Ok(self.nodes[node].state == State::Up)
     }
 
-    /// Returns whether a node is still running since this start.
-    pub(crate) fn lives(&self, node: usize, life: u64) -> bool {
+    /// Returns whether `life` identifies the node's current process and that process has not been killed.
+    pub(crate) fn is_running(&self, node: usize, life: u64) -> bool {
         let node = &self.nodes[node];
         node.life == life && node.state != State::Killed
     }
 
-    /// Returns a node that has not confirmed everything yet, if there is one.
+    /// Returns a node that is still initializing, if any.
     pub(crate) fn any_starting(&self) -> Option<usize> {
         self.nodes.iter().position(|node| matches!(node.state, State::Starting { .. }))
     }
 
-    /// Returns the next deadline for a starting node, with the node. A paused node has no deadline, because
-    /// it cannot answer.
+    /// Returns the earliest initialization deadline and its node. Paused nodes are skipped because they
+    /// cannot respond.
     pub(crate) fn time_until_deadline(&self) -> Option<(Instant, usize)> {
         let deadline = |(number, node): (usize, &Node)| match node.state {
             State::Starting { deadline, .. } if !node.process.is_paused() => Some((deadline, number)),
@@ -234,7 +231,7 @@ impl Cluster {
         self.nodes.iter().enumerate().filter_map(deadline).min()
     }
 
-    /// Describes how a node has ended that has closed its stdout.
+    /// Describes the exit status of a node that closed its stdout.
     pub(crate) fn reap(&mut self, node: usize) -> String {
         let deadline = Instant::now() + Duration::from_millis(500);
         let process = &mut self.nodes[node].process;
@@ -242,7 +239,7 @@ impl Cluster {
         process.wait_for_log(deadline);
         match status {
             Some(status) => status.to_string(),
-            None => "it closed its stdout but goes on running".to_owned(),
+            None => "closed its stdout but is still running".to_owned(),
         }
     }
 
@@ -253,14 +250,14 @@ impl Cluster {
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
         match lines.len() {
-            0 => "(it wrote nothing)".to_owned(),
+            0 => "(empty)".to_owned(),
             count => lines[count.saturating_sub(LINES)..].join("\n"),
         }
     }
 
-    /// Closes the stdin of all nodes, so that they end, and kills those that do not.
+    /// Closes every node's stdin to make it exit, and kills the nodes that keep running.
     pub(crate) fn shut_down(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.process.ask_to_end());
+        self.nodes.iter_mut().for_each(|node| node.process.request_exit());
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         for node in &mut self.nodes {
             if node.process.wait_until(deadline).is_none() {
@@ -271,29 +268,29 @@ impl Cluster {
     }
 }
 
-/// Returns a message id that is different for each start.
+/// Returns a message ID that is unique across restarts.
 fn message_id(life: u64, awaited: Awaited) -> u64 {
     2 * life - u64::from(awaited == Awaited::Init)
 }
 
-/// Starts the process of a node. The log file has the stderr of all its processes, one after another.
+/// Starts a node process. Its stderr is appended to the node's log file, which is kept across restarts.
 fn start_process(
     program: &NodeProgram,
     data_directory: &Path,
-    speaker: Origin,
+    origin: Origin,
     log_path: &Path,
     inbox: &Arc<Inbox>,
 ) -> Result<Process, Error> {
-    let log = open_log(log_path, speaker.life)
+    let log = open_log(log_path, origin.life)
         .map_err(|source| Error::Store { path: log_path.to_owned(), source })?;
-    Process::start(program, data_directory, speaker, log, inbox)
-        .map_err(|source| Error::Start { node: program.names.of(speaker.node).to_owned(), source })
+    Process::start(program, data_directory, origin, log, inbox)
+        .map_err(|source| Error::Start { node: program.names.of(origin.node).to_owned(), source })
 }
 
 fn open_log(path: &Path, life: u64) -> io::Result<File> {
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
     if life > 1 {
-        writeln!(log, "--- life {life}: started again after a kill ---")?;
+        writeln!(log, "--- start {life}: restarted after a kill ---")?;
     }
     Ok(log)
 }

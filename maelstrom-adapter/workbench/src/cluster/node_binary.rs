@@ -1,5 +1,5 @@
-//! Finds the node program to test: the one of `--bin`, or this project's own for the workload, which is built
-//! if necessary.
+//! Locates the node binary to test: either `--bin`, or this project's node for the workload, which is built
+//! on demand.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{error::Error, options::Workload, platform, report::console};
 
-/// Returns the absolute path of the node program.
+/// Returns the absolute path of the node binary.
 ///
 /// # Errors
 ///
@@ -26,14 +26,14 @@ fn executable(path: &Path) -> std::io::Result<PathBuf> {
     with_suffix.push(std::env::consts::EXE_SUFFIX);
     let absolute = path.canonicalize().or_else(|_| std::fs::canonicalize(with_suffix))?;
     let is_executable = platform::is_executable(&absolute.metadata()?);
-    if is_executable { Ok(absolute) } else { Err(std::io::Error::other("it is no executable file")) }
+    if is_executable { Ok(absolute) } else { Err(std::io::Error::other("not an executable file")) }
 }
 
 const SMALL: &str = "quorate-maelstrom";
 const REPLICATED: &str = "maelstrom-adapter";
 
-/// Returns the package, the kind of target, and the name of the project's own node for a workload. Nodes that
-/// need no consensus are in a small package that is built in seconds.
+/// Returns the package, target kind and target name of this project's node for a workload. Nodes that do not
+/// need consensus are in a small package that builds in seconds.
 fn own_node(workload: Workload) -> [&'static str; 3] {
     match workload {
         Workload::Echo => [SMALL, "--example", "echo"],
@@ -52,7 +52,7 @@ fn own_node(workload: Workload) -> [&'static str; 3] {
 /// Builds one of the project's own nodes. Returns the path that cargo reports.
 fn build([package, kind, name]: [&str; 3]) -> Result<PathBuf, Error> {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
-    console::notice(&format!("building {name} (give a node of your own with --bin FILE)"));
+    console::notice(&format!("building {name} (use --bin FILE to test your own node)"));
     let failed = |reason: String| Error::Build { node: name.to_owned(), reason };
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--release", "--quiet", "--package", package, kind, name])
@@ -61,7 +61,7 @@ fn build([package, kind, name]: [&str; 3]) -> Result<PathBuf, Error> {
         .arg(manifest)
         .stderr(Stdio::inherit())
         .output()
-        .map_err(|error| failed(format!("cargo cannot be run: {error}")))?;
+        .map_err(|error| failed(format!("cannot run cargo: {error}")))?;
     if !output.status.success() {
         return Err(failed(output.status.to_string()));
     }
@@ -70,5 +70,5 @@ fn build([package, kind, name]: [&str; 3]) -> Result<PathBuf, Error> {
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
         .filter(|message| message["target"]["name"] == name)
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-        .ok_or_else(|| failed("cargo names no executable".to_owned()))
+        .ok_or_else(|| failed("cargo did not report an executable".to_owned()))
 }

@@ -1,8 +1,8 @@
-//! The names of the nodes. Everywhere else, a node is a number, counted from 0.
+//! Node names. Other modules identify a node by its zero-based index.
 
 use std::sync::Arc;
 
-/// The names of all nodes. This is cheap to clone.
+/// The names of all nodes. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Names(Arc<[String]>);
 

@@ -1,8 +1,6 @@
-//! The threads for the pipes of a node: one reads its stdout, one writes its stdin, and one stores its
-//! stderr.
+//! A node's I/O threads: one reads its stdout, one writes its stdin, and one logs its stderr.
 //!
-//! The router never uses a pipe directly. So a node that does not read, because it is paused or slow, cannot
-//! block the others.
+//! The router never accesses a pipe directly, so a paused or slow node cannot block the others.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read, Write};
@@ -21,26 +19,26 @@ use crate::{
     },
 };
 
-/// What the reader thread of a node tells the router.
+/// An event sent from a node's reader thread to the router.
 pub(crate) enum FromNode {
     /// Lines that arrived together.
     Lines(NodeLines),
-    /// The node has written something invalid. Nothing more is read from it.
+    /// The node wrote invalid output. The reader thread stops after this event.
     Violation(String),
-    /// The node has closed its stdout.
+    /// The node closed its stdout.
     Ended(Origin),
 }
 
-/// The process that has written something.
+/// Identifies the process that produced some output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) node: usize,
-    /// Counts how often the node was started. Output of an earlier process may still arrive.
+    /// The node's start count. Output from an earlier process may still arrive after a restart.
     pub(crate) life: u64,
 }
 
-/// The queue from all reader threads to the router. It is a plain queue, because a channel that spins before
-/// it sleeps would take processor time from the nodes.
+/// The queue from all reader threads to the router. It is not a channel, because channels spin before
+/// sleeping, which takes CPU time away from the nodes.
 #[derive(Default)]
 pub(crate) struct Inbox {
     news: Mutex<Vec<FromNode>>,
@@ -53,7 +51,7 @@ impl Inbox {
         self.is_filled.notify_one();
     }
 
-    /// Returns everything in the queue. Waits for something until `deadline`.
+    /// Drains the queue, waiting until `deadline` if it is empty.
     pub(crate) fn take(&self, deadline: Instant) -> Vec<FromNode> {
         let mut news = self.news.lock();
         while news.is_empty() && !self.is_filled.wait_until(&mut news, deadline).timed_out() {}
@@ -61,31 +59,31 @@ impl Inbox {
     }
 }
 
-/// Lines of one node that arrived together.
+/// A batch of lines read from one node.
 pub(crate) struct NodeLines {
-    pub(crate) speaker: Origin,
+    pub(crate) origin: Origin,
     pub(crate) arrival: Instant,
     pub(crate) bytes: Arc<Vec<u8>>,
     pub(crate) lines: Vec<Line>,
 }
 
 impl NodeLines {
-    /// Returns a part of the batch as text.
+    /// Returns a slice of the batch as a string.
     pub(crate) fn text(&self, range: &Range<usize>) -> &str {
-        // The reader thread has checked that this is UTF-8.
+        // The reader thread already validated the UTF-8.
         std::str::from_utf8(&self.bytes[range.clone()]).unwrap_or_default()
     }
 
-    /// Returns one of the lines as a message of this node.
+    /// Converts a line in the batch to a message from this node.
     pub(crate) fn message(&self, line: &Line, to: Place) -> Message {
         let (range, body) = (line.range.clone(), line.body.clone());
-        let (from, bytes) = (Place::Node(self.speaker.node), Arc::clone(&self.bytes));
+        let (from, bytes) = (Place::Node(self.origin.node), Arc::clone(&self.bytes));
         Message { from, to, bytes, range, body, number: 0 }
     }
 }
 
-/// Reads the stdout of a node until it ends.
-pub(crate) fn read_stdout(mut stdout: ChildStdout, speaker: Origin, names: &Names, inbox: &Inbox) {
+/// Reads a node's stdout until EOF.
+pub(crate) fn read_stdout(mut stdout: ChildStdout, origin: Origin, names: &Names, inbox: &Inbox) {
     let mut chunk = vec![0; 1 << 16];
     let mut unfinished: Vec<u8> = Vec::new();
     loop {
@@ -102,8 +100,8 @@ pub(crate) fn read_stdout(mut stdout: ChildStdout, speaker: Origin, names: &Name
         let mut bytes = std::mem::take(&mut unfinished);
         bytes.extend_from_slice(&chunk[..=newline]);
         unfinished.extend_from_slice(&chunk[newline + 1..count]);
-        let news = match parse_lines(&bytes, speaker.node, names) {
-            Ok(lines) => FromNode::Lines(NodeLines { speaker, arrival, bytes: Arc::new(bytes), lines }),
+        let news = match parse_lines(&bytes, origin.node, names) {
+            Ok(lines) => FromNode::Lines(NodeLines { origin, arrival, bytes: Arc::new(bytes), lines }),
             Err(violation) => FromNode::Violation(violation),
         };
         let is_violation = matches!(news, FromNode::Violation(_));
@@ -112,7 +110,7 @@ pub(crate) fn read_stdout(mut stdout: ChildStdout, speaker: Origin, names: &Name
             return;
         }
     }
-    inbox.put(FromNode::Ended(speaker));
+    inbox.put(FromNode::Ended(origin));
 }
 
 fn parse_lines(bytes: &[u8], node: usize, names: &Names) -> Result<Vec<Line>, String> {
@@ -122,7 +120,11 @@ fn parse_lines(bytes: &[u8], node: usize, names: &Names) -> Result<Vec<Line>, St
         if !line.trim_ascii().is_empty() {
             let text = std::str::from_utf8(line).map_err(|error| {
                 let text = String::from_utf8_lossy(line);
-                format!("{} wrote a line that is no text ({error}): {}", names.of(node), excerpt(&text))
+                format!(
+                    "{} wrote a line that is not valid UTF-8 ({error}): {}",
+                    names.of(node),
+                    excerpt(&text)
+                )
             })?;
             lines.extend(parse_line(text, start, node, names)?);
         }
@@ -163,7 +165,7 @@ impl Outbox {
         self.content.lock().messages
     }
 
-    /// Closes the node's stdin after everything was written.
+    /// Closes the node's stdin once the queue is drained.
     pub(crate) fn close(&self) {
         self.content.lock().is_closed = true;
         self.is_filled.notify_one();
@@ -185,18 +187,18 @@ impl Outbox {
     }
 }
 
-/// Writes to the stdin of a node until the queue is closed or the node has ended.
+/// Writes to a node's stdin until the queue is closed or the node exits.
 pub(crate) fn fill_stdin(mut stdin: ChildStdin, outbox: &Outbox) {
     let mut bytes = Vec::new();
     while outbox.take(&mut bytes) {
         if stdin.write_all(&bytes).is_err() {
-            // The node has ended. The thread that reads its stdout reports this.
+            // The node exited. Its stdout reader thread reports that.
             return;
         }
     }
 }
 
-/// Stores the stderr of a node in `log`, and shows it if `is_shown` is true.
+/// Copies a node's stderr to `log`, and also prints it if `is_shown` is true.
 pub(crate) fn keep_stderr(stderr: ChildStderr, name: &str, mut log: File, is_shown: bool) {
     let mut reader = BufReader::new(stderr);
     let mut line = Vec::new();

@@ -1,4 +1,4 @@
-//! A node process, with the threads for its pipes.
+//! A node process and its I/O threads.
 //!
 //! On Linux, no node outlives the workbench, even if the node is paused and the workbench gets SIGKILL. The
 //! workbench starts each node through a hidden subcommand, which requests SIGKILL on its parent's death and
@@ -18,49 +18,48 @@ use crate::cluster::{
 };
 use crate::platform;
 
-/// The hidden subcommand that executes a node program.
+/// The hidden subcommand that executes a node binary.
 pub(crate) const SUBCOMMAND: &str = "run-node";
 
-/// The node program with its arguments.
+/// The node binary and its arguments.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeProgram {
     pub(crate) binary: PathBuf,
     pub(crate) arguments: Vec<String>,
-    /// The option for its data directory, if it gets one.
+    /// The flag used to pass the node its data directory, if it has one.
     pub(crate) data_directory_flag: Option<String>,
     pub(crate) is_stderr_shown: bool,
     /// The names of all nodes.
     pub(crate) names: Names,
 }
 
-/// While a node is paused, this many messages wait for it, in addition to those in its pipe. Further ones are
-/// lost. Maelstrom does the same, with the same number.
+/// The maximum number of messages queued for a paused node, in addition to those in its pipe. Further
+/// messages are dropped. Maelstrom has the same limit.
 const MESSAGES_FOR_PAUSED_MAX: usize = 10;
 
-/// How often to check whether a process has ended.
+/// How often to poll for process exit.
 const POLL: Duration = Duration::from_millis(2);
 
-/// The process of a node.
 pub(crate) struct Process {
     child: Child,
-    /// The thread that writes the log. It ends with the node's stderr.
-    log_keeper: Option<JoinHandle<()>>,
+    /// The thread that writes the log file. It exits when the node closes its stderr.
+    log_writer: Option<JoinHandle<()>>,
     outbox: Arc<Outbox>,
-    /// Messages since the last flush.
+    /// Messages queued since the last flush.
     unsent: Vec<u8>,
     unsent_count: usize,
     is_paused: bool,
 }
 
 impl Process {
-    /// Starts a process that ends with the calling thread. Its stderr is written to `log`.
+    /// Starts a process that is tied to the lifetime of the calling thread. Its stderr is written to `log`.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Fails if the process cannot be spawned.
     pub(crate) fn start(
         program: &NodeProgram,
         data_directory: &Path,
-        speaker: Origin,
+        origin: Origin,
         log: File,
         inbox: &Arc<Inbox>,
     ) -> io::Result<Self> {
@@ -78,14 +77,14 @@ impl Process {
         }
         if let Some(stdout) = child.stdout.take() {
             let (inbox, names) = (Arc::clone(inbox), program.names.clone());
-            thread::spawn(move || pipes::read_stdout(stdout, speaker, &names, &inbox));
+            thread::spawn(move || pipes::read_stdout(stdout, origin, &names, &inbox));
         }
         let is_shown = program.is_stderr_shown;
-        let name = program.names.of(speaker.node).to_owned();
+        let name = program.names.of(origin.node).to_owned();
         let stderr = child.stderr.take();
-        let log_keeper =
+        let log_writer =
             stderr.map(|stderr| thread::spawn(move || pipes::keep_stderr(stderr, &name, log, is_shown)));
-        Ok(Self { child, log_keeper, outbox, unsent: Vec::new(), unsent_count: 0, is_paused: false })
+        Ok(Self { child, log_writer, outbox, unsent: Vec::new(), unsent_count: 0, is_paused: false })
     }
 
     /// Queues a line; `flush` sends it. Returns whether there was room for it.
@@ -105,13 +104,12 @@ impl Process {
         }
     }
 
-    /// Pauses the process.
     pub(crate) fn pause(&mut self) {
         self.is_paused = true;
         platform::set_paused(&self.child, true);
     }
 
-    /// Continues the process if it was paused.
+    /// Resumes the process if it is paused.
     pub(crate) fn resume(&mut self) {
         self.is_paused = false;
         platform::set_paused(&self.child, false);
@@ -121,7 +119,7 @@ impl Process {
         self.is_paused
     }
 
-    /// Kills the process, without waiting until it is gone. A write to its disk may delay that.
+    /// Kills the process without waiting for it to exit, which a disk write may delay.
     pub(crate) fn kill(&mut self) {
         let _exited = self.child.kill();
         self.unsent.clear();
@@ -129,20 +127,20 @@ impl Process {
         self.outbox.close();
     }
 
-    /// Closes the stdin of the process after everything was written, so that it ends by itself.
-    pub(crate) fn ask_to_end(&mut self) {
+    /// Asks the process to exit by closing its stdin once the queue is drained.
+    pub(crate) fn request_exit(&mut self) {
         self.resume();
         self.outbox.close();
     }
 
-    /// Kills the process, and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub(crate) fn end(&mut self) {
         self.kill();
-        // An error means that it is already gone.
+        // An error means that the process is already gone.
         let _ = self.child.wait();
     }
 
-    /// Returns the exit status of the process, if it ends before the deadline.
+    /// Returns the exit status if the process exits before `deadline`.
     pub(crate) fn wait_until(&mut self, deadline: Instant) -> Option<ExitStatus> {
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
@@ -155,10 +153,10 @@ impl Process {
         }
     }
 
-    /// Waits until the complete stderr of the node is in its log.
+    /// Waits until all of the node's stderr has been written to its log file.
     pub(crate) fn wait_for_log(&self, deadline: Instant) {
-        let is_writing = |keeper: &JoinHandle<()>| !keeper.is_finished();
-        while self.log_keeper.as_ref().is_some_and(is_writing) && Instant::now() < deadline {
+        let is_writing = |writer: &JoinHandle<()>| !writer.is_finished();
+        while self.log_writer.as_ref().is_some_and(is_writing) && Instant::now() < deadline {
             thread::sleep(POLL);
         }
     }
@@ -170,8 +168,7 @@ impl Drop for Process {
     }
 }
 
-/// Returns the command that starts `program` as a node. The thread that spawns it must exist as long as the
-/// node.
+/// Returns the command that starts `program` as a node. The spawning thread must outlive the node.
 fn node_command(program: &Path) -> io::Result<Command> {
     if !cfg!(target_os = "linux") {
         return Ok(Command::new(program));
@@ -181,7 +178,7 @@ fn node_command(program: &Path) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Executes the node program in this process. Only returns if that fails.
+/// Replaces this process with the node binary. Returns only on failure.
 #[cfg(target_os = "linux")]
 pub(crate) fn become_node(command: &[String]) -> io::Error {
     use std::os::unix::process::CommandExt as _;

@@ -1,12 +1,13 @@
-//! The nemesis decides which faults begin and end, and when. The run carries them out.
+//! The nemesis schedules faults. The `run` module injects them.
 //!
-//! Faults can [overlap](StopMode::Overlapping), which finds more bugs, or happen [in turn](StopMode::InTurn),
-//! so that the cluster can work most of the time. A schedule alternates between the start and the end of a
-//! fault. With overlapping faults, each kind has its own schedule, and kills have two, so that a node may be
-//! killed while another one is already down. With faults in turn, all kinds share one schedule.
+//! Faults are either [overlapping](FaultMode::Overlapping), which finds more bugs, or
+//! [sequential](FaultMode::Sequential), which keeps the cluster available most of the time. A schedule alternates
+//! between injecting and healing a fault. In overlapping mode, each fault kind has its own schedule, and
+//! kills have two, so a node can be killed while another is down. In sequential mode, all kinds share one
+//! schedule.
 //!
-//! To add a new kind of fault, add a variant to [`FaultKind`] and to [`Fault`] and a line to `Fault::draw`,
-//! and implement its start and end in the run.
+//! To add a fault kind, add variants to [`FaultKind`] and [`Fault`], add an arm to `Fault::draw`, and
+//! implement injection and healing in the `run` module.
 
 pub(crate) mod partition;
 
@@ -18,19 +19,18 @@ use rand_pcg::Pcg64Mcg;
 
 use crate::{cluster::node_names::Names, nemesis::partition::Shape, options::FaultKind};
 
-/// A fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// These directed links, `(from, to)`, are cut.
+    /// Cuts the given directed `(from, to)` links.
     Partition { links: Vec<(usize, usize)>, description: String },
-    /// These nodes are paused.
+    /// Pauses the given nodes.
     Pause { nodes: Vec<usize> },
-    /// These nodes were killed. They are started again at the end of the fault.
+    /// Kills the given nodes. They are restarted when the fault heals.
     Kill { nodes: Vec<usize> },
 }
 
 impl Fault {
-    /// Draws a fault. `alive` are the nodes that were not killed. There must be at least one.
+    /// Generates a random fault. `alive` lists the running nodes and must not be empty.
     fn draw(kind: FaultKind, names: &Names, mut alive: Vec<usize>, random: &mut Pcg64Mcg) -> Self {
         let node_count = names.count();
         match kind {
@@ -41,15 +41,15 @@ impl Fault {
             FaultKind::Pause => {
                 let mut nodes: Vec<usize> = (0..node_count).collect();
                 nodes.shuffle(random);
-                // Usually this is a minority. Sometimes there are more nodes, even all of them. Then the
-                // cluster cannot answer anything.
+                // Usually pause a minority. Occasionally pause up to all nodes, which makes the cluster
+                // unavailable.
                 let most = if random.random_bool(0.75) { (node_count - 1) / 2 } else { node_count };
                 nodes.truncate(random.random_range(1..=most.max(1)));
                 Self::Pause { nodes }
             }
             FaultKind::Kill => {
-                // If one node is killed, the others continue. Without a majority, the cluster stops. If all
-                // nodes are killed, only the data on their disks is left.
+                // Kill one node (the cluster stays available), a majority (it becomes unavailable) or all
+                // nodes (only on-disk data survives).
                 let count = [1, 1, node_count / 2 + 1, node_count][random.random_range(0..4)];
                 alive.shuffle(random);
                 alive.truncate(count);
@@ -58,7 +58,7 @@ impl Fault {
         }
     }
 
-    /// Returns whether no majority of the nodes is left, so that the cluster has to wait.
+    /// Returns whether the fault leaves fewer than a majority of the nodes running.
     fn stops_all(&self, node_count: usize) -> bool {
         match self {
             Self::Partition { .. } => false,
@@ -66,7 +66,6 @@ impl Fault {
         }
     }
 
-    /// Returns the kind of the fault.
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
             Self::Partition { .. } => FaultKind::Partition,
@@ -75,7 +74,6 @@ impl Fault {
         }
     }
 
-    /// Describes the fault.
     pub(crate) fn describe(&self, names: &Names) -> String {
         match self {
             Self::Partition { description, .. } => format!("partition: {description}"),
@@ -85,45 +83,46 @@ impl Fault {
     }
 }
 
-/// A step of the nemesis.
+/// A nemesis action: injecting or healing a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     Begin(Fault),
     End(Fault),
 }
 
-/// How faults follow each other.
+/// Whether faults may overlap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StopMode {
-    /// Each kind has its own schedule, independent of the others.
+pub(crate) enum FaultMode {
+    /// Each fault kind has an independent schedule.
     Overlapping,
-    /// There is one fault at a time, and all kinds take turns. Faults that stop the whole cluster are short.
-    InTurn,
+    /// One fault at a time, rotating through the kinds. Faults that make the cluster unavailable are kept
+    /// short.
+    Sequential,
 }
 
-/// Decides which faults begin and end.
+/// Decides when to inject and heal faults.
 pub(crate) struct Nemesis {
     random: Pcg64Mcg,
-    stop_mode: StopMode,
+    fault_mode: FaultMode,
     names: Names,
     interval: Duration,
-    /// At this time all faults end, and no new one begins.
+    /// The time at which all faults heal and injection stops.
     end: Instant,
     schedules: Vec<Schedule>,
 }
 
 struct Schedule {
-    /// The kinds that take turns. The last one is next.
+    /// The fault kinds to rotate through. The last element is next.
     kinds: Vec<FaultKind>,
     next: Instant,
     active_faults: Option<Fault>,
 }
 
 impl Nemesis {
-    /// Creates a nemesis that causes faults of `kinds` between `start` and `end`.
+    /// Creates a nemesis that injects faults of the given `kinds` between `start` and `end`.
     pub(crate) fn new(
         kinds: &[FaultKind],
-        stop_mode: StopMode,
+        fault_mode: FaultMode,
         names: Names,
         interval: Duration,
         (start, end): (Instant, Instant),
@@ -132,14 +131,14 @@ impl Nemesis {
         let mut kinds = kinds.to_vec();
         kinds.sort_unstable();
         kinds.dedup();
-        let mut nemesis = Self { random, stop_mode, names, interval, end, schedules: Vec::new() };
-        let schedules: Vec<Vec<FaultKind>> = match stop_mode {
-            StopMode::InTurn if kinds.is_empty() => Vec::new(),
-            StopMode::InTurn => {
+        let mut nemesis = Self { random, fault_mode, names, interval, end, schedules: Vec::new() };
+        let schedules: Vec<Vec<FaultKind>> = match fault_mode {
+            FaultMode::Sequential if kinds.is_empty() => Vec::new(),
+            FaultMode::Sequential => {
                 kinds.shuffle(&mut nemesis.random);
                 vec![kinds]
             }
-            StopMode::Overlapping => {
+            FaultMode::Overlapping => {
                 let second = kinds.contains(&FaultKind::Kill).then_some(FaultKind::Kill);
                 kinds.into_iter().chain(second).map(|kind| vec![kind]).collect()
             }
@@ -151,22 +150,22 @@ impl Nemesis {
         nemesis
     }
 
-    /// Returns the time between a step that concerns this fault and the next step of its schedule. Without a
-    /// fault, returns the time until the next one begins.
-    // Deviation: Maelstrom draws a time from zero to twice the interval. Ours has the same mean, but even a
-    // short run always has a fault.
+    /// Returns the delay from injecting or healing `fault` to the schedule's next step. For `None`, returns
+    /// the delay until the next fault starts.
+    // Deviation: Maelstrom picks a delay between zero and twice the interval. Our range has the same mean,
+    // but ensures that even a short run has a fault.
     fn pause(&mut self, fault: Option<&Fault>) -> Duration {
-        let is_short = fault.is_some_and(|fault| match self.stop_mode {
-            // With such a short time, a node is killed during its start, or is started again before the
-            // others have noticed that it was gone.
-            StopMode::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
-            StopMode::InTurn => fault.stops_all(self.names.count()),
+        let is_short = fault.is_some_and(|fault| match self.fault_mode {
+            // A short delay kills a node during startup, or restarts it before its peers notice that it was
+            // down.
+            FaultMode::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
+            FaultMode::Sequential => fault.stops_all(self.names.count()),
         });
-        let intervals = match self.stop_mode {
+        let intervals = match self.fault_mode {
             _ if is_short => 0.0..0.2,
-            // Otherwise, a short run would only have one or two faults.
-            StopMode::InTurn if fault.is_none() => 0.25..0.75,
-            StopMode::InTurn | StopMode::Overlapping => 0.5..1.5,
+            // Shorten the gaps between faults, or a short run would see only one or two.
+            FaultMode::Sequential if fault.is_none() => 0.25..0.75,
+            FaultMode::Sequential | FaultMode::Overlapping => 0.5..1.5,
         };
         self.interval.mul_f64(self.random.random_range(intervals))
     }
@@ -179,8 +178,8 @@ impl Nemesis {
     /// Returns the next step that is due at `now`.
     pub(crate) fn step(&mut self, now: Instant) -> Option<Step> {
         loop {
-            // The steps are taken in the order of their times, even if they are late, because the random
-            // numbers depend on this order.
+            // Process steps in scheduled order even when they are overdue, because the random sequence
+            // depends on that order.
             let index = (0..self.schedules.len()).min_by_key(|index| self.schedules[*index].next)?;
             let due = self.schedules[index].next;
             if due > now {
@@ -199,8 +198,8 @@ impl Nemesis {
                 is_possible.then(|| Step::Begin(Fault::draw(kind, &self.names, alive, &mut self.random)))
             };
             let pause = match &step {
-                // This gives nodes that were stopped some time to catch up.
-                Some(Step::End(_)) if self.stop_mode == StopMode::InTurn => self.pause(None),
+                // Give paused or killed nodes time to catch up.
+                Some(Step::End(_)) if self.fault_mode == FaultMode::Sequential => self.pause(None),
                 Some(Step::Begin(fault) | Step::End(fault)) => self.pause(Some(fault)),
                 None => self.pause(None),
             };
@@ -215,7 +214,7 @@ impl Nemesis {
         }
     }
 
-    /// Returns the nodes that were not killed.
+    /// Returns the nodes that are not currently killed.
     fn alive(&self) -> Vec<usize> {
         let is_dead = |node: &usize| {
             self.schedules.iter().any(
@@ -225,7 +224,7 @@ impl Nemesis {
         (0..self.names.count()).filter(|node| !is_dead(node)).collect()
     }
 
-    /// Ends all faults now, and returns them. No new one begins afterwards.
+    /// Stops the nemesis and returns the faults that are still active.
     pub(crate) fn end_all(&mut self) -> Vec<Fault> {
         let schedules = std::mem::take(&mut self.schedules);
         schedules.into_iter().filter_map(|schedule| schedule.active_faults).collect()
@@ -245,19 +244,19 @@ mod tests {
 
     use super::*;
 
-    fn nemesis(kinds: &[FaultKind], stop_mode: StopMode, start: Instant, seed: u64) -> Nemesis {
+    fn nemesis(kinds: &[FaultKind], fault_mode: FaultMode, start: Instant, seed: u64) -> Nemesis {
         let span = (start, start + Duration::from_secs(60));
         let random = Pcg64Mcg::seed_from_u64(seed);
-        Nemesis::new(kinds, stop_mode, Names::numbered(5), Duration::from_secs(5), span, random)
+        Nemesis::new(kinds, fault_mode, Names::numbered(5), Duration::from_secs(5), span, random)
     }
 
     fn steps(kinds: &[FaultKind], seed: u64) -> Vec<(Duration, Step)> {
-        steps_of(kinds, StopMode::Overlapping, seed)
+        steps_of(kinds, FaultMode::Overlapping, seed)
     }
 
-    fn steps_of(kinds: &[FaultKind], stop_mode: StopMode, seed: u64) -> Vec<(Duration, Step)> {
+    fn steps_of(kinds: &[FaultKind], fault_mode: FaultMode, seed: u64) -> Vec<(Duration, Step)> {
         let start = Instant::now();
-        let mut nemesis = nemesis(kinds, stop_mode, start, seed);
+        let mut nemesis = nemesis(kinds, fault_mode, start, seed);
         let mut steps = Vec::new();
         while let Some(due) = nemesis.next_due() {
             assert!(due <= nemesis.end);
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_alternates_and_everything_ends() {
+    fn each_fault_kind_alternates_and_heals() {
         for seed in 0..20 {
             let steps = steps(&[FaultKind::Partition, FaultKind::Pause], seed);
             for kind in [FaultKind::Partition, FaultKind::Pause] {
@@ -310,7 +309,7 @@ mod tests {
                         assert!(nodes.iter().all(|node| dead.contains(node)));
                         dead.retain(|node| !nodes.contains(node));
                     }
-                    Step::Begin(fault) | Step::End(fault) => panic!("{fault:?} was not asked for"),
+                    Step::Begin(fault) | Step::End(fault) => panic!("unexpected fault {fault:?}"),
                 }
             }
             assert_eq!(dead, [0; 0], "seed {seed}");
@@ -323,20 +322,20 @@ mod tests {
         let kinds = [FaultKind::Kill, FaultKind::Partition];
         let at_once = steps(&kinds, 5).into_iter().map(|(_, step)| step).collect::<Vec<_>>();
         let start = Instant::now();
-        let mut nemesis = nemesis(&kinds, StopMode::Overlapping, start, 5);
+        let mut nemesis = nemesis(&kinds, FaultMode::Overlapping, start, 5);
         let end = nemesis.end;
         let late: Vec<Step> = std::iter::from_fn(|| nemesis.step(end)).collect();
         assert_eq!(late, at_once);
     }
 
     #[test]
-    fn faults_in_turn_come_one_at_a_time_and_outages_are_short() {
+    fn sequential_faults_do_not_overlap_and_outages_are_short() {
         let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
         let (mut outages, mut stopped) = (0, Duration::ZERO);
         for seed in 0..20 {
             let mut begun = None;
             let mut seen = Vec::new();
-            for (time, step) in steps_of(&kinds, StopMode::InTurn, seed) {
+            for (time, step) in steps_of(&kinds, FaultMode::Sequential, seed) {
                 match step {
                     Step::Begin(fault) => {
                         seen.push(fault.kind());
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_faults() {
+    fn faults_are_deterministic_per_seed() {
         let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
         assert_eq!(steps(&kinds, 3), steps(&kinds, 3));
         assert_ne!(steps(&kinds, 3), steps(&kinds, 4));

@@ -1,4 +1,4 @@
-//! The shapes of partitions: which links each of them cuts.
+//! Network partition shapes and the links they cut.
 
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
@@ -12,23 +12,23 @@ pub(crate) enum Shape {
     /// Two halves. If the number of nodes is odd, one of them is a majority.
     Halves,
     /// One node is isolated.
-    Alone,
-    /// Every node can reach a majority, and each a different one.
+    Isolated,
+    /// Every node can reach a different majority.
     MajorityRing,
-    /// Two halves that are only connected by one node.
+    /// Two halves connected only through a single node.
     Bridge,
-    /// Two halves. Messages from one of them do not reach the other.
+    /// Two halves, with messages between them dropped in one direction.
     OneWay,
 }
 
 impl Shape {
-    const ALL: [Self; 5] = [Self::Halves, Self::Alone, Self::MajorityRing, Self::Bridge, Self::OneWay];
+    const ALL: [Self; 5] = [Self::Halves, Self::Isolated, Self::MajorityRing, Self::Bridge, Self::OneWay];
 
-    /// Draws a shape that cuts at least one link of `node_count` nodes.
+    /// Picks a random shape that cuts at least one link in a cluster of `node_count` nodes.
     pub(crate) fn draw(node_count: usize, random: &mut Pcg64Mcg) -> Self {
-        // With two nodes, there is no bridge, and no majority that excludes a node.
+        // A bridge or a majority ring requires at least three nodes.
         let choices: &[Self] =
-            if node_count < 3 { &[Self::Halves, Self::Alone, Self::OneWay] } else { &Self::ALL };
+            if node_count < 3 { &[Self::Halves, Self::Isolated, Self::OneWay] } else { &Self::ALL };
         choices[random.random_range(0..choices.len())]
     }
 
@@ -44,9 +44,9 @@ impl Shape {
                 let (left, right) = nodes.split_at(half);
                 (both_ways(left, right), format!("halves {} | {}", names(left), names(right)))
             }
-            Self::Alone => {
+            Self::Isolated => {
                 let (left, right) = nodes.split_at(1);
-                (both_ways(left, right), format!("alone {}", names(left)))
+                (both_ways(left, right), format!("isolated {}", names(left)))
             }
             Self::MajorityRing => (majority_ring(&nodes), format!("majority ring {}", names(&nodes))),
             Self::Bridge => {
@@ -73,14 +73,14 @@ fn both_ways(left: &[usize], right: &[usize]) -> Vec<(usize, usize)> {
     links
 }
 
-/// Arranges the nodes in a ring. Every node can reach the majority around itself.
+/// Arranges the nodes in a ring in which each node can reach only the majority nearest to it.
 fn majority_ring(ring: &[usize]) -> Vec<(usize, usize)> {
     let count = ring.len();
     let majority = count / 2 + 1;
     let before = (majority - 1) / 2;
     let mut links = Vec::new();
     for (place, hearer) in ring.iter().enumerate() {
-        // These are the nodes outside of the majority around `place`.
+        // Cut the links from all nodes outside this node's majority.
         for distance in (majority - before)..(count - before) {
             links.push((ring[(place + distance) % count], *hearer));
         }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_cuts_links_of_different_nodes_of_the_cluster() {
+    fn every_shape_cuts_valid_links() {
         for count in 2..8 {
             let mut random = Pcg64Mcg::seed_from_u64(count as u64);
             for _ in 0..50 {
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn halves_and_alone_cut_both_directions() {
+    fn halves_and_isolation_cut_both_directions() {
         assert_eq!(cut(Shape::Halves, 5).len(), 2 * 2 * 3);
-        assert_eq!(cut(Shape::Alone, 5).len(), 2 * 4);
+        assert_eq!(cut(Shape::Isolated, 5).len(), 2 * 4);
         assert_eq!(cut(Shape::OneWay, 5).len(), 2 * 3);
     }
 
     #[test]
-    fn a_bridge_leaves_one_node_connected_to_all() {
+    fn bridge_leaves_one_node_connected_to_all() {
         let links = cut(Shape::Bridge, 5);
         let untouched = (0..5).filter(|node| links.iter().all(|(from, to)| from != node && to != node));
         assert_eq!(untouched.count(), 1);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_majority_ring_everyone_hears_another_majority() {
+    fn majority_ring_gives_each_node_a_distinct_majority() {
         for count in 3..8 {
             let links = cut(Shape::MajorityRing, count);
             let heard = |hearer: usize| -> BTreeSet<usize> {

@@ -1,4 +1,4 @@
-//! The journal of all messages. They are counted, shown on stderr if the options say so, and stored for the
+//! The message journal. It counts messages, optionally logs them to stderr, and stores them for the message
 //! diagram.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,22 +15,22 @@ use crate::{
     report::console,
 };
 
-/// The number of messages that are stored from the beginning of the run, and from its end.
+/// The journal retains this many messages from the start of a run, and as many from its end.
 const KEPT: usize = 20_000;
 
-/// A larger body is shortened at once, so that no snapshot stays in memory.
+/// Bodies larger than this are truncated immediately, to avoid keeping snapshots in memory.
 const LARGE: usize = 1 << 14;
 
-/// The maximum length of a text in a body.
+/// The maximum string length in a truncated body.
 const TEXT_MAX: usize = 100;
 
-/// The maximum number of elements of a list or an object in a body.
+/// The maximum number of array or object elements in a truncated body.
 const ELEMENTS_MAX: usize = 20;
 
-/// The number of messages of each type, without those of the initialization.
+/// Message counts by type, excluding initialization.
 #[derive(Debug, Default)]
 pub(crate) struct MessageCounts {
-    /// This includes messages to and from services.
+    /// Includes messages to and from services.
     pub(crate) between_nodes: BTreeMap<String, u64>,
     pub(crate) with_clients: BTreeMap<String, u64>,
 }
@@ -41,20 +41,20 @@ pub(crate) struct Entry {
     pub(crate) from: Place,
     pub(crate) to: Place,
     pub(crate) sent: Instant,
-    /// When it arrived, if it did.
+    /// The arrival time, if the message was delivered.
     pub(crate) received: Option<Instant>,
     bytes: Arc<Vec<u8>>,
     range: Range<usize>,
 }
 
 impl Entry {
-    /// Returns the body, shortened so that it is readable.
+    /// Returns the body, truncated for display.
     pub(crate) fn body(&self) -> Body {
         match serde_json::from_slice(&self.bytes[self.range.clone()]) {
             Ok(Value::Object(body)) => {
                 body.into_iter().map(|(name, value)| (name, shortened(value))).collect()
             }
-            // A message between nodes may have any contents.
+            // The body of an inter-node message can be any JSON value.
             Ok(other) => [("body".to_owned(), shortened(other))].into_iter().collect(),
             Err(_) => Body::new(),
         }
@@ -67,9 +67,9 @@ pub(crate) struct Journal {
     shows_sent: bool,
     shows_received: bool,
     counts: MessageCounts,
-    /// When the run began, after the initialization.
+    /// When initialization completed and the run started.
     start: Instant,
-    /// How many messages there were. They are numbered from 0.
+    /// The total number of messages, which are numbered from 0.
     count: usize,
     first: Vec<Entry>,
     last: VecDeque<Entry>,
@@ -89,7 +89,7 @@ impl Journal {
         }
     }
 
-    /// Sets all counts to zero, because the initialization is over.
+    /// Resets the counts once initialization is complete.
     pub(crate) fn begin(&mut self, start: Instant) {
         self.counts = MessageCounts::default();
         self.start = start;
@@ -115,7 +115,7 @@ impl Journal {
         }
     }
 
-    /// Records a message that is sent, with the position of its body. Returns its number.
+    /// Records a sent message whose body is at `range` in `bytes`. Returns the message's number.
     pub(crate) fn sent(
         &mut self,
         now: Instant,
@@ -143,8 +143,8 @@ impl Journal {
         self.count - 1
     }
 
-    /// Records a message from or to a client, which arrives at once.
-    pub(crate) fn beside(&mut self, now: Instant, message: &Message, kind: &str) {
+    /// Records a message to or from a client. Such messages are delivered immediately.
+    pub(crate) fn record_client_message(&mut self, now: Instant, message: &Message, kind: &str) {
         self.count(message.from, message.to, kind);
         let number = self.sent(now, (message.from, message.to), &message.bytes, message.body.clone());
         self.received(number, now);
@@ -171,13 +171,13 @@ impl Journal {
         console::notice(&format!("{what} {from} → {to} {body}"));
     }
 
-    /// Returns the stored messages, and how many are missing in the middle.
+    /// Returns the stored messages and the number omitted from the middle of the run.
     pub(crate) fn entries(&self) -> (impl Iterator<Item = &Entry>, usize) {
         (self.first.iter().chain(&self.last), self.count - self.first.len() - self.last.len())
     }
 }
 
-/// Shortens long texts and lists in a value.
+/// Truncates long strings, arrays and objects in a value.
 fn shortened(value: Value) -> Value {
     let cut = |count: usize| Value::from(format!("… {count} more"));
     match value {

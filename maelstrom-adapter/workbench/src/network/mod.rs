@@ -1,8 +1,8 @@
-//! The simulated network between nodes, with latency, loss, duplication, and cut links. Messages to and from
-//! services have latency too, but no faults or losses.
+//! The simulated network between nodes, with latency, loss, duplication and partitions. Messages to and from
+//! services are subject only to latency.
 //!
-//! Clients are considered to be on the same machine as their node, so their messages do not pass through the
-//! network. Latency for clients would only hide anomalies (Maelstrom, net.clj).
+//! Clients are colocated with their node, so their messages bypass the network. Client latency would only
+//! hide anomalies (Maelstrom, net.clj).
 
 pub(crate) mod journal;
 pub(crate) mod wire;
@@ -27,7 +27,8 @@ use crate::{
     services::{Service, Services},
 };
 
-/// A line between two nodes, or between a node and a service, as a part of the batch in which it arrived.
+/// A message between two nodes, or between a node and a service. It references a line in the batch it was
+/// read from.
 #[derive(Debug, Clone)]
 pub(crate) struct Message {
     pub(crate) from: Place,
@@ -36,7 +37,7 @@ pub(crate) struct Message {
     pub(crate) range: Range<usize>,
     /// The position of the body in `bytes`.
     pub(crate) body: Range<usize>,
-    /// The number in the journal, after it was recorded.
+    /// The message's number in the journal, set once it is recorded.
     pub(crate) number: usize,
 }
 
@@ -49,7 +50,7 @@ pub(crate) enum Place {
 }
 
 impl Place {
-    /// Returns the name that is used in messages.
+    /// Returns the name used in the `src` and `dest` fields.
     pub(crate) fn name(self, names: &Names) -> String {
         match self {
             Self::Node(node) => names.of(node).to_owned(),
@@ -60,20 +61,19 @@ impl Place {
 }
 
 impl Message {
-    /// Returns the line.
     pub(crate) fn line(&self) -> &[u8] {
         &self.bytes[self.range.clone()]
     }
 
     fn body(&self) -> &str {
-        // The thread that reads the pipe has checked that this is UTF-8.
+        // The reader thread already validated the UTF-8.
         std::str::from_utf8(&self.bytes[self.body.clone()]).unwrap_or_default()
     }
 }
 
-/// The network, with the services.
+/// The simulated network and its services.
 pub(crate) struct Network {
-    /// All messages, including those of clients.
+    /// Records all messages, including client messages.
     pub(crate) journal: Journal,
     random: Pcg64Mcg,
     names: Names,
@@ -82,9 +82,9 @@ pub(crate) struct Network {
     loss: f64,
     duplicate: f64,
     cut_links: Vec<(usize, usize)>,
-    /// Messages that are due at once, in order.
+    /// Messages to deliver immediately, in FIFO order.
     ready: VecDeque<Message>,
-    /// Messages that are due later, ordered by time and then by the order of sending.
+    /// Delayed messages, ordered by delivery time and then by send order.
     delayed: BinaryHeap<Reverse<Delayed>>,
     sequence: u64,
 }
@@ -132,13 +132,14 @@ impl Network {
         }
     }
 
-    /// Sends a message of this type. `due` returns it after its latency: once, twice or never.
+    /// Sends a message of type `kind`. `due` returns it after the simulated latency, but it may be dropped or
+    /// duplicated.
     pub(crate) fn send(&mut self, now: Instant, mut message: Message, kind: &str) {
         self.journal.count(message.from, message.to, kind);
         self.note(now, &mut message);
         let (Place::Node(_), Place::Node(_)) = (message.from, message.to) else {
-            // Services have no losses and no duplicates, because a node could not handle a service that
-            // executes a request twice.
+            // Service messages are never dropped or duplicated, because nodes cannot cope with a service
+            // executing a request twice.
             return self.enqueue(now, message);
         };
         if self.happens(self.loss) {
@@ -171,9 +172,9 @@ impl Network {
         self.delayed.push(Reverse(Delayed { due: now + latency, sequence: self.sequence, message }));
     }
 
-    /// Returns the next message that a node receives now, and the node. As in Maelstrom, links are checked on
-    /// arrival: if a link is cut while a message is on it, the message is lost, and if the link is repaired
-    /// before it arrives, it is not.
+    /// Returns the next message due for delivery and its destination node. As in Maelstrom, links are checked
+    /// on arrival: an in-flight message is lost if its link is cut, unless the link heals before the message
+    /// arrives.
     pub(crate) fn due(&mut self, now: Instant) -> Option<(usize, Message)> {
         loop {
             let message = match self.ready.pop_front() {
@@ -210,14 +211,14 @@ impl Network {
         self.delayed.peek().map(|Reverse(delayed)| delayed.due)
     }
 
-    /// Cuts these directed links, `(from, to)`, and no others.
+    /// Replaces the set of cut links with the given directed `(from, to)` links.
     pub(crate) fn cut(&mut self, links: Vec<(usize, usize)>) {
         self.cut_links = links;
     }
 }
 
 struct Latency {
-    /// In seconds.
+    /// The mean latency in seconds.
     mean: f64,
     distribution: LatencyDistribution,
 }
@@ -264,13 +265,13 @@ mod tests {
     fn arrivals(network: &mut Network, now: Instant) -> Vec<(usize, usize)> {
         let from = |message: &Message| match message.from {
             Place::Node(from) => from,
-            other @ (Place::Service(_) | Place::Client(_)) => panic!("{other:?} was not asked"),
+            other @ (Place::Service(_) | Place::Client(_)) => panic!("unexpected sender {other:?}"),
         };
         std::iter::from_fn(|| network.due(now)).map(|(to, message)| (from(&message), to)).collect()
     }
 
     #[test]
-    fn every_distribution_has_the_mean_of_the_flag() {
+    fn latency_distributions_have_configured_mean() {
         for distribution in
             [LatencyDistribution::Constant, LatencyDistribution::Uniform, LatencyDistribution::Exponential]
         {
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_arrives_after_its_latency_in_order() {
+    fn messages_arrive_in_order_after_latency() {
         let mut network = network(10.0, 0.0, 0.0);
         let start = Instant::now();
         network.send(start, message(0, 1), "x");
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_link_drops_on_arrival_and_only_in_its_direction() {
+    fn cut_link_drops_on_arrival_in_one_direction() {
         let mut network = network(10.0, 0.0, 0.0);
         let start = Instant::now();
         network.send(start, message(0, 1), "x");
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_and_duplication_happen_as_often_as_asked() {
+    fn loss_and_duplication_match_configured_rates() {
         let now = Instant::now();
         let mut network = network(0.0, 0.1, 0.2);
         (0..10_000).for_each(|_| network.send(now, message(0, 1), "x"));
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_answers_after_two_latencies_whatever_is_cut_or_lost() {
+    fn service_responds_after_round_trip_despite_faults() {
         let mut network = network(10.0, 0.999, 0.0);
         network.cut(vec![(0, 1), (1, 0)]);
         let start = Instant::now();

@@ -1,7 +1,7 @@
-//! The lines of the protocol. Lines of nodes are only parsed as far as necessary.
+//! The line-based wire format. Node output is parsed only as far as necessary.
 //!
-//! A message between nodes is passed on unchanged. A reply to a client must match the schema of the workload
-//! exactly, because an unexpected field is a bug of the node.
+//! Messages between nodes are forwarded unchanged. A reply to a client must match the workload's schema
+//! exactly, because an unexpected field indicates a bug in the node.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -12,26 +12,26 @@ use serde_json::{Map, Value};
 
 use crate::{cluster::node_names::Names, services::Service};
 
-/// The client that sends `init`. The clients of the test are `c1`, `c2`, ….
+/// The client that sends `init`. Workload clients are `c1`, `c2` and so on.
 pub(crate) const INIT_CLIENT: u32 = 0;
 
 /// The body of a message.
 pub(crate) type Body = Map<String, Value>;
 
-/// One line that a node has written.
+/// One line of node output.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Line {
     pub(crate) destination: Destination,
     /// The `type` of the body, if it has one.
     pub(crate) kind: Option<String>,
-    /// The position of the line in its batch.
+    /// The line's byte range within its batch.
     pub(crate) range: Range<usize>,
-    /// The position of its body in its batch.
+    /// The body's byte range within the batch.
     pub(crate) body: Range<usize>,
 }
 
 impl Line {
-    /// Returns the type of the message for the statistics.
+    /// Returns the message type used in statistics.
     pub(crate) fn kind(&self) -> &str {
         self.kind.as_deref().unwrap_or("(no type)")
     }
@@ -42,7 +42,7 @@ impl Line {
 pub(crate) enum Destination {
     Node(usize),
     Service(Service),
-    /// A reply to this request of a client.
+    /// A reply to a client request.
     Client {
         client: u32,
         in_reply_to: u64,
@@ -74,13 +74,12 @@ struct Reference {
     in_reply_to: u64,
 }
 
-/// Parses a line of node `node`, which begins at `start` in its batch. Returns `None` if the node does not
-/// know its name yet: it has answered another node that was faster, and the sender of the answer cannot be
-/// expressed.
+/// Parses a line from `node` that starts at offset `start` in its batch. Returns `None` if the line has no
+/// sender, which happens when a node replies to a faster peer before learning its own name.
 ///
 /// # Errors
 ///
-/// Describes what is wrong.
+/// Returns a description of the problem if the line is invalid.
 pub(crate) fn parse_line(
     line: &str,
     start: usize,
@@ -88,14 +87,15 @@ pub(crate) fn parse_line(
     names: &Names,
 ) -> Result<Option<Line>, String> {
     let name = names.of(node);
-    let envelope: Envelope<'_> = serde_json::from_str(line)
-        .map_err(|error| format!("{name} wrote a line that is no message ({error}): {}", excerpt(line)))?;
+    let envelope: Envelope<'_> = serde_json::from_str(line).map_err(|error| {
+        format!("{name} wrote a line that is not a valid message ({error}): {}", excerpt(line))
+    })?;
     let Some(src) = envelope.src else { return Ok(None) };
-    // A node may forward a client's request, as in Maelstrom's `raft.rb`. Then the leader answers the client
-    // directly.
-    let is_passed_on = names.find(&envelope.dest).is_some() && client_number(&src).is_some();
-    if src != name && !is_passed_on {
-        return Err(format!("{name} wrote a message with another src than its own: {}", excerpt(line)));
+    // A node may forward a client's request, as in Maelstrom's `raft.rb`. The leader then replies directly to
+    // the client.
+    let is_forwarded = names.find(&envelope.dest).is_some() && client_number(&src).is_some();
+    if src != name && !is_forwarded {
+        return Err(format!("{name} sent a message whose src is not its own name: {}", excerpt(line)));
     }
     let body = envelope.body.get();
     let destination = if let Some(node) = names.find(&envelope.dest) {
@@ -104,20 +104,20 @@ pub(crate) fn parse_line(
         Destination::Service(service)
     } else if let Some(client) = client_number(&envelope.dest) {
         let reference: Reference = serde_json::from_str(body)
-            .map_err(|error| format!("{name} wrote a malformed reply ({error}): {}", excerpt(line)))?;
+            .map_err(|error| format!("{name} sent a malformed reply ({error}): {}", excerpt(line)))?;
         Destination::Client { client, in_reply_to: reference.in_reply_to }
     } else {
         let dest = &envelope.dest;
-        return Err(format!("{name} wrote to {dest:?}, which does not exist: {}", excerpt(line)));
+        return Err(format!("{name} sent a message to unknown destination {dest:?}: {}", excerpt(line)));
     };
     let kind = serde_json::from_str::<Kind<'_>>(body).ok().map(|body| body.kind.into_owned());
-    // The body is a part of the line.
+    // `body` is a subslice of `line`.
     let body_start = start + (body.as_ptr().addr() - line.as_ptr().addr());
     let range = start..start + line.len();
     Ok(Some(Line { destination, kind, range, body: body_start..body_start + body.len() }))
 }
 
-/// Returns the number of a client name such as `c17`.
+/// Parses the number from a client name such as `c17`.
 fn client_number(name: &str) -> Option<u32> {
     let digits = name.strip_prefix('c')?;
     let is_ours = digits == "0" || !digits.starts_with(['0', '+']);
@@ -154,7 +154,7 @@ struct ErrorReply {
 ///
 /// # Errors
 ///
-/// Describes what is wrong.
+/// Returns a description of the problem if the reply is malformed.
 pub(crate) fn parse_answer<A: DeserializeOwned>(body: &str, asked: &str) -> Result<Answer<A>, String> {
     let mut fields: Body = serde_json::from_str(body).map_err(|error| error.to_string())?;
     let kind = fields.get("type").and_then(Value::as_str).ok_or("the body has no type")?;
@@ -163,16 +163,16 @@ pub(crate) fn parse_answer<A: DeserializeOwned>(body: &str, asked: &str) -> Resu
         return Ok(Answer::Error { code: error.code, text: error.text.unwrap_or_default() });
     }
     if kind.strip_suffix("_ok") != Some(asked) {
-        return Err(format!("expected \"{asked}_ok\" or an error, not {kind:?}"));
+        return Err(format!("expected \"{asked}_ok\" or an error, got {kind:?}"));
     }
     fields.remove("in_reply_to");
     if let Some(msg_id) = fields.remove("msg_id").filter(|msg_id| !msg_id.is_i64() && !msg_id.is_u64()) {
-        return Err(format!("msg_id is {msg_id}; expected an integer"));
+        return Err(format!("msg_id must be an integer, got {msg_id}"));
     }
     A::deserialize(Value::Object(fields)).map(Answer::Ok).map_err(|error| error.to_string())
 }
 
-/// Returns the line for a message from `src` to node `dest`, and the position of the body in it.
+/// Encodes a message from `src` to node `dest`. Returns the line and the body's byte range in it.
 pub(crate) fn line(src: &str, dest: &str, body: Body) -> (String, Range<usize>) {
     let dest = Value::from(dest);
     let mut line = format!("{{\"src\":\"{src}\",\"dest\":{dest},\"body\":");
@@ -183,7 +183,7 @@ pub(crate) fn line(src: &str, dest: &str, body: Body) -> (String, Range<usize>) 
     (line, range)
 }
 
-/// Returns the line for a request of `client` to node `dest`, and the position of the body in it.
+/// Encodes a request from `client` to node `dest`. Returns the line and the body's byte range in it.
 pub(crate) fn request_line(client: u32, dest: &str, msg_id: u64, mut body: Body) -> (String, Range<usize>) {
     body.insert("msg_id".to_owned(), msg_id.into());
     line(&format!("c{client}"), dest, body)

@@ -1,4 +1,4 @@
-//! Checks the values of options, beyond their types.
+//! Validation of option values.
 
 use std::collections::BTreeSet;
 
@@ -7,65 +7,69 @@ use crate::services::Service;
 
 use super::{FaultKind, TestOptions};
 
-/// The maximum number of nodes, and of clients. Larger numbers are certainly a mistake.
+/// Upper limits on the node and client counts, to catch obvious mistakes.
 const NODE_COUNT_MAX: usize = 100;
 const CLIENT_COUNT_MAX: usize = 10_000;
 
 impl TestOptions {
-    /// Checks what the argument parser cannot check.
+    /// Validates the constraints that the argument parser cannot check.
     ///
     /// # Errors
     ///
-    /// Returns the first option with an invalid value, and describes the valid ones.
+    /// Returns an error that names the first invalid option and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
         let is_probability = |p: f64| (0.0..1.0).contains(&p);
         let node_count = self.names().count();
         let demands = [
             (
                 (1..=NODE_COUNT_MAX).contains(&node_count),
-                "--node-count and --nodes: give a number from 1 to 100, or as many names",
+                "--node-count or --nodes must specify between 1 and 100 nodes",
             ),
             (
                 self.nodes.iter().all(|name| is_name_of_a_node(name)),
-                "--nodes: give other names; c1, c2, … are clients, and lin-kv, seq-kv, lww-kv and lin-tso are services",
+                "--nodes must not contain empty names, client names (c1, c2, …) or service names (lin-kv, \
+                 seq-kv, lww-kv, lin-tso)",
             ),
             (
                 self.nodes.iter().collect::<BTreeSet<_>>().len() == self.nodes.len(),
-                "--nodes: give different names",
+                "--nodes must not contain duplicate names",
             ),
             (
                 (1..=CLIENT_COUNT_MAX).contains(&self.client_count()),
-                "--concurrency: give 1 to 10000 clients, such as 10 or 4n",
+                "--concurrency must specify between 1 and 10000 clients, such as 10 or 4n",
             ),
             (
                 self.rate == 0.0 || (1e-6..=1e6).contains(&self.rate),
-                "--rate: give requests a second, from 0.000001 to 1000000, or 0 for none",
+                "--rate must be between 0.000001 and 1000000 requests per second, or 0 for no requests",
             ),
             (
                 self.time_limit > 0.0 && self.time_limit <= 1e6,
-                "--time-limit: give a positive number of seconds",
+                "--time-limit must be greater than 0 and at most 1000000 seconds",
             ),
-            (self.test_count > 0, "--test-count: give a positive number"),
-            ((1..=60).contains(&self.key_count), "--key-count: give a number from 1 to 60"),
-            ((1..=1000).contains(&self.max_txn_length), "--max-txn-length: give a number from 1 to 1000"),
-            (self.max_writes_per_key > 0, "--max-writes-per-key: give a positive number"),
-            ((0.0..=60_000.0).contains(&self.latency), "--latency: give milliseconds from 0 to 60000"),
+            (self.test_count > 0, "--test-count must be greater than 0"),
+            ((1..=60).contains(&self.key_count), "--key-count must be between 1 and 60"),
+            ((1..=1000).contains(&self.max_txn_length), "--max-txn-length must be between 1 and 1000"),
+            (self.max_writes_per_key > 0, "--max-writes-per-key must be greater than 0"),
+            ((0.0..=60_000.0).contains(&self.latency), "--latency must be between 0 and 60000 ms"),
             (
                 self.nemesis_interval > 0.0 && self.nemesis_interval <= 1e6,
-                "--nemesis-interval: give a positive number of seconds",
+                "--nemesis-interval must be greater than 0 and at most 1000000 seconds",
             ),
-            ((0.0..=1e6).contains(&self.recovery_time), "--recovery-time: give a number of seconds"),
-            (is_probability(self.loss), "--loss: give a probability, 0 or more and less than 1"),
-            (is_probability(self.duplicate), "--duplicate: give a probability, 0 or more and less than 1"),
+            (
+                (0.0..=1e6).contains(&self.recovery_time),
+                "--recovery-time must be between 0 and 1000000 seconds",
+            ),
+            (is_probability(self.loss), "--loss must be a probability in the range [0, 1)"),
+            (is_probability(self.duplicate), "--duplicate must be a probability in the range [0, 1)"),
             (
                 node_count >= 2 || !self.nemesis.contains(&FaultKind::Partition),
-                "--nemesis partition: give --node-count 2 or more, one node has no links to cut",
+                "--nemesis partition requires 2 or more nodes",
             ),
             (
                 self.bin.is_none()
                     || self.data_dir_flag.is_some()
                     || !self.nemesis.contains(&FaultKind::Kill),
-                "--nemesis kill with --bin: say with which flag the binary takes the directory that outlives a kill, \
+                "--nemesis kill with --bin requires a data directory; specify the binary's flag for it, \
                  such as --data-dir-flag=--data-dir",
             ),
             (

@@ -1,5 +1,5 @@
-//! The command line: the options of `maelstrom test` with the same meanings and defaults, and a few
-//! additional ones.
+//! Command-line options. Includes the `maelstrom test` options, with the same meanings and defaults, plus a
+//! few extensions.
 
 mod limits;
 mod values;
@@ -10,95 +10,95 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use isolation::Model;
 
-use crate::{cluster::node_names::Names, nemesis::StopMode, workload::KeyOptions};
+use crate::{cluster::node_names::Names, nemesis::FaultMode, workload::KeyOptions};
 pub use values::{Availability, Concurrency, FaultKind, LatencyDistribution, Topology, Workload};
 
-/// Runs node processes with clients and faults, and checks what the clients saw.
+/// Runs node processes under client load and injected faults, and checks the client history.
 #[derive(Debug, Parser)]
 #[command(name = "workbench", about, long_about = None)]
 pub struct CommandLine {
-    /// The command.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The commands.
+/// The available subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run one or more tests.
     Test(Box<TestOptions>),
-    /// Replace this process by a node that ends with its parent (used by the workbench itself).
+    /// Replace this process with a node that is killed when its parent exits (for internal use).
     #[cfg(target_os = "linux")]
     #[command(hide = true, name = crate::cluster::process::SUBCOMMAND)]
     RunNode {
-        /// The node program and its arguments.
+        /// The node binary and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
 }
 
-/// The options of a test.
+/// Options for the `test` subcommand.
 #[derive(Debug, Clone, Args)]
 pub struct TestOptions {
-    /// The workload: what clients do, and what is checked.
+    /// The workload, which determines the client operations and the checker.
     #[arg(short, long, value_name = "NAME", value_enum, default_value_t = Workload::LinKv)]
     pub workload: Workload,
-    /// The node program [default: build and run this project's own].
+    /// The node binary [default: build and run this project's node for the workload].
     #[arg(long, value_name = "FILE")]
     pub bin: Option<PathBuf>,
-    /// The number of nodes, which are called n0, n1 and so on. Overrides --nodes.
+    /// The number of nodes, named n0, n1 and so on. Overrides --nodes.
     #[arg(long, value_name = "N")]
     pub node_count: Option<usize>,
-    /// The names of the nodes, separated by commas.
+    /// Comma-separated node names.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "n1,n2,n3,n4,n5")]
     pub nodes: Vec<String>,
-    /// The number of clients, or the number for each node, such as 4n.
+    /// The number of clients, in total (such as 10) or per node (such as 4n).
     #[arg(long, value_name = "N|Nn", default_value = "1n")]
     pub concurrency: Concurrency,
-    /// The number of requests per second, for all clients together.
+    /// The total number of requests per second across all clients.
     #[arg(long, value_name = "RATE", default_value_t = 5.0)]
     pub rate: f64,
-    /// The length of the run in seconds. The final requests of the workload come afterwards.
+    /// The run duration in seconds, excluding the workload's final requests.
     #[arg(long, value_name = "SECONDS", default_value_t = 60.0)]
     pub time_limit: f64,
-    /// The number of tests. They run one after another, each with the next seed.
+    /// The number of tests to run sequentially, with consecutive seeds.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub test_count: u64,
     /// The fraction of requests that must succeed: a number from 0 to 1, or total [default: any].
     #[arg(long, value_name = "EXPECTED")]
     pub availability: Option<Availability>,
-    /// The topology in the workload broadcast: it defines the neighbours of each node.
+    /// The topology that defines each node's neighbors in the broadcast workload.
     #[arg(long, value_name = "SPEC", value_enum, default_value_t = Topology::Grid)]
     pub topology: Topology,
-    /// The consistency models that txn-list-append and txn-rw-register must satisfy, separated by commas.
+    /// Comma-separated consistency models that txn-list-append and txn-rw-register must satisfy.
     #[arg(long, value_name = "MODELS", value_delimiter = ',', default_value = "strict-serializable")]
     pub consistency_models: Vec<Model>,
-    /// The number of keys that are in use at the same time, in kafka and transactions.
+    /// The number of concurrently active keys in the kafka and transaction workloads.
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub key_count: usize,
     /// The maximum number of steps in a transaction.
     #[arg(long, value_name = "N", default_value_t = 4)]
     pub max_txn_length: usize,
-    /// The maximum number of writes to a key, in kafka and transactions. After that, a new key replaces it.
+    /// The number of writes after which a key is replaced, in the kafka and transaction workloads.
     #[arg(long, value_name = "N", default_value_t = 16)]
     pub max_writes_per_key: u32,
     /// The mean latency between nodes, in milliseconds. Clients have no latency.
     #[arg(long, value_name = "MS", default_value_t = 0.0)]
     pub latency: f64,
-    /// The distribution of latencies.
+    /// The latency distribution.
     #[arg(long, value_name = "TYPE", value_enum, default_value_t = LatencyDistribution::Constant)]
     pub latency_dist: LatencyDistribution,
-    /// The faults, separated by commas.
+    /// Comma-separated faults to inject.
     #[arg(long, value_name = "FAULTS", value_enum, value_delimiter = ',')]
     pub nemesis: Vec<FaultKind>,
-    /// The mean time in seconds between two steps of a fault (start, stop, start, …).
+    /// The mean interval in seconds between nemesis actions (starting or stopping a fault).
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub nemesis_interval: f64,
-    /// Whether several faults can happen at the same time. This finds more bugs, but stops the cluster for a
-    /// long time. Otherwise, they happen in turn [default: true in runs of a minute or more].
+    /// Whether faults may overlap instead of occurring one at a time. Overlapping faults find more bugs but
+    /// cause long outages [default: true in runs of a minute or more].
     #[arg(long, value_name = "BOOL")]
     pub nemesis_overlap: Option<bool>,
-    /// Show the stderr of the nodes.
+    /// Print the nodes' stderr.
     #[arg(long)]
     pub log_stderr: bool,
     /// Show every message when it is sent.
@@ -107,25 +107,24 @@ pub struct TestOptions {
     /// Show every message when it arrives.
     #[arg(long)]
     pub log_net_recv: bool,
-    /// Give each node a directory for its data, with this option of the node program, such as
-    /// `--data-dir-flag=--data-dir`. Nodes that are killed need one [default, if nodes are killed: the option
-    /// of this project's own node].
+    /// The node binary's data directory flag, such as `--data-dir-flag=--data-dir`. Each node is passed its
+    /// own directory with this flag. Required for killing nodes [default with `--nemesis kill`: the flag used
+    /// by this project's nodes].
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     pub data_dir_flag: Option<String>,
-    /// The seed of operations and faults [default: a random one, which is printed].
+    /// The seed for operations and faults [default: random, printed at startup].
     #[arg(long)]
     pub seed: Option<u64>,
     /// The probability that a message between nodes is lost.
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     pub loss: f64,
-    /// The probability that a message between nodes arrives twice.
+    /// The probability that a message between nodes is duplicated.
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     pub duplicate: f64,
-    /// The time in seconds without faults and requests, before clients send the final requests of the
-    /// workload.
+    /// The quiet period in seconds, with no faults or requests, before the workload's final requests.
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub recovery_time: f64,
-    /// Arguments for the node program, after `--`.
+    /// Arguments passed to the node binary, after `--`.
     #[arg(last = true, value_name = "NODE ARGUMENTS")]
     pub node_arguments: Vec<String>,
 }
@@ -133,11 +132,10 @@ pub struct TestOptions {
 /// After the last fault, an operation must succeed within this time, unless the run is too short.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(3);
 
-/// The option of this project's own node for its data directory.
+/// The data directory flag used by this project's nodes.
 pub(crate) const DATA_DIRECTORY_FLAG: &str = "--data-dir";
 
 impl TestOptions {
-    /// Returns the names of the nodes.
     pub(crate) fn names(&self) -> Names {
         let numbered = |count| (0..count).map(|node| format!("n{node}")).collect();
         Names::new(self.node_count.map_or_else(|| self.nodes.clone(), numbered))
@@ -152,33 +150,33 @@ impl TestOptions {
         }
     }
 
-    /// Returns how keys are used.
+    /// Returns the key selection options.
     pub(crate) fn keys(&self) -> KeyOptions {
         KeyOptions { count: self.key_count, writes_max: self.max_writes_per_key }
     }
 
-    /// Returns how faults follow each other.
-    pub(crate) fn stop_mode(&self) -> StopMode {
+    /// Returns whether faults overlap or occur sequentially.
+    pub(crate) fn fault_mode(&self) -> FaultMode {
         let overlap = self.nemesis_overlap.unwrap_or(self.time_limit >= 60.0);
-        if overlap { StopMode::Overlapping } else { StopMode::InTurn }
+        if overlap { FaultMode::Overlapping } else { FaultMode::Sequential }
     }
 
-    /// Returns how long a client waits for an answer. After that, the outcome is unknown. These are the times
-    /// of Maelstrom.
+    /// Returns how long a client waits for a response before recording an unknown outcome. The timeouts match
+    /// Maelstrom's.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         let is_lin_kv = self.workload == Workload::LinKv;
         Duration::from_secs_f64(if is_lin_kv { (10.0 * self.latency / 1000.0).max(1.0) } else { 5.0 })
     }
 
-    /// Returns how long clients continue after the last fault, to show that the cluster recovers. This is
-    /// only used if the workload has no final requests.
+    /// Returns how long clients keep sending requests after the last fault, to verify that the cluster
+    /// recovers. Applies only to workloads without final requests.
     #[must_use]
     pub fn quiet_time(&self) -> Duration {
         Duration::from_secs_f64(self.time_limit / 2.0).min(RECOVERY)
     }
 
-    /// Returns the option that gives nodes a data directory, if they get one. Nodes that are killed need one.
+    /// Returns the flag used to pass each node its data directory, if any. The kill nemesis requires one.
     #[must_use]
     pub fn data_directory_flag(&self) -> Option<&str> {
         let own_if_needed = self.nemesis.contains(&FaultKind::Kill).then_some(DATA_DIRECTORY_FLAG);
@@ -188,7 +186,7 @@ impl TestOptions {
 
 #[cfg(test)]
 impl TestOptions {
-    /// Parses a command line. The error is what the program would print.
+    /// Parses a command line. On failure, returns the message that the workbench would print.
     pub(crate) fn parsed(arguments: &str) -> Result<Self, String> {
         let words = ["workbench", "test"].into_iter().chain(arguments.split_whitespace());
         let command_line = CommandLine::try_parse_from(words).map_err(|error| error.to_string())?;
@@ -208,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flags_of_maelstrom_are_understood() {
+    fn maelstrom_flags_are_accepted() {
         let options = parse(
             "-w lin-kv --bin /bin/true --node-count 3 --concurrency 4n --rate 100 --time-limit 20 --test-count 2 \
              --latency 10 --latency-dist exponential --nemesis partition,pause --nemesis-interval 5 \
@@ -224,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_have_names_as_in_maelstrom() {
+    fn node_names_match_maelstrom() {
         assert_eq!(parse("").unwrap().names().all(), ["n1", "n2", "n3", "n4", "n5"]);
         let options = parse("--nodes a,b --concurrency 3n").unwrap();
         assert_eq!(
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_get_a_directory_if_they_are_killed_or_it_is_asked_for() {
+    fn data_directory_is_enabled_by_kills_or_flag() {
         let flag = |arguments| parse(arguments).unwrap().data_directory_flag().map(str::to_owned);
         assert_eq!(flag("--nemesis pause"), None);
         assert_eq!(flag("--data-dir-flag=--data-dir").as_deref(), Some("--data-dir"));
@@ -251,14 +249,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_flag_says_what_to_give() {
+    fn invalid_flag_error_describes_valid_values() {
         let mistakes = [
             ("--concurrency 0", "4n"),
             ("--concurrency x", "4n"),
             ("--rate=-1", "--rate"),
             ("--rate 1e-20", "--rate"),
             ("--node-count 1 --nemesis partition", "2 or more"),
-            ("--nodes a,b,a", "different"),
+            ("--nodes a,b,a", "duplicate names"),
             ("--nodes c1", "c1"),
             ("--bin /bin/true --nemesis kill", "--data-dir-flag=--data-dir"),
             ("--nemesis tornado", "pause"),

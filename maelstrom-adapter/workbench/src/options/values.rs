@@ -1,4 +1,4 @@
-//! The types of the options' values.
+//! Value types for command-line options.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,21 +11,21 @@ use crate::{cluster::node_names::Names, network::wire::Body};
 /// The supported workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// Nodes answer with what they were sent.
+    /// Nodes echo each request's payload.
     Echo,
-    /// Nodes generate unique ids.
+    /// Nodes generate unique IDs.
     UniqueIds,
-    /// Clients send messages to single nodes, which must forward them to all others.
+    /// Clients send each message to one node, which must propagate it to all others.
     Broadcast,
-    /// A set that only grows.
+    /// A grow-only set.
     GSet,
-    /// A counter that only grows.
+    /// A grow-only counter.
     GCounter,
-    /// A counter that can be increased and decreased.
+    /// A counter that supports increments and decrements.
     PnCounter,
     /// A linearizable key-value store: read, write, cas.
     LinKv,
-    /// Logs with numbered messages, which clients append and read.
+    /// Kafka-style logs that clients append to and poll by offset.
     Kafka,
     /// Transactions on lists.
     TxnListAppend,
@@ -33,34 +33,34 @@ pub enum Workload {
     TxnRwRegister,
 }
 
-/// The distribution of latencies. The mean is the value of `--latency`.
+/// The latency distribution. Its mean is set by `--latency`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LatencyDistribution {
     /// All latencies are equal.
     Constant,
-    /// From zero to twice the mean.
+    /// Uniform between zero and twice the mean.
     Uniform,
     /// Exponential: most latencies are short, and a few are long.
     Exponential,
 }
 
-/// The kinds of faults.
+/// The kinds of faults that the nemesis can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, ValueEnum)]
 pub enum FaultKind {
     /// Links between nodes are cut.
     Partition,
-    /// Node processes are paused (SIGSTOP) and continued (SIGCONT).
+    /// Node processes are paused (SIGSTOP) and resumed (SIGCONT).
     Pause,
-    /// Node processes are killed (SIGKILL) and started again with the same directory.
+    /// Node processes are killed (SIGKILL) and restarted with the same data directory.
     Kill,
 }
 
-/// The number of clients, in total or for each node.
+/// The number of clients, in total or per node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Concurrency {
     /// The total number of clients.
     Clients(usize),
-    /// The number of clients for each node.
+    /// The number of clients per node.
     PerNode(usize),
 }
 
@@ -74,7 +74,10 @@ impl FromStr for Concurrency {
         };
         match digits.parse() {
             Ok(number) if number > 0 => Ok(build(number)),
-            _ => Err("give a positive number (such as 10), or clients for each node (such as 4n)".to_owned()),
+            _ => {
+                Err("expected a positive client count, in total (such as 10) or per node (such as 4n)"
+                    .to_owned())
+            }
         }
     }
 }
@@ -84,7 +87,7 @@ impl FromStr for Concurrency {
 pub enum Availability {
     /// All requests.
     Total,
-    /// This fraction, from 0 to 1.
+    /// At least this fraction of requests, from 0 to 1.
     AtLeast(f64),
 }
 
@@ -95,7 +98,7 @@ impl FromStr for Availability {
         match text.parse() {
             _ if text == "total" => Ok(Self::Total),
             Ok(part) if (0.0..=1.0).contains(&part) => Ok(Self::AtLeast(part)),
-            _ => Err("give total, or a number from 0 to 1, such as 0.99".to_owned()),
+            _ => Err("expected `total` or a number from 0 to 1, such as 0.99".to_owned()),
         }
     }
 }
@@ -109,14 +112,14 @@ impl fmt::Display for Availability {
     }
 }
 
-/// Which nodes are neighbours.
+/// The neighbor graph for the broadcast workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Topology {
     /// A grid with about as many rows as columns.
     Grid,
-    /// A line.
+    /// A linear chain of nodes.
     Line,
-    /// All nodes are neighbours.
+    /// A full mesh.
     Total,
     /// A tree in which each node has two children.
     #[value(alias = "tree")]
@@ -128,14 +131,14 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// Returns the neighbours of every node, as the message `topology` contains them.
-    pub(crate) fn neighbours(self, names: &Names) -> Body {
+    /// Returns each node's neighbors in the format of the `topology` message.
+    pub(crate) fn neighbors(self, names: &Names) -> Body {
         let count = names.count();
         let columns = (1..=count).find(|side| side * side >= count).unwrap_or(1);
         let is_child =
             |children: usize, left: usize, right: usize| right > 0 && (right - 1) / children == left;
-        // This is called once for each pair, with the lower number first.
-        let are_neighbours = |left: usize, right: usize| match self {
+        // Requires `left < right`.
+        let are_neighbors = |left: usize, right: usize| match self {
             Self::Grid => right == left + columns || (right == left + 1 && !right.is_multiple_of(columns)),
             Self::Line => right == left + 1,
             Self::Total => true,
@@ -143,12 +146,12 @@ impl Topology {
             Self::Tree3 => is_child(3, left, right),
             Self::Tree4 => is_child(4, left, right),
         };
-        let neighbours = |node: usize| -> Vec<Value> {
+        let neighbors = |node: usize| -> Vec<Value> {
             let others = (0..count).filter(|other| *other != node);
-            let near = others.filter(|other| are_neighbours(node.min(*other), node.max(*other)));
+            let near = others.filter(|other| are_neighbors(node.min(*other), node.max(*other)));
             near.map(|other| names.of(other).into()).collect()
         };
-        (0..count).map(|node| (names.of(node).to_owned(), neighbours(node).into())).collect()
+        (0..count).map(|node| (names.of(node).to_owned(), neighbors(node).into())).collect()
     }
 }
 
@@ -159,9 +162,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topologies_have_the_shapes_of_their_names() {
+    fn topologies_have_expected_neighbors() {
         let of = |topology: Topology, count: usize, node: &str| {
-            topology.neighbours(&Names::numbered(count))[node].clone()
+            topology.neighbors(&Names::numbered(count))[node].clone()
         };
         assert_eq!(of(Topology::Grid, 25, "n12"), json!(["n7", "n11", "n13", "n17"]));
         assert_eq!(of(Topology::Grid, 5, "n3"), json!(["n0", "n4"]));

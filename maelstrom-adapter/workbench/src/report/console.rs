@@ -1,5 +1,4 @@
-//! The output for the user: a status line during the run, and the report at its end. Only this module prints
-//! anything.
+//! Console output: a status line during the run and the report at the end. No other module prints anything.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -25,12 +24,12 @@ impl Progress {
         if self.is_terminal { Duration::from_millis(250) } else { Duration::from_secs(5) }
     }
 
-    /// Returns when the line has to be updated next.
+    /// Returns when the next status line update is due.
     pub(crate) fn next_due(&self) -> Instant {
         self.next
     }
 
-    /// Updates the line if it is time. `what` describes what is going on.
+    /// Updates the status line if an update is due. `what` describes the current activity.
     pub(crate) fn show(&mut self, now: Instant, counts: Counts, what: impl FnOnce() -> String) {
         if now < self.next {
             return;
@@ -48,7 +47,7 @@ impl Progress {
         notice_raw(&if self.is_terminal { format!("\r{line}\x1b[K") } else { format!("{line}\n") });
     }
 
-    /// Ends the line, so that it stays visible.
+    /// Terminates the status line so that it stays visible.
     pub(crate) fn finish(&self) {
         if self.is_terminal {
             notice_raw("\n");
@@ -62,7 +61,7 @@ pub(crate) fn notice(text: &str) {
 }
 
 fn notice_raw(text: &str) {
-    // If stderr is closed, there is no other place for the message.
+    // If stderr is closed, there is nowhere to report the error.
     let _ = io::stderr().lock().write_all(text.as_bytes());
 }
 

@@ -1,5 +1,5 @@
-//! The message diagram: a web page in a single file that shows all messages between nodes. Time goes from top
-//! to bottom, and each node has a line.
+//! The message diagram: a self-contained HTML page that shows all messages between nodes. Time runs downward,
+//! with one vertical line per node.
 
 use std::io::{self, Write};
 use std::time::Instant;
@@ -22,7 +22,7 @@ const TEMPLATE: &str = include_str!("messages.html");
 /// The placeholder for the data in the template.
 const PLACE: &str = "/*RUN*/";
 
-/// Writes the page.
+/// Writes the message diagram as HTML.
 pub(crate) fn write_diagram(
     finished: &Finished,
     journal: &Journal,
@@ -30,7 +30,7 @@ pub(crate) fn write_diagram(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let Some((head, tail)) = TEMPLATE.split_once(PLACE) else {
-        return Err(io::Error::other("the template of the message diagram has no place for the run"));
+        return Err(io::Error::other("message diagram template has no data placeholder"));
     };
     out.write_all(head.as_bytes())?;
     let (entries, missing) = journal.entries();
@@ -50,14 +50,14 @@ pub(crate) fn write_diagram(
     out.write_all(tail.as_bytes())
 }
 
-/// Returns the sender, the receiver, the times of sending and receiving in microseconds, and the body.
+/// Encodes a message as `[sender, receiver, send time, receive time, body]`, with times in microseconds.
 fn message(entry: &Entry, start: Instant, names: &Names) -> Value {
     let received = entry.received.map(|received| microseconds(start, received));
     let places = [entry.from, entry.to].map(|place| column(place, names));
     json!([places[0], places[1], microseconds(start, entry.sent), received, entry.body()])
 }
 
-/// Returns the column of a participant. Nodes are counted from 0, the services come after them, and a client
+/// Returns a participant's column. Nodes are numbered from 0, followed by the services. Clients are negative:
 /// `c7` is -7.
 fn column(place: Place, names: &Names) -> Value {
     match place {
@@ -70,7 +70,7 @@ fn column(place: Place, names: &Names) -> Value {
     }
 }
 
-/// Returns a negative number for times before the start.
+/// Returns the microseconds since `start`, which are negative for earlier times.
 fn microseconds(start: Instant, now: Instant) -> i64 {
     let since = |earlier: Instant, later: Instant| {
         i64::try_from(later.saturating_duration_since(earlier).as_micros()).unwrap_or(i64::MAX)
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_holds_the_messages_with_their_fields() {
+    fn page_contains_messages_and_fields() {
         let options = TestOptions::parsed("--node-count 2").unwrap();
         let mut journal = Journal::new(&options);
         let (start, names) = (Instant::now(), options.names());
@@ -113,12 +113,12 @@ mod tests {
         assert_eq!(run["messages"][1][3], Value::Null);
         assert!(run["messages"][1][4]["words"].as_str().unwrap().ends_with("… (891 bytes)"));
         assert_eq!(run["messages"][2], json!([1, 3, 3000, 5000, {"body": ["odd"]}]));
-        assert_eq!(page.matches("</script>").count(), 1, "the text of a node cannot end the script");
+        assert_eq!(page.matches("</script>").count(), 1, "node output must not close the script element");
         assert!(!page.contains("http"), "the page must not need the network");
     }
 
     #[test]
-    fn a_long_run_keeps_its_beginning_and_its_end() {
+    fn long_run_keeps_first_and_last_messages() {
         let options = TestOptions::parsed("--node-count 2").unwrap();
         let mut journal = Journal::new(&options);
         let (now, bytes) = (Instant::now(), Arc::new(b"{}".to_vec()));

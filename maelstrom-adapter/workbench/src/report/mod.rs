@@ -1,4 +1,4 @@
-//! The report: the results in numbers, with the verdict in the last line.
+//! The text report: statistics, followed by the verdict on the last line.
 
 pub(crate) mod console;
 pub(crate) mod diagram;
@@ -18,10 +18,10 @@ use crate::{
     run::Finished,
 };
 
-/// The maximum number of problems with an explanation. All of them are counted.
+/// The maximum number of problems explained in detail. The rest are only counted.
 const EXPLAINED: usize = 5;
 
-/// Returns the whole report. `replay` is the command that repeats the run.
+/// Returns the full report. `replay` is the command that replays the run.
 pub(crate) fn report(
     finished: &Finished,
     counts: &MessageCounts,
@@ -42,7 +42,7 @@ pub(crate) fn report(
     text
 }
 
-/// Returns the length of the longest name, for the alignment of the numbers.
+/// Returns the length of the longest name, for column alignment.
 fn width<'a>(names: impl IntoIterator<Item = &'a String>) -> usize {
     names.into_iter().map(String::len).max().unwrap_or_default().max("with clients".len())
 }
@@ -66,7 +66,7 @@ fn operations(text: &mut String, finished: &Finished) {
     let _ = writeln!(text, "{}", line("all", width, total));
     let _ = writeln!(
         text,
-        "availability: {:.4} ok, {:.4} served (ok, or refused by the request's own condition)",
+        "availability: {:.4} ok, {:.4} served (ok, or precondition not met)",
         ratio(total.ok, count),
         ratio(statistics.served, count)
     );
@@ -84,7 +84,7 @@ fn messages(text: &mut String, counts: &MessageCounts, operations: u64) {
     let between_nodes: u64 = counts.between_nodes.values().sum();
     let with_clients: u64 = counts.with_clients.values().sum();
     let per_operation = ratio(between_nodes, operations);
-    let _ = writeln!(text, "messages: {between_nodes} between nodes, {per_operation:.2} an operation");
+    let _ = writeln!(text, "messages: {between_nodes} between nodes, {per_operation:.2} per operation");
     let width = width(counts.between_nodes.keys());
     for (kind, count) in &counts.between_nodes {
         let _ = writeln!(text, "  {kind:<width$} {count:>9}");
@@ -103,13 +103,13 @@ fn faults(text: &mut String, finished: &Finished) {
     restarts(text, finished);
     let Some(heal) = finished.statistics.last_heal else { return };
     let first = finished.statistics.first_success_after_heal;
-    let recovery = first.map_or("nothing succeeded afterwards".to_owned(), |end| {
+    let recovery = first.map_or("no operation succeeded afterward".to_owned(), |end| {
         format!("{:.1} ms", Duration::from_nanos(end - heal).as_secs_f64() * 1000.0)
     });
-    let _ = writeln!(text, "from the last heal to the first success: {recovery}");
+    let _ = writeln!(text, "time from last heal to first success: {recovery}");
 }
 
-/// Reports how long restarted nodes took to answer `init`. This includes reading their disks.
+/// Reports how long restarted nodes took to respond to `init`, which includes recovery from disk.
 fn restarts(text: &mut String, finished: &Finished) {
     if finished.restarts.is_empty() {
         return;
@@ -126,14 +126,14 @@ fn restarts(text: &mut String, finished: &Finished) {
     };
     let _ = writeln!(
         text,
-        "restarts: {}, {} of them up before the next kill, after p50 {:.1} ms, max {:.1} ms",
+        "restarts: {}, {} completed before the next kill; startup time p50 {:.1} ms, max {:.1} ms",
         finished.restarts.len(),
         delays.len(),
         milliseconds(delays.get(delays.len() / 2)),
         milliseconds(delays.last()),
     );
     let interrupted = finished.statistics.interrupted;
-    let _ = writeln!(text, "operations open at a node that was killed: {interrupted}");
+    let _ = writeln!(text, "operations interrupted by a kill: {interrupted}");
 }
 
 fn conclusion(text: &mut String, finished: &Finished, findings: &Findings, replay: &str) {
@@ -149,7 +149,7 @@ fn conclusion(text: &mut String, finished: &Finished, findings: &Findings, repla
     if others.len() >= EXPLAINED {
         let _ = writeln!(text, "… and {} more problems", findings.problems.len() - EXPLAINED);
     }
-    let _ = writeln!(text, "again, with the same operations and faults (the nodes' own timing will differ):");
+    let _ = writeln!(text, "to replay the same operations and faults (node timing will differ):");
     let _ = writeln!(text, "  {replay}");
     let more = match others.len() {
         0 => String::new(),

@@ -1,9 +1,9 @@
-//! The command that runs a test again.
+//! Builds the command line that replays a test.
 
-/// Options for several tests, which are left out. Each of them has a value.
+/// Options removed from the replay command. Each takes a value.
 const LEFT_OUT: [&str; 2] = ["--seed", "--test-count"];
 
-/// Returns the command line with this seed.
+/// Returns the command line for a single test with `seed`.
 pub(crate) fn command(arguments: &[String], seed: u64) -> String {
     let own_count = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
     let (own, node) = arguments.split_at(own_count);
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_to_replay_has_this_seed_and_no_other() {
+    fn replay_command_replaces_seed() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let command = |line| command(&words(line), 7);
         assert_eq!(command("workbench test --rate 5"), "workbench test --rate 5 --seed 7");

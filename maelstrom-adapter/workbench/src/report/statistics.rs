@@ -1,4 +1,4 @@
-//! Statistics that are collected during a run.
+//! Statistics collected during a run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 
 use crate::history::{Outcome, UnknownReason};
 
-/// How many operations have succeeded, have failed, or have an unknown outcome.
+/// Operation counts by outcome.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) ok: u64,
@@ -31,14 +31,14 @@ impl Counts {
 
 /// Statistics of a run. Times are in nanoseconds since its start.
 pub(crate) struct Statistics {
-    /// The counts for each type of request.
+    /// Counts per request type.
     pub(crate) kinds: BTreeMap<String, Counts>,
     pub(crate) total: Counts,
-    /// How many operations succeeded, or were refused because their own condition was not met.
+    /// The number of operations that succeeded, or failed only because their precondition was not met.
     pub(crate) served: u64,
-    /// How many requests were open at a node when it was killed.
+    /// The number of requests that were in flight when their node was killed.
     pub(crate) interrupted: u64,
-    /// When the last fault ended.
+    /// When the last fault healed.
     pub(crate) last_heal: Option<u64>,
     pub(crate) last_success: Option<u64>,
     pub(crate) first_success_after_heal: Option<u64>,
@@ -74,7 +74,7 @@ impl Statistics {
         self.interrupted += u64::from(*outcome == Outcome::Unknown(UnknownReason::NodeKilled));
         if *outcome == Outcome::Ok(()) {
             self.last_success = self.last_success.max(Some(end));
-            // An answer that arrived before the end of the fault may be handled after it.
+            // A response that arrived before the fault healed may be processed afterward.
             if self.last_heal <= Some(end) {
                 self.first_success_after_heal.get_or_insert(end);
             }
@@ -85,7 +85,7 @@ impl Statistics {
         }
     }
 
-    /// Records that a fault has ended.
+    /// Records that a fault healed.
     pub(crate) fn healed(&mut self, now: u64) {
         self.last_heal = Some(now);
         self.first_success_after_heal = None;
@@ -99,8 +99,8 @@ impl Statistics {
     }
 }
 
-/// Returns a fraction from 0 to 1.
-#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+/// Returns `part / whole`, or 0 if `whole` is 0.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
 pub(crate) fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_from_before_the_heal_is_no_recovery() {
+    fn response_before_heal_does_not_count_as_recovery() {
         let mut statistics = Statistics::default();
         statistics.healed(10);
         statistics.count("read", 1, 9, &Outcome::Ok(()));

@@ -1,4 +1,4 @@
-//! The files of a run: `store/<time>-<seed>/`. `store/latest` points to the last run.
+//! A run's result files, stored in `store/<time>-<seed>/`. `store/latest` points to the most recent run.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -17,21 +17,21 @@ use crate::{
     workload::adapter::WorkloadAdapter,
 };
 
-/// The directory of one run.
+/// A run's output directory.
 pub(crate) struct Store {
     directory: PathBuf,
 }
 
 impl Store {
-    /// Creates the directory of a new run, and makes `latest` point to it.
+    /// Creates the directory for a new run and points `latest` to it.
     pub(crate) fn create(parent: &Path, seed: u64) -> Result<Self, Error> {
         let failed = |path: &Path| {
             let path = path.to_owned();
             |source| Error::Store { path, source }
         };
         fs::create_dir_all(parent).map_err(failed(parent))?;
-        let first = format!("{}-{seed}", time_of_day(SystemTime::now()));
-        // Several runs may begin at the same time, even with the same seed.
+        let first = format!("{}-{seed}", timestamp(SystemTime::now()));
+        // Several runs may start at the same time, even with the same seed.
         let mut name = first.clone();
         let mut number = 1;
         while let Err(source) = fs::create_dir(parent.join(&name)) {
@@ -47,23 +47,22 @@ impl Store {
         Ok(store)
     }
 
-    /// Returns the directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Returns the directory for the stderr of the nodes.
+    /// Returns the directory for the nodes' stderr logs.
     pub(crate) fn logs(&self) -> PathBuf {
         self.directory.join("node-logs")
     }
 
-    /// Returns the directory for the nodes' data directories.
+    /// Returns the parent of the nodes' data directories.
     pub(crate) fn data(&self) -> PathBuf {
         self.directory.join("node-data")
     }
 
-    /// Removes the data directories of the nodes, if there are any. They take the most space, and are not
-    /// needed after a valid run.
+    /// Removes the nodes' data directories, if any. They take up the most space and are not needed after a
+    /// valid run.
     pub(crate) fn remove_data(&self) -> Result<(), Error> {
         let path = self.data();
         match fs::remove_dir_all(&path) {
@@ -72,7 +71,7 @@ impl Store {
         }
     }
 
-    /// Writes a file with `write`.
+    /// Creates the file `name` and calls `write` to fill it.
     pub(crate) fn save(
         &self,
         name: &str,
@@ -88,7 +87,7 @@ impl Store {
     }
 }
 
-/// Writes all calls, outcomes and faults, ordered by time, with one JSON object in each line.
+/// Writes all invocations, completions and faults in chronological order, one JSON object per line.
 pub(crate) fn write_history(
     finished: &Finished,
     adapter: &dyn WorkloadAdapter,
@@ -129,8 +128,8 @@ pub(crate) fn write_history(
     faults.try_for_each(|(_, line)| writeln!(out, "{line}"))
 }
 
-/// Returns the call or the end of an operation. It has the fields of the request. The end also has those of
-/// the reply.
+/// Returns an operation's invocation or completion event. Both contain the request's fields; a completion
+/// also contains the reply's.
 fn event(operation: Operation<Body, Body>, is_end: bool) -> Value {
     let time = if is_end { operation.end } else { operation.call };
     let mut fields = operation.request;
@@ -161,14 +160,14 @@ fn event(operation: Operation<Body, Body>, is_end: bool) -> Value {
     Value::Object(fields)
 }
 
-/// Writes how many messages of each type there were.
+/// Writes the message counts by type.
 pub(crate) fn write_messages(messages: &MessageCounts, out: &mut dyn Write) -> io::Result<()> {
     let counts = json!({"between_nodes": messages.between_nodes, "with_clients": messages.with_clients});
     writeln!(out, "{counts:#}")
 }
 
-/// Returns the time as `20250131T235959`, in UTC. The alphabetical order is the order of time.
-fn time_of_day(now: SystemTime) -> String {
+/// Formats a time in UTC as `20250131T235959`, which sorts chronologically.
+fn timestamp(now: SystemTime) -> String {
     humantime::format_rfc3339_seconds(now.max(UNIX_EPOCH)).to_string().replace(['-', ':', 'Z'], "")
 }
 
@@ -186,7 +185,7 @@ mod tests {
     use crate::workload::g_set::GSet;
 
     #[test]
-    fn runs_may_begin_at_the_same_time() {
+    fn stores_can_be_created_concurrently() {
         let parent = std::env::temp_dir().join(format!("workbench-store-{}", std::process::id()));
         std::thread::scope(|scope| {
             for thread in 0..8 {
@@ -202,15 +201,15 @@ mod tests {
     }
 
     #[test]
-    fn the_date_is_right() {
-        let text = |seconds| time_of_day(UNIX_EPOCH + Duration::from_secs(seconds));
+    fn timestamp_is_compact_utc() {
+        let text = |seconds| timestamp(UNIX_EPOCH + Duration::from_secs(seconds));
         assert_eq!(text(0), "19700101T000000");
         assert_eq!(text(951_782_400), "20000229T000000");
         assert_eq!(text(1_735_689_599), "20241231T235959");
     }
 
     #[test]
-    fn the_history_is_json_in_the_order_of_time() {
+    fn history_is_chronological_json() {
         let mut adapter = Typed::new(GSet::new(Pcg64Mcg::seed_from_u64(1)), 2);
         let add = loop {
             let asked = adapter.ask(0);

@@ -1,9 +1,8 @@
-//! The timeline: a web page in a single file that shows every operation as a bar, with the faults in the
+//! The timeline: a self-contained HTML page that shows each operation as a bar, with faults in the
 //! background.
 //!
-//! The page is a template with the data of the run as JSON. It draws on a canvas, so it can show hundreds of
-//! thousands of operations. If there are more, some of the successful ones are left out, and the page says
-//! so.
+//! The run's data is embedded in a template as JSON. The page draws on a canvas, so it can show hundreds of
+//! thousands of operations. Beyond that, successful operations are sampled and the page displays a notice.
 
 use std::{
     collections::BTreeSet,
@@ -28,13 +27,13 @@ const TEMPLATE: &str = include_str!("timeline.html");
 /// The placeholder for the data in the template.
 const PLACE: &str = "/*RUN*/";
 
-/// The maximum number of operations in the page, approximately.
+/// The approximate maximum number of operations on the page.
 const OPERATIONS_MAX: usize = 200_000;
 
-/// The maximum length of the text for a request or an answer.
+/// The maximum length of a request or response description.
 const WORDS_MAX: usize = 300;
 
-/// Writes the page.
+/// Writes the timeline as HTML.
 pub(crate) fn write_timeline(
     finished: &Finished,
     adapter: &dyn WorkloadAdapter,
@@ -43,7 +42,7 @@ pub(crate) fn write_timeline(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let Some((head, tail)) = TEMPLATE.split_once(PLACE) else {
-        return Err(io::Error::other("the template of the timeline has no place for the run"));
+        return Err(io::Error::other("timeline template has no data placeholder"));
     };
     out.write_all(head.as_bytes())?;
     let problem = findings.problems.first().filter(|problem| !problem.operations.is_empty());
@@ -69,25 +68,25 @@ pub(crate) fn write_timeline(
     out.write_all(tail.as_bytes())
 }
 
-/// Returns JSON for a script in a page. It is escaped, so that no text can end the script.
+/// Serializes JSON for an inline script, escaping `<` so that no string can close the script element.
 pub(crate) fn as_script(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 
-/// Returns the faults, and the restarts until the node had answered `init`, each with start and end in
-/// microseconds and a description.
+/// Returns `[start, end, description]` for each fault and restart, with times in microseconds. A restart
+/// lasts until the node responds to `init`.
 pub(crate) fn bands(finished: &Finished, names: &Names) -> Vec<Value> {
     let fault = |fault: &FaultRecord| json!([fault.start / 1000, fault.end / 1000, fault.description]);
     let restart = |restart: &RestartRecord| {
-        // If the node never answered, it was killed again, or the run has ended.
+        // `up` is `None` if the node was killed again or the run finished before it responded.
         let up = restart.up.unwrap_or(restart.start);
         json!([restart.start / 1000, up / 1000, format!("restart: {}", names.of(restart.node))])
     };
     finished.faults.iter().map(fault).chain(finished.restarts.iter().map(restart)).collect()
 }
 
-/// Returns the operations to draw: all with errors or unknown outcomes, all that show a problem, and an
-/// evenly distributed selection of the rest.
+/// Returns the operations to draw: all errors and unknown outcomes, all operations involved in a problem, and
+/// an evenly spaced sample of the rest.
 fn chosen(operations: &[Operation<(), ()>], suspects: &BTreeSet<usize>) -> Vec<usize> {
     let is_special = |place: &usize| !operations[*place].outcome.is_served() || suspects.contains(place);
     let special = (0..operations.len()).filter(is_special).count();
@@ -104,8 +103,8 @@ fn chosen(operations: &[Operation<(), ()>], suspects: &BTreeSet<usize>) -> Vec<u
     (0..operations.len()).filter(is_chosen).collect()
 }
 
-/// Returns the row, the start and the length in microseconds, the outcome, the client, whether it shows a
-/// problem, and a description.
+/// Encodes an operation as `[row, start, duration, outcome, client, is_suspect, description]`, with times in
+/// microseconds.
 fn bar(operation: &Operation<Body, Body>, is_suspect: bool) -> Value {
     let outcome = match operation.outcome {
         Outcome::Ok(_) => 0,
@@ -125,8 +124,8 @@ fn description(operation: &Operation<Body, Body>) -> String {
         Outcome::Ok(_) => "ok".to_owned(),
         Outcome::Failed(code) => format!("failed, error {code}"),
         Outcome::Unknown(UnknownReason::Error(code)) => format!("unknown, error {code}"),
-        Outcome::Unknown(UnknownReason::TimedOut) => "unknown, no answer in time".to_owned(),
-        Outcome::Unknown(UnknownReason::NodeKilled) => "unknown, its node was killed".to_owned(),
+        Outcome::Unknown(UnknownReason::TimedOut) => "unknown, timed out".to_owned(),
+        Outcome::Unknown(UnknownReason::NodeKilled) => "unknown, node killed".to_owned(),
     };
     format!("{} → {answer}", asked.trim_end())
 }
@@ -135,8 +134,8 @@ fn kind(body: &Body) -> &str {
     body.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Describes the fields of a message, such as `key 9, value 1`. If a field has the same name as the message,
-/// as in `echo` and `txn`, the name is left out.
+/// Formats a message's fields, such as `key 9, value 1`. A field name that equals the message type, as in
+/// `echo` and `txn`, is omitted.
 fn words(body: &Body) -> String {
     let fields = body.iter().filter(|(name, _)| *name != "type");
     let word = |(name, value): (&String, &Value)| {
@@ -187,7 +186,7 @@ mod tests {
         let what = r#"read key 0 → value "</script>""#;
         assert_eq!(run["operations"], json!([[0, 1000, 5000, 0, 1, 0, what]]));
         assert_eq!(run["faults"], json!([[0, 3000, "pause: n0"], [4000, 6000, "restart: n2"]]));
-        assert_eq!(page.matches("</script>").count(), 1, "the text of a node cannot end the script");
+        assert_eq!(page.matches("</script>").count(), 1, "node output must not close the script element");
         assert!(!page.contains("http"), "the page must not need the network");
     }
 

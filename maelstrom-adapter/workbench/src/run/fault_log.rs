@@ -1,10 +1,10 @@
-//! What happened to the nodes of a run, in addition to the history of the clients.
+//! Records of the faults and restarts in a run.
 
 use std::time::Instant;
 
 use crate::options::FaultKind;
 
-/// A fault, with its start and end.
+/// A fault with its start and end times.
 #[derive(Debug, Clone)]
 pub(crate) struct FaultRecord {
     pub(crate) kind: FaultKind,
@@ -13,13 +13,13 @@ pub(crate) struct FaultRecord {
     pub(crate) end: u64,
 }
 
-/// A node that was started again after it had been killed.
+/// A node restart after a kill.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RestartRecord {
     pub(crate) node: usize,
-    /// When its process was started.
+    /// When the new process was started.
     pub(crate) start: u64,
-    /// When it had answered `init`, unless it was killed before.
+    /// When the node responded to `init`, or `None` if it was killed first.
     pub(crate) up: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Executes the decisions of the nemesis.
+//! Injects and heals the faults scheduled by the nemesis.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Run<'_> {
-    /// Executes the steps of the nemesis that are due.
+    /// Executes the nemesis steps that are due.
     pub(super) fn run_nemesis(&mut self, now: Instant) {
         while let Some(step) = self.nemesis.step(now) {
             match step {

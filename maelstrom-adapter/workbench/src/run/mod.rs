@@ -1,14 +1,13 @@
-//! One run, from the first request to the last answer. It routes all messages, and decides when clients and
-//! faults act.
+//! The event loop of a test run. It routes all messages and schedules client requests and faults.
 //!
-//! A single thread does all of this. In each turn of its loop, it
+//! The loop runs on a single thread. Each iteration:
 //!
-//! 1. delivers what the network has let through,
-//! 2. ends requests and node starts that have timed out,
-//! 3. executes the steps of the nemesis,
-//! 4. lets idle clients send requests, at the configured rate,
+//! 1. delivers the network messages that are due,
+//! 2. handles request and node startup timeouts,
+//! 3. executes nemesis steps,
+//! 4. sends requests from idle clients at the configured rate,
 //! 5. passes the queued lines to the writer threads, and
-//! 6. waits for output of the nodes, or until one of these steps is due.
+//! 6. waits until a node produces output or one of these steps is due.
 
 pub(crate) mod fault_log;
 mod faults;
@@ -40,8 +39,7 @@ use crate::{
 };
 use phase::Phase;
 
-/// Timers that are due within this time are handled in the same turn of the loop, so that their messages are
-/// written together.
+/// Timers due within this interval are handled in the same loop iteration, so that their writes are batched.
 const TIMER_GRAIN: Duration = Duration::from_micros(100);
 
 /// The results of a run, except for its history.
@@ -50,13 +48,14 @@ pub(crate) struct Finished {
     pub(crate) statistics: Statistics,
     pub(crate) faults: Vec<FaultRecord>,
     pub(crate) restarts: Vec<RestartRecord>,
-    /// An error of a node that has ended the run.
+    /// The node failure that aborted the run, if any.
     pub(crate) violation: Option<String>,
-    /// Whether clients have sent requests, so that at least one should have succeeded.
+    /// Whether clients sent requests, in which case at least one must have succeeded.
     pub(crate) is_service_due: bool,
-    /// Whether the nodes had enough time after the last fault, so that another request should have succeeded.
+    /// Whether the nodes had time to recover from the last fault, in which case a later request must have
+    /// succeeded.
     pub(crate) is_recovery_due: bool,
-    /// How long clients have sent requests at the configured rate, in nanoseconds.
+    /// How long clients sent requests at the configured rate, in nanoseconds.
     pub(crate) duration: u64,
 }
 
@@ -66,7 +65,7 @@ struct Run<'a> {
     cluster: &'a mut Cluster,
     network: &'a mut Network,
     nemesis: Nemesis,
-    /// The clients, with the types of their open requests.
+    /// The clients. Each in-flight request is tagged with its type.
     clients: Clients<String>,
     adapter: &'a mut dyn WorkloadAdapter,
     random: Pcg64Mcg,
@@ -77,13 +76,13 @@ struct Run<'a> {
     finished: Finished,
 }
 
-/// Returns a random number generator for one purpose. Generators for different purposes are independent.
+/// Derives an independent random number generator from `seed` for each `purpose`.
 pub(crate) fn random_stream(seed: u64, purpose: u64) -> Pcg64Mcg {
     Pcg64Mcg::seed_from_u64(seed.wrapping_mul(31).wrapping_add(purpose))
 }
 
-/// Runs clients and faults with initialized nodes, until the time is over and the outcome of every request is
-/// known.
+/// Runs the workload and the nemesis against an initialized cluster until the time limit has passed and no
+/// request is in flight.
 pub(crate) fn run(
     options: &TestOptions,
     seed: u64,
@@ -95,14 +94,14 @@ pub(crate) fn run(
     let start = Instant::now();
     network.journal.begin(start);
     let end = start + Duration::from_secs_f64(options.time_limit);
-    // If there are final requests, the nodes have time to recover before these.
+    // Workloads with final requests have a separate recovery phase, so they need no quiet period here.
     let quiet = if adapter.has_final_reads() { Duration::ZERO } else { options.quiet_time() };
     let (timeout, node_count) = (options.request_timeout(), names.count());
     let run = Run {
         options,
         nemesis: Nemesis::new(
             &options.nemesis,
-            options.stop_mode(),
+            options.fault_mode(),
             names.clone(),
             Duration::from_secs_f64(options.nemesis_interval),
             (start, end - quiet),
@@ -138,8 +137,8 @@ impl Run<'_> {
             self.cluster.flush();
             self.progress.show(now, self.finished.statistics.total, || match self.phase {
                 Phase::Regular { .. } => format!("faults: {}", self.nemesis.active_faults()),
-                Phase::Recovery { .. } => "clients wait while the nodes recover".to_owned(),
-                Phase::Last { .. } => "clients ask for the last time".to_owned(),
+                Phase::Recovery { .. } => "waiting for nodes to recover".to_owned(),
+                Phase::Last { .. } => "sending final requests".to_owned(),
             });
             if self.is_over(now) || self.finished.violation.is_some() {
                 return self.finish(now);
@@ -150,7 +149,7 @@ impl Run<'_> {
 
     fn finish(mut self, now: Instant) -> Finished {
         for fault in self.nemesis.end_all() {
-            // The run is over, so it would be useless to start killed nodes again.
+            // The run is over, so there is no point in restarting killed nodes.
             if fault.kind() != FaultKind::Kill {
                 self.heal(&fault, now);
             }
@@ -162,19 +161,19 @@ impl Run<'_> {
         self.finished
     }
 
-    /// Waits for output of the nodes until something else is due, and routes all lines that have arrived.
+    /// Waits for node output until the next deadline, and routes all lines received.
     fn wait(&mut self, now: Instant) {
         let due = self.next_due(now).max(now + TIMER_GRAIN);
         for news in self.cluster.news(due) {
             match news {
                 FromNode::Lines(batch) => self.route(&batch),
                 FromNode::Violation(violation) => self.violation(violation),
-                FromNode::Ended(speaker) => self.ended(speaker),
+                FromNode::Ended(origin) => self.ended(origin),
             }
         }
     }
 
-    /// Returns when the loop has something to do, even if no node writes anything.
+    /// Returns when the loop must next wake up if there is no node output.
     fn next_due(&self, now: Instant) -> Instant {
         let dues = [
             self.next_request_due(now),
@@ -202,10 +201,10 @@ impl Run<'_> {
                     self.network.send(batch.arrival, batch.message(line, Place::Service(to)), kind);
                 }
                 Destination::Client { client: INIT_CLIENT, in_reply_to } => {
-                    self.init_answered(in_reply_to, batch.text(&line.body), batch.speaker, batch.arrival);
+                    self.init_answered(in_reply_to, batch.text(&line.body), batch.origin, batch.arrival);
                 }
                 Destination::Client { client, in_reply_to } => {
-                    self.network.journal.beside(
+                    self.network.journal.record_client_message(
                         batch.arrival,
                         &batch.message(line, Place::Client(client)),
                         kind,
@@ -223,17 +222,17 @@ impl Run<'_> {
             }
             Matched::Late => {}
             Matched::Wrong(problem) => {
-                let name = self.names.of(batch.speaker.node);
+                let name = self.names.of(batch.origin.node);
                 self.violation(format!("{name} {problem}"));
             }
         }
     }
 
-    /// Records how an operation has ended. If its outcome is unknown, a new client replaces the old one.
+    /// Records an operation's outcome. Replaces the client if the outcome is unknown.
     fn complete(&mut self, outstanding: &Outstanding<String>, now: Instant, ending: Ending<'_>) {
         let Outstanding { row, client, sent, what: kind } = outstanding;
         let (node, sent) = (row % self.names.count(), nanoseconds(self.start, *sent));
-        // A node could guess the next request, and answer before it is sent.
+        // A node could guess the next request and respond before it is sent.
         let end = nanoseconds(self.start, now).max(sent);
         let call = Call { client: *client, row: *row, node, sent };
         match self.adapter.end(&call, end, ending) {
@@ -246,7 +245,7 @@ impl Run<'_> {
             Err(problem) => {
                 let reply = if let Ending::Reply(reply) = ending { excerpt(reply) } else { String::new() };
                 let name = self.names.of(node);
-                self.violation(format!("{name} wrote a malformed reply to {kind} ({problem}): {reply}"));
+                self.violation(format!("{name} sent a malformed reply to {kind} ({problem}): {reply}"));
             }
         }
     }
@@ -260,7 +259,7 @@ impl Run<'_> {
     }
 
     fn time_out(&mut self, now: Instant) {
-        self.miss_silent_nodes(now);
+        self.check_init_timeout(now);
         while let Some(outstanding) = self.clients.timed_out(now) {
             self.complete(&outstanding, now, Ending::TimedOut);
         }

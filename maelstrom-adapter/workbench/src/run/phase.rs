@@ -1,8 +1,8 @@
-//! The phases of a run, and when clients send requests in each of them.
+//! The phases of a run and the request rate in each.
 //!
-//! Some workloads have final requests, for example to read the contents of a set. In this case, clients stop,
-//! all faults end, the nodes have time to exchange what they have missed, and then the clients send their
-//! final requests. Other workloads only have one phase.
+//! Some workloads end with final requests, for example to read the contents of a set. For these, the clients
+//! stop, all faults heal, the nodes get time to converge, and the clients then send their final requests.
+//! Other workloads have a single phase.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,28 +16,28 @@ use crate::network::{
     wire::{Body, request_line},
 };
 
-/// What clients do.
+/// A phase of a run, with its deadline.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Phase {
-    /// They send requests at the configured rate.
+    /// Clients send requests at the configured rate.
     Regular { end: Instant },
-    /// They wait.
+    /// Clients wait for the nodes to recover.
     Recovery { end: Instant },
-    /// They send the final requests of the workload, until this deadline.
+    /// Clients send the workload's final requests.
     Last { end: Instant },
 }
 
-/// The maximum length of the last phase. Maelstrom gives its kafka clients the same time.
+/// The maximum duration of the final phase. Maelstrom uses the same limit for its kafka clients.
 const LAST_PHASE: Duration = Duration::from_secs(10);
 
-/// How many requests each client sends per second in the last phase, on average.
+/// The mean number of requests per second per client in the final phase.
 const LAST_RATE: f64 = 10.0;
 
-/// The exact time of a request does not matter, so requests that are due within this time are handled in the
-/// same turn of the loop.
+/// Requests due within this interval are sent in the same loop iteration, since their exact timing does not
+/// matter.
 const REQUEST_GRAIN: Duration = Duration::from_micros(500);
 
-/// If requests are late by more than this, they are left out.
+/// Requests that fall further behind schedule than this are skipped.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
 impl Phase {
@@ -49,7 +49,7 @@ impl Phase {
 }
 
 impl Run<'_> {
-    /// Begins the next phase if it is time. Returns whether the run is over.
+    /// Advances to the next phase when it is due. Returns whether the run is over.
     pub(super) fn is_over(&mut self, now: Instant) -> bool {
         if self.clients.any_outstanding() || self.cluster.any_starting().is_some() {
             return false;
@@ -62,7 +62,7 @@ impl Run<'_> {
             Phase::Regular { .. } if self.adapter.has_final_reads() => {
                 self.phase =
                     Phase::Recovery { end: now + Duration::from_secs_f64(self.options.recovery_time) };
-                // The next phase may be over at once.
+                // The recovery phase may have zero length.
                 self.is_over(now)
             }
             Phase::Regular { .. } => true,
@@ -79,7 +79,7 @@ impl Run<'_> {
         is_asking.then(|| self.next_request.max(now + REQUEST_GRAIN))
     }
 
-    /// Returns how many requests are sent per second.
+    /// Returns the current rate in requests per second.
     fn rate(&self, now: Instant) -> f64 {
         match self.phase {
             _ if self.phase.end(now).is_none() => 0.0,
@@ -89,7 +89,7 @@ impl Run<'_> {
         }
     }
 
-    /// Lets idle clients send the requests that are due.
+    /// Sends the requests that are due, using idle clients.
     pub(super) fn send_requests(&mut self, now: Instant) {
         let rate = self.rate(now);
         while rate > 0.0 && self.next_request <= now {
@@ -102,7 +102,7 @@ impl Run<'_> {
             if let Some(body) = asked {
                 self.send_request(row, body);
             }
-            // As in Jepsen, the pauses are random, from zero to twice the mean.
+            // As in Jepsen, the interval between requests is uniform between zero and twice the mean.
             self.next_request += Duration::from_secs_f64(self.random.random_range(0.0..2.0 / rate));
         }
         self.next_request = self.next_request.max(now.checked_sub(CATCH_UP).unwrap_or(now));
@@ -115,7 +115,7 @@ impl Run<'_> {
         let (line, body) = request_line(client, self.names.of(node), msg_id, body);
         let (from, to, range) = (Place::Client(client), Place::Node(node), 0..line.len());
         let message = Message { from, to, bytes: Arc::new(line.into_bytes()), range, body, number: 0 };
-        self.network.journal.beside(now, &message, &kind);
+        self.network.journal.record_client_message(now, &message, &kind);
         self.cluster.send(node, message.line());
     }
 }

@@ -1,4 +1,4 @@
-//! Kills nodes and starts them again during a run.
+//! Kills and restarts nodes during a run.
 
 use std::time::Instant;
 
@@ -10,16 +10,15 @@ use crate::{
 };
 
 impl Run<'_> {
-    /// Kills a node. The open requests of its clients are never answered, and the clients wait until the node
-    /// is back.
+    /// Kills a node. Its in-flight requests get an unknown outcome, and its clients wait until it restarts.
     pub(super) fn kill(&mut self, node: usize, now: Instant) {
         self.cluster.kill(node);
-        for outstanding in self.clients.rest(node) {
+        for outstanding in self.clients.suspend(node) {
             self.complete(&outstanding, now, Ending::NodeKilled);
         }
     }
 
-    /// Starts a killed node again.
+    /// Restarts a killed node.
     pub(super) fn restart(&mut self, node: usize, now: Instant) {
         match self.cluster.restart(node) {
             Ok(()) => {
@@ -30,11 +29,11 @@ impl Run<'_> {
         }
     }
 
-    /// Handles a node's answer to `init` or to the introduction.
-    pub(super) fn init_answered(&mut self, in_reply_to: u64, body: &str, speaker: Origin, arrival: Instant) {
-        let Origin { node, life } = speaker;
-        if !self.cluster.lives(node, life) {
-            // The node was killed after it had written this.
+    /// Handles a node's reply to `init` or the setup request.
+    pub(super) fn init_answered(&mut self, in_reply_to: u64, body: &str, origin: Origin, arrival: Instant) {
+        let Origin { node, life } = origin;
+        if !self.cluster.is_running(node, life) {
+            // The node was killed after sending this reply.
             return;
         }
         match self.cluster.confirmed(node, in_reply_to, body) {
@@ -48,27 +47,27 @@ impl Run<'_> {
             Ok(false) => {}
             Err(problem) => {
                 let words = self.cluster.stderr_tail(node);
-                self.violation(format!("{problem}\nthe end of its stderr:\n{words}"));
+                self.violation(format!("{problem}\nlast lines of stderr:\n{words}"));
             }
         }
     }
 
-    /// Handles a node that has closed its stdout. If it was killed, this is expected.
-    pub(super) fn ended(&mut self, speaker: Origin) {
-        let node = speaker.node;
-        if self.cluster.lives(node, speaker.life) {
+    /// Handles EOF on a node's stdout, which fails the run unless the nemesis killed the node.
+    pub(super) fn ended(&mut self, origin: Origin) {
+        let node = origin.node;
+        if self.cluster.is_running(node, origin.life) {
             let status = self.cluster.reap(node);
             let words = self.cluster.stderr_tail(node);
             let name = self.names.of(node);
-            let when = if speaker.life > 1 { " after a restart" } else { "" };
+            let when = if origin.life > 1 { " after a restart" } else { "" };
             self.violation(format!(
-                "{name} ended by itself{when} ({status})\nthe end of its stderr:\n{words}"
+                "{name} exited unexpectedly{when} ({status})\nlast lines of stderr:\n{words}"
             ));
         }
     }
 
-    /// Reports restarted nodes that do not answer `init` in time.
-    pub(super) fn miss_silent_nodes(&mut self, now: Instant) {
+    /// Reports restarted nodes that do not respond to `init` in time.
+    pub(super) fn check_init_timeout(&mut self, now: Instant) {
         if let Some((deadline, node)) = self.cluster.time_until_deadline()
             && deadline <= now
         {

@@ -1,8 +1,8 @@
-//! The services that nodes can use, as in Maelstrom (doc/services.md): three key-value stores and a source of
-//! timestamps.
+//! The Maelstrom services available to nodes (doc/services.md): three key-value stores and a timestamp
+//! oracle.
 //!
-//! Each store is as inconsistent as its specification allows, at random. So if a node relies on more than
-//! that, the test fails.
+//! Each store randomly exhibits the anomalies that its consistency model allows, so the test fails if a node
+//! relies on stronger guarantees.
 
 mod requests;
 mod stores;
@@ -14,23 +14,19 @@ use crate::network::wire::{Body, excerpt};
 use requests::{Request, body, error};
 use stores::{LastWriteWins, Linearizable, Sequential};
 
-/// A service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Service {
     /// A linearizable store.
     LinKv,
-    /// A sequentially consistent store: a node may see an old state, but never one that is older than what it
-    /// has already seen.
+    /// A sequentially consistent store: reads may be stale, but are monotonic for each node.
     SeqKv,
-    /// An eventually consistent store: if there are two writes to a key, the one with the higher timestamp
-    /// wins.
+    /// An eventually consistent store in which the write with the highest timestamp wins.
     LwwKv,
-    /// Timestamps. Each is higher than all earlier ones.
+    /// A source of strictly increasing timestamps.
     LinTso,
 }
 
 impl Service {
-    /// All services.
     pub(crate) const ALL: [Self; 4] = [Self::LinKv, Self::SeqKv, Self::LwwKv, Self::LinTso];
 
     /// Returns the name that nodes use in messages.
@@ -49,7 +45,7 @@ impl Service {
     }
 }
 
-/// The services of one run, with their states.
+/// The state of all services in a run.
 pub(crate) struct Services {
     random: Pcg64Mcg,
     linearizable: Linearizable,
@@ -69,10 +65,10 @@ impl Services {
         }
     }
 
-    /// Returns the answer of `service` to a message of `node` with this body.
+    /// Handles a request from `node` to `service` and returns the response body.
     pub(crate) fn answer(&mut self, service: Service, node: usize, request: &str) -> Body {
         let Ok(request) = serde_json::from_str::<Body>(request) else {
-            return error(12, &format!("a request is an object, not {}", excerpt(request)));
+            return error(12, &format!("request body must be an object, got {}", excerpt(request)));
         };
         let mut answer = self.answer_to(service, node, &request);
         answer.insert("in_reply_to".to_owned(), request.get("msg_id").cloned().unwrap_or_default());
@@ -96,7 +92,7 @@ impl Services {
 
     fn timestamp(&mut self, request: &Body) -> Body {
         if request.get("type").and_then(Value::as_str) != Some("ts") {
-            return error(10, "lin-tso answers requests of type ts, and no others");
+            return error(10, "lin-tso supports only ts requests");
         }
         let timestamp = self.next_timestamp;
         self.next_timestamp += 1;
@@ -135,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn stores_answer_as_lin_kv_does() {
+    fn stores_follow_lin_kv_protocol() {
         for service in [Service::LinKv, Service::SeqKv] {
             let mut services = services(1);
             let mut code = |request| ask(&mut services, service, 0, request)["code"].as_i64().unwrap_or(0);
@@ -153,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_linearizable_store_shows_the_last_write_to_everybody() {
+    fn linearizable_store_returns_latest_write() {
         let mut services = services(1);
         for value in 0..100 {
             write(&mut services, Service::LinKv, 0, value);
@@ -162,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sequential_store_may_be_stale_but_never_goes_back() {
+    fn sequential_store_reads_are_stale_but_monotonic() {
         let mut services = services(1);
         let mut stale = 0;
         let mut last_seen = None;
@@ -171,7 +167,7 @@ mod tests {
             assert_eq!(read(&mut services, Service::SeqKv, 0), Some(value), "a node sees its own writes");
             let seen = read(&mut services, Service::SeqKv, 1);
             assert!(seen >= last_seen);
-            assert!(seen.is_none_or(|seen| seen + 32 >= value), "older states are forgotten");
+            assert!(seen.is_none_or(|seen| seen + 32 >= value), "reads lag by at most 32 versions");
             stale += usize::from(seen != Some(value));
             last_seen = seen;
         }
@@ -181,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_polls_the_sequential_store_reaches_the_latest_state() {
+    fn sequential_store_converges_when_polled() {
         for seed in 0..20 {
             let mut services = services(seed);
             (0..100).for_each(|value| write(&mut services, Service::SeqKv, 0, value));
@@ -190,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_write_wins_store_loses_writes_and_agrees_when_they_end() {
+    fn last_write_wins_store_loses_writes_but_converges() {
         let mut services = services(1);
         let mut lost = 0;
         for value in 0..200 {
@@ -206,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_grow() {
+    fn timestamps_increase() {
         let mut services = services(1);
         let mut next = || ask(&mut services, Service::LinTso, 0, json!({"type": "ts"}))["ts"].as_u64();
         assert_eq!([next(), next(), next()], [Some(0), Some(1), Some(2)]);

@@ -1,4 +1,4 @@
-//! The requests to a store, and their effect on a key. They are the same for all stores.
+//! The request types shared by all key-value stores, and their effect on a key.
 
 use serde_json::Value;
 
@@ -12,14 +12,14 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Returns the key as text, and the request.
+    /// Parses a body into the serialized key and the request.
     ///
     /// # Errors
     ///
-    /// If the request is invalid, returns the answer to it.
+    /// Returns the error response if the request is invalid.
     pub(super) fn parse(request: &Body, service: &str) -> Result<(String, Self), Body> {
         let field = |name: &str| {
-            let missing = || error(12, &format!("the request to {service} lacks the field {name:?}"));
+            let missing = || error(12, &format!("request to {service} is missing field {name:?}"));
             request.get(name).cloned().ok_or_else(missing)
         };
         let parsed = match request.get("type").and_then(Value::as_str) {
@@ -30,12 +30,12 @@ impl Request {
                 to: field("to")?,
                 creates: request.get("create_if_not_exists") == Some(&Value::Bool(true)),
             },
-            _ => return Err(error(10, &format!("{service} answers read, write and cas, and nothing else"))),
+            _ => return Err(error(10, &format!("{service} supports only read, write and cas"))),
         };
         Ok((field("key")?.to_string(), parsed))
     }
 
-    /// Returns the answer if the key has this value, and the new value if the request writes one.
+    /// Applies the request to a key's current value. Returns the response and the value to write, if any.
     pub(super) fn apply(&self, held: Option<&Value>) -> (Body, Option<Value>) {
         match (self, held) {
             (Self::Read, Some(value)) => (body("read_ok", [("value", value.clone())]), None),
@@ -46,7 +46,7 @@ impl Request {
                 (body("cas_ok", []), Some(to.clone()))
             }
             (Self::Cas { from, .. }, Some(value)) => {
-                (error(22, &format!("the value is {value}, not {from}")), None)
+                (error(22, &format!("expected {from}, found {value}")), None)
             }
         }
     }
@@ -58,7 +58,7 @@ pub(super) fn body<const N: usize>(kind: &str, fields: [(&str, Value); N]) -> Bo
     std::iter::once(("type".to_owned(), kind.into())).chain(fields).collect()
 }
 
-/// Returns an error with a code of Maelstrom's protocol.
+/// Returns an error body with a Maelstrom error code.
 pub(super) fn error(code: i64, text: &str) -> Body {
     body("error", [("code", code.into()), ("text", text.into())])
 }

@@ -1,4 +1,4 @@
-//! The three stores. They differ in the state that a request sees.
+//! The three key-value stores, which differ in their consistency model.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::requests::Request;
 use crate::network::wire::Body;
 
-/// Every request sees the latest state.
+/// A store in which every request sees the latest state.
 #[derive(Default)]
 pub(super) struct Linearizable(BTreeMap<String, Value>);
 
@@ -23,19 +23,19 @@ impl Linearizable {
     }
 }
 
-/// How many states the sequential store keeps.
+/// The number of versions that the sequential store retains.
 const STATES: u64 = 32;
 
-/// A request that changes nothing may see any of the stored states, unless the node has already seen a later
-/// one. Every other request sees the latest state. So there is an order of all requests in which the requests
-/// of each node keep their order.
+/// A sequentially consistent store. A request that changes nothing may see any retained version that is no
+/// older than the last one its node saw. All other requests see the latest version. This yields a total order
+/// that preserves each node's request order.
 #[derive(Default)]
 pub(super) struct Sequential {
-    /// The number of the latest state. The first one, which is empty, is 0.
+    /// The latest version. Version 0 is the empty store.
     last: u64,
-    /// The values of each key, with the number of the state in which they were written.
+    /// Each key's values, with the version in which they were written.
     keys: BTreeMap<String, Vec<(u64, Value)>>,
-    /// The latest state that each node has seen.
+    /// The latest version that each node has seen.
     seen: BTreeMap<usize, u64>,
 }
 
@@ -48,7 +48,7 @@ impl Sequential {
         random: &mut Pcg64Mcg,
     ) -> Body {
         let oldest = self.seen.get(&node).copied().unwrap_or(0).max((self.last + 1).saturating_sub(STATES));
-        // A node that keeps reading reaches the latest state, because it never goes back.
+        // Reads are monotonic, so a node that keeps reading eventually sees the latest version.
         let state = random.random_range(oldest..=self.last);
         let held = self.value(&key, state);
         let (answer, written) = request.apply(held);
@@ -73,13 +73,13 @@ impl Sequential {
     fn change(&mut self, key: String, value: Value) {
         let values = self.keys.entry(key).or_default();
         values.push((self.last, value));
-        // Among the values from before the oldest state, only the last one is still visible.
+        // Of the values written before the oldest retained version, only the last is still visible.
         let forgotten = values.iter().filter(|(since, _)| since + STATES <= self.last + 1).count();
         values.drain(..forgotten.saturating_sub(1));
     }
 }
 
-/// Two replicas that exchange their contents from time to time. A request is sent to one of them.
+/// Two replicas that occasionally merge their contents. Each request goes to a random replica.
 #[derive(Default)]
 pub(super) struct LastWriteWins([Replica; 2]);
 

@@ -1,5 +1,4 @@
-//! Connects a run, which only knows clients and messages, with a workload, which has its own types for
-//! requests and replies.
+//! Adapts a workload's typed requests and replies to the untyped messages used by the run loop.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -11,51 +10,51 @@ use crate::{
     workload::Workload,
 };
 
-/// The requests of a run and their results. The run uses every workload through this interface.
+/// The type-erased interface through which the run loop drives a workload and records its history.
 pub(crate) trait WorkloadAdapter {
-    /// Returns a message that a node gets after `init`, when it starts.
+    /// Returns the request sent to a starting node after `init`, if any.
     fn setup_request(&self) -> Option<Body>;
 
-    /// Returns the next request of the client in this row.
+    /// Returns the next request for the client in `row`.
     fn ask(&mut self, row: usize) -> Body;
 
-    /// Returns whether clients have final requests for the time after the last fault.
+    /// Returns whether clients send final requests after the last fault.
     fn has_final_reads(&self) -> bool;
 
-    /// Returns the next final request of the client in this row, or `None` if it has no more.
+    /// Returns the next final request for the client in `row`, or `None` if there are no more.
     fn final_request(&mut self, row: usize) -> Option<Body>;
 
-    /// Records how the last request of a client has ended.
+    /// Records the outcome of a client's in-flight request.
     ///
     /// # Errors
     ///
-    /// Describes what is wrong with the reply.
+    /// Returns a description of the problem if the reply is invalid.
     fn end(&mut self, call: &Call, end: u64, ending: Ending<'_>) -> Result<Outcome<()>, String>;
 
-    /// Checks all answers that clients have received. Afterwards, the operations are ordered by their calls.
+    /// Sorts the history by invocation time and checks it.
     fn judge(&mut self, names: &Names) -> Findings;
 
     /// Returns all operations without their requests and replies.
     fn outlines(&self) -> Vec<Operation<(), ()>>;
 
-    /// Returns one operation with the bodies of its messages.
+    /// Returns one operation with its request and reply bodies.
     fn operation(&self, place: usize) -> Operation<Body, Body>;
 }
 
-/// A request: the client, the node, and the time.
+/// A request's client, node and send time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) client: u32,
     pub(crate) row: usize,
     pub(crate) node: usize,
-    /// In nanoseconds since the start of the run.
+    /// The send time, in nanoseconds since the start of the run.
     pub(crate) sent: u64,
 }
 
-/// How a request ends.
+/// The event that completed a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Ending<'a> {
-    /// With a reply that has this body.
+    /// A reply with this body arrived.
     Reply(&'a str),
     TimedOut,
     NodeKilled,
@@ -69,9 +68,9 @@ pub(crate) struct Typed<W: Workload> {
 }
 
 struct Row<Q> {
-    /// The request that has not ended yet.
+    /// The in-flight request, if any.
     asked: Option<Q>,
-    /// How many final requests were answered, after these have begun.
+    /// The number of successful final requests, or `None` before the final phase.
     last_answers: Option<usize>,
 }
 
@@ -126,7 +125,7 @@ impl<W: Workload> WorkloadAdapter for Typed<W> {
 
     fn end(&mut self, call: &Call, end: u64, ending: Ending<'_>) -> Result<Outcome<()>, String> {
         let Some(request) = self.rows[call.row].asked.take() else {
-            return Err(format!("c{} has asked nothing", call.client));
+            return Err(format!("c{} has no request in flight", call.client));
         };
         let outcome = self.outcome(&request, ending)?;
         let row = &mut self.rows[call.row];
@@ -163,7 +162,7 @@ impl<W: Workload> WorkloadAdapter for Typed<W> {
     }
 }
 
-/// Returns the body of a message. All requests and replies are objects.
+/// Serializes a message body. All requests and replies are JSON objects.
 fn body(message: &impl Serialize) -> Body {
     match serde_json::to_value(message) {
         Ok(Value::Object(body)) => body,

@@ -12,26 +12,26 @@ use crate::{
     network::wire::Body,
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
-    /// Sends a message to a node. No client has sent it before.
+    /// Broadcasts a unique message.
     Broadcast {
         /// The message.
         message: u32,
     },
-    /// Asks a node for all messages that it has.
+    /// Reads all messages that the node has received.
     Read,
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The node has accepted the message.
+    /// The node accepted the message.
     BroadcastOk {},
-    /// The messages that the node has.
+    /// The messages that the node has received.
     ReadOk {
         /// The messages, in any order.
         #[serde(deserialize_with = "super::list_or_null")]
@@ -39,11 +39,10 @@ pub enum Reply {
     },
 }
 
-/// The requests of the clients. Half of them send messages, and half of them read. At the end, each client
-/// reads once more.
+/// Generates an even mix of broadcasts and reads, followed by one final read per client.
 pub(crate) struct Broadcast {
     random: Pcg64Mcg,
-    /// The neighbours of every node.
+    /// Each node's neighbors.
     topology: Body,
     next_message: u32,
 }

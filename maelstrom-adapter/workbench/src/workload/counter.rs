@@ -1,4 +1,4 @@
-//! `g-counter` and `pn-counter`: a counter that all nodes share. In `g-counter`, it only grows.
+//! `g-counter` and `pn-counter`: a counter shared by all nodes. `g-counter` is grow-only.
 
 use std::ops::Range;
 
@@ -12,37 +12,36 @@ use crate::{
     history::{Findings, Operation},
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
     /// Adds a number to the counter.
     Add {
-        /// The number. It can only be negative in `pn-counter`.
+        /// The amount to add. Can be negative only in `pn-counter`.
         delta: i64,
     },
     /// Reads the counter.
     Read,
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The number was added, or will be.
+    /// The node accepted the addition and may apply it later.
     AddOk {},
-    /// The counter.
+    /// The result of a read.
     ReadOk {
-        /// Its value.
+        /// The counter's value.
         value: i64,
     },
 }
 
-/// The requests of the clients. Half of them add, and half of them read. At the end, each client reads once
-/// more.
+/// Generates an even mix of additions and reads, followed by one final read per client.
 pub(crate) struct Counter {
     random: Pcg64Mcg,
-    /// The range of numbers that are added.
+    /// The range from which deltas are drawn.
     deltas: Range<i64>,
 }
 

@@ -1,4 +1,4 @@
-//! `echo`: a node answers with what it was sent.
+//! `echo`: a node responds with the payload it was sent.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
@@ -11,29 +11,29 @@ use crate::{
     history::{Findings, Operation},
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
-    /// Asks for an echo.
+    /// Asks the node to echo a string.
     Echo {
-        /// The text to send back.
+        /// The string to echo.
         echo: String,
     },
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The echo.
+    /// The reply to an echo request.
     EchoOk {
-        /// The text that was sent back.
+        /// The echoed value.
         echo: Value,
     },
 }
 
-/// The requests of the clients.
+/// Generates echo requests.
 pub(crate) struct Echo {
     random: Pcg64Mcg,
     /// Whether the nemesis pauses nodes.

@@ -1,4 +1,4 @@
-//! `g-set`: a set that only grows.
+//! `g-set`: a grow-only set.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
@@ -10,11 +10,11 @@ use crate::{
     history::{Findings, Operation},
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
-    /// Adds an element. No client has added it before.
+    /// Adds a unique element.
     Add {
         /// The element.
         element: u32,
@@ -23,22 +23,21 @@ pub enum Request {
     Read,
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The element was added, or will be.
+    /// The node accepted the element and may add it later.
     AddOk {},
-    /// The set.
+    /// The result of a read.
     ReadOk {
-        /// Its elements, in any order.
+        /// The set's elements, in any order.
         #[serde(deserialize_with = "super::list_or_null")]
         value: Vec<u32>,
     },
 }
 
-/// The requests of the clients. Half of them add elements, and half of them read. At the end, each client
-/// reads once more.
+/// Generates an even mix of additions and reads, followed by one final read per client.
 pub(crate) struct GSet {
     random: Pcg64Mcg,
     next_element: u32,

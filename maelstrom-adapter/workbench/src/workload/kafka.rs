@@ -1,4 +1,4 @@
-//! `kafka`: logs with numbered messages, which clients append and read.
+//! `kafka`: Kafka-style logs that clients append to and poll by offset.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,18 @@ use crate::{
     history::{Findings, Operation, Outcome},
 };
 
-/// The position of a message in its log. There may be offsets without a message.
+/// The position of a message in its log. Offsets may have gaps.
 pub type Offset = u64;
 
-/// The requests of clients. The name of a log is its key.
+/// A client request. Each log is identified by a key.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
     /// Appends a message to a log.
     Send {
-        /// The log.
+        /// The log's key.
         key: String,
-        /// The message. No client has sent it to this log before.
+        /// The message, unique within this log.
         #[serde(rename = "msg")]
         message: u32,
     },
@@ -33,43 +33,43 @@ pub enum Request {
         /// For each log, the offset of the first message to read.
         offsets: BTreeMap<String, Offset>,
     },
-    /// Stores how far the client has read. It is sent after each [`Poll`](Self::Poll) that returned messages.
+    /// Commits the client's read offsets. Sent after each [`Poll`](Self::Poll) that returned messages.
     CommitOffsets {
         /// For each log, the last offset that was read.
         offsets: BTreeMap<String, Offset>,
     },
-    /// Asks how far clients have read. A client sends this when it begins to read other logs.
+    /// Fetches the committed offsets. Sent when a client switches to different logs.
     ListCommittedOffsets {
-        /// The logs.
+        /// The keys of the logs to query.
         keys: Vec<String>,
     },
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The message is in the log.
+    /// The message was appended.
     SendOk {
-        /// Its offset.
+        /// The offset assigned to the message.
         offset: Offset,
     },
-    /// Some messages.
+    /// The polled messages.
     PollOk {
-        /// For each log, offsets with their messages. A log without messages may be left out.
+        /// `(offset, message)` pairs for each log. Logs with no messages may be omitted.
         #[serde(rename = "msgs", deserialize_with = "lists_or_nulls")]
         messages: BTreeMap<String, Vec<(Offset, u32)>>,
     },
-    /// The offsets were stored.
+    /// The offsets were committed.
     CommitOffsetsOk {},
-    /// How far clients have read.
+    /// The committed offsets.
     ListCommittedOffsetsOk {
-        /// For each log, the last offset that was committed. A log without one is left out.
+        /// The last committed offset for each log. Logs without one are omitted.
         offsets: BTreeMap<String, Offset>,
     },
 }
 
-/// Reads a list for each log. As in [`list_or_null`](super::list_or_null), `null` is an empty list.
+/// Deserializes a list for each log. As in [`list_or_null`](super::list_or_null), `null` is an empty list.
 fn lists_or_nulls<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, Vec<T>>, D::Error> {
@@ -77,16 +77,16 @@ fn lists_or_nulls<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     Ok(lists.into_iter().map(|(key, list)| (key, list.unwrap_or_default())).collect())
 }
 
-/// The probability that a client begins to read other logs.
-// Deviation: in Jepsen, the probability is 1/64, and the client then reads a single log. A short run would
-// read almost nothing.
+/// The probability that a client switches to different logs.
+// Deviation: Jepsen uses 1/64 and switches to a single log. With those values, a short run would read almost
+// nothing.
 const NEW_LOGS: f64 = 1.0 / 8.0;
 
-/// The number of logs that it chooses.
+/// The number of logs that a client picks when it switches.
 const LOGS: usize = 4;
 
-/// The requests of the clients. Half of them send messages, and half of them read logs. At the end, each
-/// client reads all logs from the beginning.
+/// Generates an even mix of sends and reads. In the final phase, each client reads all logs from the
+/// beginning.
 pub(crate) struct Kafka {
     random: Pcg64Mcg,
     keys: Keys,
@@ -97,14 +97,14 @@ pub(crate) struct Kafka {
     read: BTreeMap<String, Offset>,
 }
 
-/// The logs that a client reads.
+/// A client's consumer state.
 #[derive(Default, Clone)]
 struct Reader {
-    /// The logs, with the next offset of each.
+    /// The next offset to poll in each assigned log.
     positions: BTreeMap<String, Offset>,
-    /// How far it has read since its last commit.
+    /// The highest offsets read since the last commit.
     uncommitted: BTreeMap<String, Offset>,
-    /// Whether it reads all logs from the beginning, at the end of the run.
+    /// Whether the client has started its final read of all logs.
     is_last: bool,
 }
 
@@ -119,7 +119,7 @@ impl Kafka {
         }
     }
 
-    /// Returns some of the current logs, and sometimes all logs that were not read up to the end.
+    /// Picks a few active logs, and sometimes adds every log that has unread messages.
     fn choose_logs(&mut self) -> Vec<String> {
         let mut keys: Vec<String> = (0..LOGS).map(|_| self.keys.read(&mut self.random).to_string()).collect();
         if self.random.random_bool(1.0 / 3.0) {
@@ -189,7 +189,7 @@ impl super::Workload for Kafka {
                     raise(&mut reader.positions, key, last.saturating_add(1));
                 }
             }
-            // The new client in this row begins again.
+            // The replacement client starts from scratch.
             (_, Outcome::Unknown(_)) => *reader = Reader::default(),
             (_, Outcome::Ok(_) | Outcome::Failed(_)) => {}
         }

@@ -1,22 +1,22 @@
-//! Chooses the keys that clients use. After a certain number of writes, a new key replaces the old one, so
-//! that the history of a key does not become too long to check.
+//! Key selection. A key is replaced after a fixed number of writes, which keeps its history short enough to
+//! check.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
 
-/// How keys are used.
+/// Key selection options.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyOptions {
-    /// The number of keys that are in use at the same time.
+    /// The number of concurrently active keys.
     pub(crate) count: usize,
     /// The maximum number of writes to a key.
     pub(crate) writes_max: u32,
 }
 
-/// The keys that are in use.
+/// The set of active keys.
 pub(crate) struct Keys {
     options: KeyOptions,
-    /// The keys, with the number of writes to each of them.
+    /// `(key, write count)` pairs.
     used: Vec<(u32, u32)>,
     next: u32,
 }
@@ -34,7 +34,7 @@ impl Keys {
         self.next += 1;
     }
 
-    /// Chooses a position. Each is half as likely as the one before.
+    /// Picks a random slot. Each slot is half as likely as the previous one.
     fn place(&self, random: &mut Pcg64Mcg) -> usize {
         let heads = std::iter::repeat_with(|| random.random_bool(0.5)).take_while(|is_head| *is_head);
         heads.take(self.used.len() - 1).count()
@@ -45,7 +45,7 @@ impl Keys {
         self.used[self.place(random)].0
     }
 
-    /// Returns a key to write, and a value that was not written to it before.
+    /// Returns a key to write and a value that is unique for that key.
     pub(crate) fn write(&mut self, random: &mut Pcg64Mcg) -> (u32, u32) {
         let place = self.place(random);
         let (key, writes) = &mut self.used[place];

@@ -1,10 +1,9 @@
 //! `lin-kv`: reads, writes and compare-and-swaps on a few keys at a time. New keys replace old ones.
 //!
-//! This follows Jepsen's linearizable-register. Two clients of each node use the same key. One of them reads,
-//! and the other sends one write for every two compare-and-swaps. There are few values, so that some
-//! compare-and-swaps succeed. Each key has a limited number of operations and clients, so that its history
-//! stays short. Some reads go to earlier keys that do not change any more, because a crash may have lost
-//! something there too.
+//! Modeled on Jepsen's linearizable-register. Each key has two clients per node: one reads, and the other
+//! sends one write for every two compare-and-swaps. The value range is small so that some compare-and-swaps
+//! succeed. The number of operations and clients per key is limited to keep its history short. Some reads
+//! target retired keys, to detect older data lost in a crash.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
@@ -17,7 +16,7 @@ use crate::{
     history::{Findings, Operation, Outcome},
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
@@ -33,7 +32,7 @@ pub enum Request {
         /// The new value.
         value: u8,
     },
-    /// Sets the value of an existing key if it has a certain value.
+    /// Sets an existing key to `to` if its current value is `from`.
     Cas {
         /// The key.
         key: u32,
@@ -53,13 +52,13 @@ impl Request {
     }
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The key exists.
+    /// The result of reading an existing key.
     ReadOk {
-        /// Its value.
+        /// The key's value.
         value: Value,
     },
     /// The value was set.
@@ -68,21 +67,20 @@ pub enum Reply {
     CasOk {},
 }
 
-/// The values are 0 to 4.
+/// Values range from 0 to 4.
 const VALUE_COUNT: u8 = 5;
 
-/// The approximate number of operations for each key. It varies a little, so that keys are not replaced at
-/// the same time.
+/// The approximate number of operations per key. It is jittered so that keys are not all replaced at once.
 const OPERATIONS_PER_KEY: u32 = 100;
 
-/// The maximum number of clients for each key. A client is replaced if its request stays open forever, and
-/// open requests make the check slow.
+/// The maximum number of clients per key. Each replaced client leaves behind an indefinitely pending request,
+/// which slows down the checker.
 const CLIENTS_PER_KEY: u32 = 20;
 
-/// The probability that a read goes to an earlier key.
+/// The probability that a read targets a retired key.
 const FORMER_KEY: f64 = 0.05;
 
-/// The requests of all clients.
+/// Generates requests for all clients.
 pub(crate) struct LinKv {
     random: Pcg64Mcg,
     client_count: usize,
@@ -108,7 +106,7 @@ impl LinKv {
         workload
     }
 
-    /// Records that a client in row `row` was replaced, because the outcome of its write is unknown.
+    /// Records that the client in `row` was replaced after a write with an unknown outcome.
     fn replaced(&mut self, row: usize) {
         let group_index = self.group_of(row);
         let group = &mut self.groups[group_index];
@@ -122,8 +120,9 @@ impl LinKv {
         row / (2 * self.node_count)
     }
 
-    /// Returns whether the client only reads. This is the first half of a group. Nodes take turns, so each
-    /// has clients of both kinds. If there is no second half, all clients read and write.
+    /// Returns whether the client's next request is a read. The first half of each group only reads. Clients
+    /// are assigned to nodes round-robin, so every node has both readers and writers. If a group has no
+    /// second half, its clients both read and write.
     fn is_reader(&mut self, row: usize) -> bool {
         let second_half = 2 * self.node_count * self.group_of(row) + self.node_count;
         if self.client_count > second_half { row < second_half } else { self.random.random_bool(0.5) }
@@ -155,7 +154,7 @@ impl super::Workload for LinKv {
     fn next(&mut self, row: usize) -> Request {
         let is_reader = self.is_reader(row);
         if is_reader && self.random.random_bool(FORMER_KEY) {
-            // This may also be a current key.
+            // The chosen key may still be active.
             return Request::Read { key: self.random.random_range(0..self.next_key) };
         }
         let group_index = self.group_of(row);
@@ -170,7 +169,7 @@ impl super::Workload for LinKv {
 
     fn ended(&mut self, operation: &Operation<Request, Reply>) {
         let is_read = matches!(operation.request, Request::Read { .. });
-        // An open read does not make the check slower, so the key can still be used.
+        // A pending read does not slow down the checker, so it does not count toward the key's client limit.
         if matches!(operation.outcome, Outcome::Unknown(_)) && !is_read {
             self.replaced(operation.row as usize);
         }
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_few_at_a_time_and_bounded_in_length() {
+    fn active_keys_and_key_histories_are_bounded() {
         let mut workload = workload(12, 3);
         let mut counts: BTreeMap<u32, u32> = BTreeMap::new();
         for round in 0..1000 {
@@ -216,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_clients_read_and_the_others_change() {
+    fn clients_are_split_into_readers_and_writers() {
         let mut workload = workload(4, 1);
         let mut reads = |row| (0..200).filter(|_| is_read(&workload.next(row))).count();
         assert_eq!([reads(0), reads(1), reads(2), reads(3)], [200, 0, 200, 0]);
     }
 
     #[test]
-    fn a_few_clients_read_and_change() {
+    fn small_client_group_both_reads_and_writes() {
         let mut workload = workload(3, 3);
         let reads = (0..300).filter(|count| is_read(&workload.next(count % 3))).count();
         assert!((100..200).contains(&reads), "{reads}");

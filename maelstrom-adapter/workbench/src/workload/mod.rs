@@ -1,9 +1,8 @@
-//! The workloads: the requests of clients, the valid replies of nodes, and the checker for them. Each has its
-//! own file.
+//! Workloads, one per file. Each defines the client requests, the valid replies and the checker to use.
 //!
-//! Requests and replies are enums with serde, which serve as the schema: each variant is a `type` of message,
-//! and a reply with missing or additional fields is refused. The requests are the same as in Maelstrom
-//! (`src/maelstrom/workload` there).
+//! Requests and replies are serde enums that double as the schema: each variant is a message `type`, and a
+//! reply with missing or extra fields is rejected. The requests match Maelstrom's (`src/maelstrom/workload`
+//! in its repository).
 
 pub(crate) mod adapter;
 pub mod broadcast;
@@ -29,50 +28,47 @@ use crate::{
 };
 pub(crate) use keys::KeyOptions;
 
-/// A workload. Each client has a row. The client in row `i` sends its requests to node `i mod n`. If it is
-/// replaced, the new client gets the same row.
+/// Generates requests and checks their results. The client in row `i` sends its requests to node `i mod n`. A
+/// replacement client inherits the row.
 pub(crate) trait Workload {
-    /// The requests of clients.
     type Request: Serialize;
 
-    /// The replies of nodes.
     type Reply: Serialize + DeserializeOwned;
 
-    /// Whether clients have final requests, after the last fault: see [`last`](Self::last).
+    /// Whether clients send final requests after the last fault. See [`last`](Self::last).
     const HAS_FINAL_READS: bool = false;
 
-    /// Returns a message that every node gets after `init`, when it starts.
+    /// Returns the request sent to each starting node after `init`, if any.
     fn setup_request(&self) -> Option<Body> {
         None
     }
 
-    /// Returns the next request of the client in this row.
+    /// Returns the next request for the client in `row`.
     fn next(&mut self, row: usize) -> Self::Request;
 
-    /// Returns the next final request of the client in this row, after `_answers` answers to earlier ones.
-    /// Returns `None` if there are no more.
+    /// Returns the next final request for a client that has completed `_answers` of them successfully, or
+    /// `None` if there are no more.
     fn last(&mut self, _row: usize, _answers: usize) -> Option<Self::Request> {
         None
     }
 
-    /// Returns whether a reply with the right fields is valid for this request.
+    /// Checks that a well-formed reply matches its request.
     ///
     /// # Errors
     ///
-    /// Describes what is wrong.
+    /// Returns a description of the mismatch.
     fn fits(&self, _request: &Self::Request, _reply: &Self::Reply) -> Result<(), String> {
         Ok(())
     }
 
-    /// Is called with each operation that has ended.
+    /// Called when an operation completes.
     fn ended(&mut self, _operation: &Operation<Self::Request, Self::Reply>) {}
 
-    /// Checks all operations, which are ordered by their calls. The descriptions of problems use the names of
-    /// the nodes.
+    /// Checks the history, which is sorted by invocation time. `names` is used in problem descriptions.
     fn check(&self, history: &[Operation<Self::Request, Self::Reply>], names: &Names) -> Findings;
 }
 
-/// Creates the workload of the options.
+/// Creates the workload selected by `options`.
 pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) -> Box<dyn WorkloadAdapter> {
     let clients = options.client_count();
     match options.workload {
@@ -82,7 +78,7 @@ pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) ->
         }
         options::Workload::UniqueIds => Box::new(Typed::new(unique_ids::UniqueIds, clients)),
         options::Workload::Broadcast => {
-            let topology = options.topology.neighbours(names);
+            let topology = options.topology.neighbors(names);
             Box::new(Typed::new(broadcast::Broadcast::new(topology, random), clients))
         }
         options::Workload::GSet => Box::new(Typed::new(g_set::GSet::new(random), clients)),
@@ -105,8 +101,8 @@ pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) ->
     }
 }
 
-/// Reads a list. Maelstrom's schemas accept `null` for an empty one, which is what Go writes for a slice that
-/// is `nil`.
+/// Deserializes a list. Maelstrom's schemas accept `null` as an empty list, which is how Go encodes a `nil`
+/// slice.
 fn list_or_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }

@@ -17,50 +17,50 @@ use crate::{
     options::TestOptions,
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case", bound = "V: Held")]
 pub enum Request<V> {
     /// A transaction.
     Txn {
-        /// Its steps, in order. Reads have no value yet.
+        /// The transaction's steps, in order. Reads have no value yet.
         txn: Vec<Step<V>>,
     },
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields, bound = "V: Held")]
 pub enum Reply<V> {
-    /// The transaction has committed.
+    /// The transaction committed.
     TxnOk {
-        /// The same steps. Reads have their results.
+        /// The request's steps, with read results filled in.
         txn: Vec<Step<V>>,
     },
 }
 
-/// A step of a transaction. In a message it is an array, such as `["r", 5, [1, 2]]`.
+/// A transaction step, encoded as an array such as `["r", 5, [1, 2]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step<V> {
     /// Reads a key.
     Read {
         /// The key.
         key: u32,
-        /// The result. It is `None` in a request, and if the key does not exist.
+        /// The value read. `None` in a request, or if the key does not exist.
         value: Option<V>,
     },
-    /// Changes a key: appends to its list, or sets its register.
+    /// Appends to a key's list or sets its register.
     Write {
         /// The key.
         key: u32,
-        /// The new element or value. No other step writes it to this key.
+        /// The new element or value, unique for this key.
         value: u32,
     },
 }
 
 /// The value of a key: a list (`txn-list-append`) or a number (`txn-rw-register`).
 pub trait Held: Serialize + DeserializeOwned {
-    /// The name of a write in messages.
+    /// The name of the write operation on the wire.
     const WRITE: &'static str;
 }
 
@@ -94,14 +94,12 @@ impl<'de, V: Held> Deserialize<'de> for Step<V> {
             Ok(Self::Write { key, value })
         } else {
             let known = (READ, V::WRITE);
-            Err(D::Error::custom(format!(
-                "{function:?} is no step of a transaction; expected one of {known:?}"
-            )))
+            Err(D::Error::custom(format!("unknown transaction step {function:?}; expected one of {known:?}")))
         }
     }
 }
 
-/// The requests of the clients, which read and write a few keys in each transaction.
+/// Generates transactions that each read and write a few keys.
 pub(crate) struct Transactions<V> {
     random: Pcg64Mcg,
     keys: Keys,
@@ -148,7 +146,7 @@ impl<V: Checked> super::Workload for Transactions<V> {
         if asked.len() == done.len() && asked.iter().zip(done).all(is_same) {
             Ok(())
         } else {
-            Err("the steps are others than those of the request".to_owned())
+            Err("the reply's steps do not match the request".to_owned())
         }
     }
 

@@ -1,4 +1,4 @@
-//! `unique-ids`: nodes generate unique ids.
+//! `unique-ids`: nodes generate unique IDs.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,26 +9,26 @@ use crate::{
     history::{Findings, Operation},
 };
 
-/// The requests of clients.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
-    /// Asks for a new id.
+    /// Requests a new ID.
     Generate,
 }
 
-/// The replies of nodes.
+/// A node's reply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Reply {
-    /// The new id.
+    /// The node generated an ID.
     GenerateOk {
-        /// Any JSON value.
+        /// The ID, which can be any JSON value.
         id: Value,
     },
 }
 
-/// The requests of the clients.
+/// Generates ID requests.
 pub(crate) struct UniqueIds;
 
 impl super::Workload for UniqueIds {

@@ -1,5 +1,4 @@
-//! The data that a node needs after it was killed. The machine keeps running, so the file does not have to be
-//! synced.
+//! State that survives a process kill. The OS keeps running, so no fsync is needed.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,7 +8,7 @@ use serde_json::Value;
 
 use super::store::Store;
 
-/// The data that must be stored before another process learns of it.
+/// State that must be persisted before it becomes visible to other processes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Memory {
     pub(crate) epoch: usize,
@@ -17,7 +16,7 @@ pub(crate) struct Memory {
     pub(crate) handing_over: Option<Value>,
 }
 
-/// The file with this data.
+/// The file that holds the persistent state.
 pub(crate) struct MemoryFile {
     path: PathBuf,
     saved: Vec<u8>,
@@ -28,7 +27,7 @@ impl MemoryFile {
         Self { path: directory.join("memory.json"), saved: Vec::new() }
     }
 
-    /// Returns what an earlier process has stored.
+    /// Loads the state saved by an earlier process, if any.
     pub(crate) fn load(&self) -> io::Result<Option<Memory>> {
         match fs::read(&self.path) {
             Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),

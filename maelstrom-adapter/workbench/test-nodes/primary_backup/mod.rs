@@ -1,9 +1,9 @@
-//! A small `lin-kv` cluster that survives faults. It is correct by default, and can have one of several known
-//! bugs.
+//! A small `lin-kv` cluster that survives faults. It is correct by default and has several bugs that can be
+//! enabled.
 //!
-//! One node is the primary and has the store. The others forward their requests to it. With `--rotate-ms`,
-//! the primary regularly passes its store to the next node. There is no consensus: if the primary is paused
-//! or cut off, the cluster waits. With `--data-dir`, a killed node continues with its earlier data.
+//! The primary owns the store, and the other nodes forward requests to it. With `--rotate-ms`, the primary
+//! periodically transfers the store to the next node. There is no consensus: the cluster is unavailable while
+//! the primary is paused or partitioned. With `--data-dir`, a killed node recovers its state on restart.
 
 mod memory;
 mod node;
@@ -21,26 +21,26 @@ use node::Node;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The bug of the node [default: none].
+    /// The bug to enable [default: none].
     #[arg(long, value_enum)]
     bug: Option<Bug>,
-    /// After this number of milliseconds, the next node becomes the primary [default: never, or 300 with a
-    /// bug that needs it].
+    /// The interval in milliseconds at which the primary role moves to the next node [default: never, or 300
+    /// if the bug requires rotation].
     #[arg(long)]
     rotate_ms: Option<u64>,
-    /// The directory for the data that the node needs after it was killed [default: none].
+    /// The directory for state that must survive a kill [default: none].
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Bug {
-    /// The primary passes on the store as it was when it became the primary.
+    /// The primary transfers the store without the writes it accepted as primary.
     LostOnLeaderChange,
-    /// A node stores nothing in its directory.
+    /// Nodes do not persist anything.
     ForgetsAll,
-    /// A node stores the data while it is the primary, but not that it has passed this role on. This is as if
-    /// a Raft node stored its log and forgot its vote.
+    /// A node persists the store while it is the primary, but not the fact that it transferred the role. This
+    /// resembles a Raft node that persists its log but not its vote.
     ForgetsHandOver,
 }
 
@@ -64,10 +64,10 @@ pub(crate) fn run(options: Options) -> maelstrom::Result {
     Ok(serve(&lines, Node::new(options.bug, rotation), memory)?)
 }
 
-/// Handles lines until stdin ends.
+/// Handles input lines until stdin is closed.
 fn serve(lines: &Receiver<String>, mut node: Node, mut memory: Option<MemoryFile>) -> std::io::Result<()> {
     if let Some(memory) = &memory {
-        node.recall(memory.load()?);
+        node.recover(memory.load()?);
     }
     let mut out = BufWriter::new(std::io::stdout().lock());
     let mut next_tick = Instant::now();

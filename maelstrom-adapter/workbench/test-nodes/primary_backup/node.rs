@@ -1,5 +1,5 @@
-//! The node: it forwards requests, serves them as the primary, passes the store on, and has the requested
-//! bug.
+//! Node logic: forwarding requests, serving them as the primary, transferring the store, and the optional
+//! bugs.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +9,14 @@ use super::Bug;
 use super::memory::Memory;
 use super::store::{Request, Store};
 
-/// If the next primary does not confirm that it has received the store, the store is sent again after this
-/// time.
+/// How long to wait for the next primary to acknowledge the store before retransmitting it.
 const RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Node {
     bug: Option<Bug>,
     rotation: Option<Duration>,
-    /// Whether the node has continued with earlier data.
-    is_recalled: bool,
+    /// Whether the node recovered state from disk.
+    is_recovered: bool,
     name: String,
     names: Vec<String>,
     out: Vec<Value>,
@@ -29,7 +28,7 @@ pub(crate) struct Node {
     copy: Store,
     /// When this node became the primary.
     primary_since: Instant,
-    /// The store that was sent to the next primary and is not confirmed yet, and when it was sent.
+    /// The unacknowledged transfer to the next primary, and when it was sent.
     handing_over: Option<(Value, Instant)>,
 }
 
@@ -39,7 +38,7 @@ impl Node {
         Self {
             bug,
             rotation,
-            is_recalled: false,
+            is_recovered: false,
             name: String::new(),
             names: Vec::new(),
             out: Vec::new(),
@@ -51,17 +50,17 @@ impl Node {
         }
     }
 
-    /// Continues with the data of an earlier process.
-    pub(crate) fn recall(&mut self, memory: Option<Memory>) {
+    /// Restores the state saved by an earlier process.
+    pub(crate) fn recover(&mut self, memory: Option<Memory>) {
         let Some(Memory { epoch, store, handing_over }) = memory else { return };
-        self.is_recalled = true;
+        self.is_recovered = true;
         self.epoch = epoch;
         self.store = store;
         self.handing_over = handing_over.map(|message| (message, Instant::now()));
     }
 
-    /// Returns the data that must be stored before the next messages are sent, or `None` if it has not
-    /// changed.
+    /// Returns the state to persist before sending the queued messages, or `None` if nothing needs to be
+    /// saved.
     pub(crate) fn memory(&self) -> Option<Memory> {
         let is_forgotten = self.bug == Some(Bug::ForgetsHandOver) && self.store.is_none();
         let is_worth_it = !self.out.is_empty() && !is_forgotten;
@@ -73,7 +72,7 @@ impl Node {
         })
     }
 
-    /// Returns the messages to send since the last call.
+    /// Drains the queue of outgoing messages.
     pub(crate) fn drain(&mut self) -> std::vec::Drain<'_, Value> {
         self.out.drain(..)
     }
@@ -100,7 +99,7 @@ impl Node {
         self.name = body["node_id"].as_str().unwrap_or_default().to_owned();
         let names = body["node_ids"].as_array().cloned().unwrap_or_default();
         self.names = names.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect();
-        if self.name == self.primary() && !self.is_recalled {
+        if self.name == self.primary() && !self.is_recovered {
             self.store = Some(Store::default());
             self.primary_since = Instant::now();
         }
@@ -127,7 +126,7 @@ impl Node {
         self.send(client, answer);
     }
 
-    /// Handles a request of a client.
+    /// Handles a client request.
     fn request(&mut self, client: String, body: Value) {
         let request = Request { client, msg_id: body["msg_id"].as_u64().unwrap_or_default(), body };
         if self.name == self.primary() {
@@ -141,10 +140,10 @@ impl Node {
         self.send(&self.primary(), &json!({"type": "forward", "request": request}));
     }
 
-    /// Executes a request as the primary. The answer is sent back through `forwarder`, if there is one.
+    /// Executes a request as the primary. The response is sent back through `forwarder`, if there is one.
     fn serve(&mut self, request: &Request, forwarder: &str) {
-        // This node is not the primary, or not any more. The request may have been executed before, so the
-        // client must not get an error. It waits until its timeout.
+        // If this node is not the primary, let the client time out. An error would be wrong, because the
+        // request may already have been executed.
         let Some(store) = &mut self.store else { return };
         let known = store.known_answer(request);
         if known == Some(Value::Null) {
@@ -164,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Passes the store on if it is time, and repeats this if it was not confirmed.
+    /// Transfers the store when rotation is due, and retransmits it until it is acknowledged.
     pub(crate) fn tick(&mut self, now: Instant) {
         if let Some((message, sent)) = &self.handing_over {
             if now >= *sent + RETRY {
@@ -189,7 +188,7 @@ impl Node {
         self.handing_over = Some((message, now));
     }
 
-    /// Handles a store that arrives. It may not be the first copy.
+    /// Handles an incoming store transfer, which may be a duplicate.
     fn take_over(&mut self, body: &Value) {
         let epoch = epoch_of(body);
         if epoch > self.epoch {
@@ -201,13 +200,13 @@ impl Node {
         self.broadcast(&json!({"type": "taken_over", "epoch": epoch}));
     }
 
-    /// Handles the message that another node is the primary of a newer epoch.
+    /// Handles the announcement that another node is the primary in a newer epoch.
     fn handed_over(&mut self, body: &Value) {
         let epoch = epoch_of(body);
         if self.handing_over.is_some() && epoch >= self.epoch {
             self.handing_over = None;
         }
-        // If this node has the store, the message is old.
+        // If this node owns the store, the message is stale.
         if self.store.is_none() {
             self.epoch = self.epoch.max(epoch);
         }

@@ -1,11 +1,11 @@
-//! The store of the primary: the values, and the last answer to each client.
+//! The primary's key-value store, with request deduplication.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// A request of a client, as nodes forward it.
+/// A client request, as forwarded between nodes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) client: String,
@@ -14,7 +14,7 @@ pub(crate) struct Request {
     pub(crate) body: Value,
 }
 
-/// The values by key, and the last answers. With these, a request that arrives again is not executed again.
+/// The key-value data, plus the last response to each client for deduplication.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Store {
     values: BTreeMap<String, Value>,
@@ -22,7 +22,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Returns the answer if this request was answered before, or null if it is older than the last one.
+    /// Returns the cached response for a duplicate request, or null if the request is older than the client's
+    /// latest.
     pub(crate) fn known_answer(&self, request: &Request) -> Option<Value> {
         let (msg_id, answer) = self.answers.get(&request.client)?;
         match request.msg_id.cmp(msg_id) {
@@ -36,7 +37,7 @@ impl Store {
         self.answers.insert(request.client.clone(), (request.msg_id, answer.clone()));
     }
 
-    /// Executes the request, and returns the answer without ids.
+    /// Executes the request and returns the response, without message IDs.
     pub(crate) fn apply(&mut self, request: &Request) -> Value {
         let key = request.body["key"].to_string();
         match request.body["type"].as_str().unwrap_or_default() {
@@ -54,7 +55,7 @@ impl Store {
                     *value = request.body["to"].clone();
                     json!({"type": "cas_ok"})
                 }
-                Some(_) => json!({"type": "error", "code": 22, "text": "it holds another value"}),
+                Some(_) => json!({"type": "error", "code": 22, "text": "value does not match"}),
             },
             other => json!({"type": "error", "code": 10, "text": format!("{other} is not supported")}),
         }
@@ -62,5 +63,5 @@ impl Store {
 }
 
 fn missing() -> Value {
-    json!({"type": "error", "code": 20, "text": "there is no such key"})
+    json!({"type": "error", "code": 20, "text": "key does not exist"})
 }

@@ -1,12 +1,12 @@
 //! Tests the workbench with real processes: a correct cluster, the same cluster with known bugs, and programs
 //! that are not nodes.
 //!
-//! Most of these tests wait for time to pass or for another process. They are in one program, so that they
-//! wait at the same time.
+//! Most of these tests spend their time waiting for a timer or another process, so they share one binary to
+//! run concurrently.
 
 // These tests use shell scripts as nodes, and pause processes.
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
+#![expect(clippy::unwrap_used, reason = "tests should fail if a process cannot be started")]
 
 mod kills;
 mod planted_bugs;
@@ -19,8 +19,8 @@ use std::{
 const WORKBENCH: &str = env!("CARGO_BIN_EXE_workbench");
 const TEST_NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
-/// Returns this project's own node, which is in another package. `cargo test --workspace` has already built
-/// it.
+/// Returns the path of this project's `lin-kv` node, which is in another package. Builds it unless
+/// `cargo test --workspace` already did.
 fn lin_kv() -> String {
     let path = Path::new(WORKBENCH).with_file_name("lin-kv");
     let help = Command::new(&path).arg("--help").output();
@@ -32,7 +32,7 @@ fn lin_kv() -> String {
     path.display().to_string()
 }
 
-/// Returns a separate directory for a test, because the workbench writes its records to the current one.
+/// Creates a working directory for a test, because the workbench writes its results to the current directory.
 fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("workbench-{name}"));
     let _ = std::fs::remove_dir_all(&path);
@@ -68,7 +68,7 @@ node=$(echo "$line" | sed 's/.*"node_id":"\([^"]*\)".*/\1/')
 echo '{"src":"'$node'","dest":"c0","body":{"type":"init_ok","in_reply_to":1}}'"#;
 
 #[test]
-fn a_correct_cluster_is_valid() {
+fn correct_cluster_is_valid() {
     let directory = directory("correct");
     let output = on_test_node(&directory, "--rate 500 --time-limit 3 -- hand-over");
     assert!(verdict(&output).starts_with("verdict: valid"), "{output:?}");
@@ -79,7 +79,7 @@ fn a_correct_cluster_is_valid() {
 }
 
 #[test]
-fn a_correct_cluster_is_valid_amid_faults() {
+fn correct_cluster_is_valid_under_faults() {
     let directory = directory("faults");
     let output = on_test_node(
         &directory,
@@ -89,7 +89,7 @@ fn a_correct_cluster_is_valid_amid_faults() {
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(verdict(&output).starts_with("verdict: valid"), "{report}");
     assert!(report.contains("partition") && report.contains("pause"), "{report}");
-    assert!(report.contains("from the last heal to the first success"), "{report}");
+    assert!(report.contains("time from last heal to first success"), "{report}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn write_lost_on_a_leader_change_is_detected() {
 }
 
 #[test]
-fn a_silent_cluster_is_not_valid() {
+fn unresponsive_cluster_is_invalid() {
     let directory = directory("silent");
     let node = script(&directory, &format!("{INIT_OK}\ncat > /dev/null"));
     let output =
@@ -116,7 +116,7 @@ fn a_silent_cluster_is_not_valid() {
 }
 
 #[test]
-fn an_echo_that_takes_more_than_a_second_is_valid() {
+fn slow_echo_is_valid() {
     let directory = directory("slow-echo");
     let answer = r#"echo "$line" | sed 's/"src"/"from"/; s/"dest"/"src"/; s/"from"/"dest"/
 s/"type":"echo"/"type":"echo_ok"/; s/msg_id/in_reply_to/'"#;
@@ -127,9 +127,9 @@ s/"type":"echo"/"type":"echo_ok"/; s/msg_id/in_reply_to/'"#;
 }
 
 #[test]
-fn a_broken_reply_is_not_valid() {
+fn malformed_reply_is_invalid() {
     let replies = [
-        ("no json", "hello", "no message"),
+        ("no json", "hello", "not a valid message"),
         (
             "extra field",
             r#"{"src":"n0","dest":"c1","body":{"type":"generate_ok","in_reply_to":1,"id":1,"x":1}}"#,
@@ -140,7 +140,11 @@ fn a_broken_reply_is_not_valid() {
             r#"{"src":"n0","dest":"c1","body":{"type":"generate_ok","in_reply_to":99,"id":1}}"#,
             "never sent",
         ),
-        ("unknown type", r#"{"src":"n0","dest":"c1","body":{"type":"hi","in_reply_to":1}}"#, "expected"),
+        (
+            "unknown type",
+            r#"{"src":"n0","dest":"c1","body":{"type":"hi","in_reply_to":1}}"#,
+            "expected \"generate_ok\"",
+        ),
     ];
     for (name, reply, problem) in replies {
         let directory = directory(&format!("reply-{}", name.replace(' ', "-")));
@@ -157,9 +161,9 @@ fn a_broken_reply_is_not_valid() {
 }
 
 #[test]
-fn nodes_are_told_their_neighbours_before_clients_ask() {
+fn topology_is_sent_before_client_requests() {
     let directory = directory("topology");
-    // This node refuses the message after `init`, and writes it to its log.
+    // This node logs and rejects the first message after `init`.
     let rejection =
         r#"{"src":"n0","dest":"c0","body":{"type":"error","in_reply_to":2,"code":10,"text":"no"}}"#;
     let node =
@@ -167,7 +171,7 @@ fn nodes_are_told_their_neighbours_before_clients_ask() {
     let arguments = format!("-w broadcast --topology line --node-count 1 --bin {}", node.display());
     let output = workbench(&directory, &arguments);
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(message.contains("n0 refused topology with error 10 (no)"), "{message}");
+    assert!(message.contains("n0 rejected topology with error 10 (no)"), "{message}");
     let log = std::fs::read_to_string(directory.join("store/latest/node-logs/n0.log")).unwrap();
     assert!(log.contains(r#""topology":{"n0":[]}"#), "{log}");
 }
@@ -187,8 +191,8 @@ fn setup_errors_exit_with_advice() {
     let directory = directory("environment");
     let node = script(&directory, "echo 'no license' >&2; exit 1");
     let mistakes = [
-        ("--bin /does/not/exist".to_owned(), "give the path"),
-        (format!("--bin {}", directory.display()), "no executable file"),
+        ("--bin /does/not/exist".to_owned(), "specify the path"),
+        (format!("--bin {}", directory.display()), "not an executable file"),
         (format!("--bin {}", node.display()), "no license"),
         ("--nemesis partition --node-count 1".to_owned(), "2 or more"),
         (format!("--nemesis kill --bin {TEST_NODE}"), "--data-dir-flag=--data-dir"),
@@ -203,7 +207,7 @@ fn setup_errors_exit_with_advice() {
 }
 
 #[test]
-fn a_directory_of_an_earlier_run_is_rejected() {
+fn reused_data_directory_is_rejected() {
     let directory = directory("used");
     let data = directory.join("data");
     let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 0 --time-limit 0.1");
@@ -213,7 +217,7 @@ fn a_directory_of_an_earlier_run_is_rejected() {
     for flag in ["--data-dir ", "--data-dir="] {
         let again = run(flag);
         let message = String::from_utf8_lossy(&again.stderr).into_owned();
-        assert!(message.contains("data of an earlier run"), "{message}");
+        assert!(message.contains("data from an earlier run"), "{message}");
         assert_eq!(again.status.code(), Some(2));
     }
 }
@@ -224,8 +228,8 @@ fn no_node_outlives_the_workbench() {
     use std::time::{Duration, Instant};
 
     let directory = directory("orphans");
-    // These nodes ignore the end of their stdin and most signals, and write their process ids to files. If
-    // the test fails, they end with its process.
+    // These nodes ignore EOF on stdin and most signals, and write their PIDs to files. If the test fails,
+    // they exit when the test process does.
     let text = format!(
         "{INIT_OK}\ntrap '' INT TERM HUP PIPE\necho $$ > {}/pid.$node\nwhile kill -0 {}; do sleep 1; done",
         directory.display(),

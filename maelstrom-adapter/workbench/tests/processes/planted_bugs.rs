@@ -1,21 +1,21 @@
-//! Tests the checkers with nodes for every workload, each correct or with one bug. The checkers must report
-//! exactly that bug, and nothing for correct nodes.
+//! Tests the checkers against correct and buggy nodes for every workload. The checkers must report the
+//! planted bug, and nothing for correct nodes.
 //!
-//! `cargo test -p maelstrom-workbench flawed -- --nocapture` prints all of them with their verdicts.
+//! `cargo test -p maelstrom-workbench flawed -- --nocapture` prints the verdict for each node.
 
 use super::{TEST_NODE, directory, workbench};
 
-/// For each workload, the bugs of its test node, each with a part of the expected verdict.
+/// The test node's bugs for each workload, each paired with a substring of the expected verdict.
 const WORKLOADS: [(&str, &[(&str, &str)]); 10] = [
-    ("echo", &[("one-behind", "wrong answer"), ("shouts", "wrong answer")]),
-    ("unique-ids", &[("only-counts", "duplicate id"), ("trusts-the-clock", "duplicate id")]),
+    ("echo", &[("one-behind", "wrong response"), ("shouts", "wrong response")]),
+    ("unique-ids", &[("only-counts", "duplicate ID"), ("trusts-the-clock", "duplicate ID")]),
     (
         "broadcast",
         &[("keeps-to-itself", "lost element"), ("repeats-itself", "with duplicate or unknown elements")],
     ),
     ("g-set", &[("keeps-to-itself", "lost element"), ("forgets-old-ones", "lost element")]),
     ("g-counter", &[("keeps-to-itself", "wrong value"), ("counts-twice", "wrong value")]),
-    ("pn-counter", &[("never-shrinks", "wrong value"), ("adds-what-it-refuses", "wrong value")]),
+    ("pn-counter", &[("never-shrinks", "wrong value"), ("adds-what-it-rejects", "wrong value")]),
     (
         "kafka",
         &[
@@ -67,25 +67,25 @@ fn report(workload: &str, seed: u32, flaw: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Returns the last report of a node, and whether it has the expected verdict.
+/// Tests a node with up to five seeds. Returns the last report and whether it has the expected verdict.
 fn try_node(workload: &str, bug: &str, expected: &str) -> (String, bool) {
     if bug.is_empty() {
-        // On a very busy machine, a run may be too short for each kind of request to succeed.
+        // On a heavily loaded machine, a run may be too short for every request type to succeed.
         let mut reports = (1..=5).map(|seed| report(workload, seed, ""));
         let is_long_enough = |report: &String| !report.contains("verdict: INVALID none of");
         let report =
-            reports.find(is_long_enough).unwrap_or_else(|| "a kind of request never succeeds".to_owned());
+            reports.find(is_long_enough).unwrap_or_else(|| "some request type never succeeded".to_owned());
         let is_valid = report.contains(expected);
         return (report, is_valid);
     }
-    // On a very busy machine, a run may be too short for the bug to show.
+    // On a heavily loaded machine, a run may be too short to trigger the bug.
     let mut reports = (1..=5).map(|seed| report(workload, seed, &format!("--bug {bug}")));
     let mut last = String::new();
-    let is_convicted = reports.any(|report| {
+    let is_detected = reports.any(|report| {
         last = report;
         last.contains(expected)
     });
-    (last, is_convicted)
+    (last, is_detected)
 }
 
 #[test]

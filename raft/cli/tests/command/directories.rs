@@ -70,7 +70,8 @@ fn inspect_distinguishes_an_intact_log_from_a_corrupt_one() {
     file.write_all_at(b"~", 82).unwrap();
     let copy = inspect(&[]);
     assert!(
-        copy.code == 5 && copy.output.contains("offset 64: one copy of a record is unreadable, but the other is intact"),
+        copy.code == 5
+            && copy.output.contains("offset 64: one copy of a record is unreadable, but the other is intact"),
         "{copy:?}"
     );
 
@@ -115,7 +116,10 @@ fn cluster_is_recovered_from_one_of_three_data_directories() {
     let shown = run(Command::new(COMMAND).arg("recover").arg(&third));
     assert!(shown.code == 0 && shown.output.contains("nothing was changed"), "{shown:?}");
     let unconfirmed = recover(&[&third], &[]);
-    assert!(unconfirmed.code == 2 && unconfirmed.errors.contains("may still serve clients"), "{unconfirmed:?}");
+    assert!(
+        unconfirmed.code == 2 && unconfirmed.errors.contains("may still serve clients"),
+        "{unconfirmed:?}"
+    );
     assert!(!new.exists());
 
     corrupt_command(&third);

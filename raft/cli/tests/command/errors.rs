@@ -32,7 +32,11 @@ fn errors_say_what_to_do() {
             "its servers are n1 at",
         ),
         (&["remove", "n1", "--server", address, "--secret-file", secret], 2, "add --yes"),
-        (&["replace", "n1", nobody, "--yes", "--server", address, "--secret-file", secret], 1, "is not a server of this cluster"),
+        (
+            &["replace", "n1", nobody, "--yes", "--server", address, "--secret-file", secret],
+            1,
+            "is not a server of this cluster",
+        ),
     ];
     for (arguments, code, text) in cases {
         let ran = run_without_cluster(arguments);

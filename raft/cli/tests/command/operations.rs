@@ -19,7 +19,7 @@ fn servers_join_and_are_replaced_and_removed() {
     let unconfirmed = cluster.run(&["replace", "n1", &newcomers[1]]);
     assert_eq!(unconfirmed.code, 2, "{unconfirmed:?}");
     assert!(
-        unconfirmed.errors.contains("n1 will be permanently removed")
+        unconfirmed.errors.contains("n1 will be permanently removed and")
             && unconfirmed.errors.contains("add --yes")
             && !unconfirmed.errors.contains("already"),
         "{unconfirmed:?}"
@@ -41,7 +41,10 @@ fn servers_join_and_are_replaced_and_removed() {
     let unconfirmed = cluster.run(&["replace", "n2", "n3"]);
     assert!(unconfirmed.errors.contains("n3 is already a voter"), "{unconfirmed:?}");
     let unconfirmed = cluster.run(&["remove", "n3"]);
-    assert!(unconfirmed.errors.contains("Afterwards: The cluster can tolerate no more failures."), "{unconfirmed:?}");
+    assert!(
+        unconfirmed.errors.contains("Afterwards: The cluster can tolerate no more failures."),
+        "{unconfirmed:?}"
+    );
     let removed = cluster.run(&["remove", &cluster.addresses[1], "--yes"]);
     assert_eq!(with_names(&removed.output, &cluster.addresses), "removed {2}; it can now be shut down\n");
     assert!(
@@ -66,7 +69,10 @@ fn read_replica_is_promoted_and_demoted() {
     let promoted = cluster.run(&["promote", "n2"]);
     assert!(promoted.output.starts_with("n2 is a voter. The cluster can tolerate no more"), "{promoted:?}");
     let demoted = cluster.run(&["demote", "n1"]);
-    assert!(demoted.output.starts_with("n1 is a read replica. The cluster can tolerate no more"), "{demoted:?}");
+    assert!(
+        demoted.output.starts_with("n1 is a read replica. The cluster can tolerate no more"),
+        "{demoted:?}"
+    );
     assert_eq!(replica.server_status().main.role, quorate::admin::ReplicaRole::Leader);
 }
 

@@ -57,10 +57,7 @@ fn status_shows_servers_and_problems() {
     });
     let transfer = cluster.run(&["transfer", "n1"]);
     assert_eq!(transfer.code, 3, "{transfer:?}");
-    assert!(
-        transfer.errors.contains(&format!("{}: no known leader", cluster.addresses[0])),
-        "{transfer:?}"
-    );
+    assert!(transfer.errors.contains(&format!("{}: no known leader", cluster.addresses[0])), "{transfer:?}");
 }
 
 #[test]

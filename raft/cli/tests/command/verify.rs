@@ -28,7 +28,9 @@ fn diverged_replicas_are_reported_until_rebuilt() {
     let cluster = Cluster::of(3);
     let start = |server: &Server<()>| server.group("dice").start(Dice(0)).unwrap().with_timeout(TIMEOUT);
     let groups: Vec<_> = cluster.servers.iter().map(start).collect();
-    wait_until("all replicas match", || cluster.run(&["verify"]).output == "the replicas of 2 groups are equal\n");
+    wait_until("all replicas match", || {
+        cluster.run(&["verify"]).output == "the replicas of 2 groups are equal\n"
+    });
 
     groups[0].call(()).unwrap();
     let difference = "the replicas of the group dice differ (n1 | n2 | n3), starting in entries ";
@@ -53,11 +55,7 @@ fn diverged_replicas_are_reported_until_rebuilt() {
     assert_eq!(rebuild("n2", &[]).code, 2, "rebuild must require confirmation");
     for server in ["n2", "n3"] {
         let ran = rebuild(server, &["--yes"]);
-        assert_eq!(
-            ran.output,
-            format!("rebuilt the replica of group dice on {server} from n1\n"),
-            "{ran:?}"
-        );
+        assert_eq!(ran.output, format!("rebuilt the replica of group dice on {server} from n1\n"), "{ran:?}");
     }
     cluster.wait_until_healthy();
     assert_eq!(cluster.run(&["verify"]).code, 0);

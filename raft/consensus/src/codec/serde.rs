@@ -69,7 +69,8 @@ impl<'de> Deserialize<'de> for Proposal {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let RawProposal { kind, context, mut data } = RawProposal::deserialize(input)?;
         if kind == EntryKind::ConfChange {
-            let change = ConfChange::from_data(&data).ok_or_else(|| D::Error::custom("malformed membership change"))?;
+            let change = ConfChange::from_data(&data)
+                .ok_or_else(|| D::Error::custom("malformed membership change"))?;
             let base = change.base.map(|base| validate::with_voter(*base).map(Box::new));
             data = ConfChange { base: base.transpose().map_err(D::Error::custom)?, ..change }.to_data();
         }

@@ -74,7 +74,11 @@ fn at_least_one<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = subject.with_log(&[1, 1, 2, 2])?.reader();
     for index in 1..=4 {
         let found = reader.entries(LogIndex(index), LogIndex(4), 0)?;
-        same("the first index returned with `max_bytes` = 0", &found.first_id().map(|id| id.index), &Some(LogIndex(index)))?;
+        same(
+            "the first index returned with `max_bytes` = 0",
+            &found.first_id().map(|id| id.index),
+            &Some(LogIndex(index)),
+        )?;
         same("the number of entries returned with `max_bytes` = 0", &found.len(), &1)?;
     }
     Ok(())
@@ -98,7 +102,7 @@ fn entries_after_last<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding
     drop(empty);
     let reader = compacted_log(subject)?.reader();
     unavailable("the entry after the last", ask(&reader, 9))?;
-    unavailable("an entry far beyond the last index", ask(&reader, LogIndex::LAST.0))
+    unavailable("an entry far beyond the last index", ask(&reader, LogIndex::MAX.0))
 }
 
 fn terms<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -126,7 +130,7 @@ fn term_after_last<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     unavailable("the term at index 1 of an empty log", subject.open().reader().term(LogIndex(1)))?;
     let reader = compacted_log(subject)?.reader();
     unavailable("the term at `last_index + 1`", reader.term(LogIndex(9)))?;
-    unavailable("the term far beyond the last index", reader.term(LogIndex::LAST))
+    unavailable("the term far beyond the last index", reader.term(LogIndex::MAX))
 }
 
 fn contents<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

@@ -126,7 +126,9 @@ fn being_read<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     reader.read_to_end(&mut read)?;
     let again = data.to_bytes()?;
     for read in [&read[..], &again[..]] {
-        holds(read == vec![3; 200_000], || format!("snapshot data differs (read {} of 200000 bytes)", read.len()))?;
+        holds(read == vec![3; 200_000], || {
+            format!("snapshot data differs (read {} of 200000 bytes)", read.len())
+        })?;
     }
     Ok(())
 }

@@ -93,7 +93,10 @@ impl Log {
             // Skipping an entry would make the state machine diverge permanently.
             debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply must be {first}");
             let Some(last) = run.last_index() else { break };
-            debug_assert!(last <= applicable, "entry {last} is beyond the last applicable index {applicable}");
+            debug_assert!(
+                last <= applicable,
+                "entry {last} is beyond the last applicable index {applicable}"
+            );
             self.applying = last;
             if let Some(command) = run.iter().rfind(|entry| entry.kind() == EntryKind::Normal) {
                 self.last_work = command.id.index;
@@ -187,10 +190,7 @@ impl Log {
         );
         if let (Some((first, _)), Some((last, _))) = (self.batches.front(), self.batches.back()) {
             assert!(*first > applied, "batch ending at {first} is still pending at applied index {applied}");
-            assert!(
-                *last <= applying,
-                "batch ending at {last} is beyond applying index {applying}"
-            );
+            assert!(*last <= applying, "batch ending at {last} is beyond applying index {applying}");
         }
     }
 }

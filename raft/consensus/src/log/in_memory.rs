@@ -77,12 +77,7 @@ impl InMemoryLog {
     #[inline(always)]
     pub(crate) fn push(&mut self, entry: Entry) {
         debug_assert!(entry.id.index == self.last.index.next(), "{} does not follow {}", entry.id, self.last);
-        debug_assert!(
-            entry.id.term >= self.last.term,
-            "term regressed from {} to {}",
-            self.last,
-            entry.id
-        );
+        debug_assert!(entry.id.term >= self.last.term, "term regressed from {} to {}", self.last, entry.id);
         self.last = entry.id;
         if self.open.capacity() == 0 {
             self.open.reserve_exact(self.usual_length);
@@ -108,11 +103,7 @@ impl InMemoryLog {
         };
         let last = self.last;
         self.push_run(run);
-        debug_assert!(
-            self.closed_last == last,
-            "closed runs end at {}, expected {last}",
-            self.closed_last
-        );
+        debug_assert!(self.closed_last == last, "closed runs end at {}, expected {last}", self.closed_last);
     }
 
     fn push_run(&mut self, run: Entries) {
@@ -252,7 +243,11 @@ impl InMemoryLog {
             else {
                 break;
             };
-            debug_assert!(last.index > self.base.index, "released run ends at {last}, not after base {}", self.base);
+            debug_assert!(
+                last.index > self.base.index,
+                "released run ends at {last}, not after base {}",
+                self.base
+            );
             self.base = last;
             self.closed_bytes -= self.closed.pop_front().map_or(0, |run| run.bytes());
         }
@@ -276,10 +271,7 @@ impl InMemoryLog {
     /// Checks that the runs are contiguous from the base to the last entry.
     pub(crate) fn check(&self) {
         let Self { base, closed, closed_last, last, .. } = self;
-        assert!(
-            base.index <= closed_last.index,
-            "closed runs end at {closed_last}, before base {base}"
-        );
+        assert!(base.index <= closed_last.index, "closed runs end at {closed_last}, before base {base}");
         assert!(base.term <= closed_last.term, "term regressed from {base} to {closed_last}");
         assert!(closed_last.term <= last.term, "term regressed from {closed_last} to {last}");
         let open = last.index.0 - closed_last.index.0;

@@ -305,10 +305,7 @@ impl Log {
         self.memory.close();
         if self.memory.holds(first) {
             let entries = self.memory.gather(first, max_bytes);
-            debug_assert!(
-                entries.first_index() == Some(first),
-                "{entries} does not start at index {first}"
-            );
+            debug_assert!(entries.first_index() == Some(first), "{entries} does not start at index {first}");
             return Ok(entries);
         }
         if self.is_installing() {
@@ -429,14 +426,8 @@ impl Log {
         let applying = self.applying;
         let applied = self.applied;
         // Only committed entries are applied (Figure 2).
-        assert!(
-            applied <= applying,
-            "applied index {applied} is beyond applying index {applying}"
-        );
-        assert!(
-            applying <= committed,
-            "applying index {applying} is beyond commit index {committed}"
-        );
+        assert!(applied <= applying, "applied index {applied} is beyond applying index {applying}");
+        assert!(applying <= committed, "applying index {applying} is beyond commit index {committed}");
         assert!(committed <= last, "the commit index {committed} is beyond the last entry {last}");
         assert!(
             self.latest_change() <= last,
@@ -450,10 +441,7 @@ impl Log {
         );
         match self.installing {
             Some(snapshot) => {
-                assert!(
-                    base == snapshot,
-                    "log base {base} does not match the snapshot at {snapshot}"
-                );
+                assert!(base == snapshot, "log base {base} does not match the snapshot at {snapshot}");
                 assert!(
                     durable < snapshot.index,
                     "snapshot at {snapshot} is durable, but still marked as installing"
@@ -465,14 +453,8 @@ impl Log {
                     base.index <= durable,
                     "in-memory entries start after {base}, but the durable index is only {durable}"
                 );
-                assert!(
-                    applying <= durable,
-                    "applying index {applying} is beyond durable index {durable}"
-                );
-                assert!(
-                    self.snapshot.is_none(),
-                    "unwritten snapshot is not marked as installing"
-                );
+                assert!(applying <= durable, "applying index {applying} is beyond durable index {durable}");
+                assert!(self.snapshot.is_none(), "unwritten snapshot is not marked as installing");
             }
         }
         if let Some(snapshot) = self.restoring {

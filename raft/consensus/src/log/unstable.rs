@@ -84,10 +84,7 @@ impl Unstable {
     pub(super) fn tick(&mut self, now: Tick) -> Option<Tick> {
         let number = self.pending.front()?.number;
         let (before, since) = self.oldest;
-        debug_assert!(
-            number >= before,
-            "oldest write regressed from {before} to {number}"
-        );
+        debug_assert!(number >= before, "oldest write regressed from {before} to {number}");
         debug_assert!(since <= now, "write {before} started in the future: {since:?} > {now:?}");
         if before != number {
             self.oldest = (number, now);
@@ -103,7 +100,11 @@ impl Unstable {
 
     /// Starts a write of all entries up to `last`, and returns its number.
     pub(super) fn begin(&mut self, last: LogIndex) -> u64 {
-        debug_assert!(last >= self.dispatched, "write ends at {last}, before the previous write's end {}", self.dispatched);
+        debug_assert!(
+            last >= self.dispatched,
+            "write ends at {last}, before the previous write's end {}",
+            self.dispatched
+        );
         let number = self.begin_without_entries();
         self.pending.push_back(PendingWrite { number, last });
         self.dispatched = last;
@@ -137,10 +138,7 @@ impl Unstable {
     /// Checks that in-flight writes are ordered, and lie between the durable and dispatched indexes.
     pub(super) fn check(&self) {
         let Self { durable, dispatched, next_number, .. } = self;
-        assert!(
-            durable <= dispatched,
-            "durable index {durable} is beyond dispatched index {dispatched}"
-        );
+        assert!(durable <= dispatched, "durable index {durable} is beyond dispatched index {dispatched}");
         let (Some(first), Some(last)) = (self.pending.front(), self.pending.back()) else { return };
         assert!(
             first.number <= last.number,

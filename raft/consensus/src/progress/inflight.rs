@@ -54,7 +54,10 @@ impl<Index: Copy + Ord + Debug> Inflight<Index> {
     /// Records that an append up to `last` was sent.
     pub(crate) fn push(&mut self, last: Index, bytes: usize) {
         let newest = self.appends.back().map(|(newest, _)| *newest);
-        debug_assert!(newest < Some(last), "append ends at {last:?}, not after the previous append at {newest:?}");
+        debug_assert!(
+            newest < Some(last),
+            "append ends at {last:?}, not after the previous append at {newest:?}"
+        );
         self.appends.push_back((last, bytes));
         self.bytes += bytes;
     }

@@ -142,7 +142,11 @@ impl Progress {
 
     /// Records that an append up to `last` with `bytes` of entries was sent.
     pub(crate) fn on_append_sent(&mut self, last: LogIndex, bytes: usize) {
-        debug_assert!(self.may_append(), "append ending at {last} sent while replication is paused: {:?}", self.state);
+        debug_assert!(
+            self.may_append(),
+            "append ending at {last} sent while replication is paused: {:?}",
+            self.state
+        );
         // The response to this append reveals any loss, so no empty append is needed.
         self.empty_append = EmptyAppend::Unneeded;
         match &mut self.state {
@@ -355,18 +359,9 @@ impl Progress {
     /// Checks the invariants, given the leader's last index and commit index.
     pub(crate) fn check(&self, last: LogIndex, committed: LogIndex) {
         let Self { matched, next, commit_sent, .. } = self;
-        assert!(
-            *matched <= last,
-            "match index {matched} is beyond the leader's last index {last}"
-        );
-        assert!(
-            next > matched,
-            "next index {next} is not after match index {matched}"
-        );
-        assert!(
-            *next <= last.next(),
-            "next index is {next}, but the leader's log ends at {last}"
-        );
+        assert!(*matched <= last, "match index {matched} is beyond the leader's last index {last}");
+        assert!(next > matched, "next index {next} is not after match index {matched}");
+        assert!(*next <= last.next(), "next index is {next}, but the leader's log ends at {last}");
         assert!(
             *commit_sent <= committed,
             "sent commit index {commit_sent} is beyond the leader's commit index {committed}"
@@ -374,23 +369,14 @@ impl Progress {
         match &self.state {
             ProgressState::Probe { sent } => {
                 let sent = sent.unwrap_or(*next);
-                assert!(
-                    sent.next() >= *next,
-                    "probe ends at {sent}, leaving a gap before next index {next}"
-                );
+                assert!(sent.next() >= *next, "probe ends at {sent}, leaving a gap before next index {next}");
             }
             ProgressState::Replicate { inflight } => {
-                assert!(
-                    self.snapshot.is_none(),
-                    "snapshot is still retained in Replicate state"
-                );
+                assert!(self.snapshot.is_none(), "snapshot is still retained in Replicate state");
                 inflight.check(*matched, *next);
             }
             ProgressState::Snapshot { .. } => {
-                assert!(
-                    self.snapshot.is_some(),
-                    "no snapshot is retained in Snapshot state"
-                );
+                assert!(self.snapshot.is_some(), "no snapshot is retained in Snapshot state");
                 assert!(
                     self.empty_append == EmptyAppend::Unneeded,
                     "empty_append is {:?} in Snapshot state",

@@ -30,7 +30,10 @@ impl ProgressTracker {
         // Check that each follower is in the set once.
         let pairs = self.followers.windows(2);
         for (before, after) in pairs.map(|pair| (pair[0].0, pair[1].0)) {
-            debug_assert!(before < after, "follower list is unsorted or has duplicates: {before} precedes {after}");
+            debug_assert!(
+                before < after,
+                "follower list is unsorted or has duplicates: {before} precedes {after}"
+            );
         }
     }
 

@@ -80,7 +80,10 @@ impl MajorityConfig {
         // In ascending order, the voters from position `count - majority` onward form a majority.
         let agreed = values[count - self.majority()];
         let reached = values.iter().filter(|value| **value >= agreed).count();
-        debug_assert!(2 * reached > count, "only {reached} of {count} voters have reached quorum value {agreed}");
+        debug_assert!(
+            2 * reached > count,
+            "only {reached} of {count} voters have reached quorum value {agreed}"
+        );
         Some(agreed)
     }
 

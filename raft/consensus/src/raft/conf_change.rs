@@ -126,7 +126,11 @@ impl Raft {
 
     /// Applies the committed membership change in `entry`. Called for each change, in log order.
     pub(crate) fn apply_conf_change(&mut self, entry: &Entry) -> Result<AppliedConfChange, UsageError> {
-        debug_assert!(!self.log.is_restoring(), "entry {} would overwrite the membership of a pending snapshot", entry.id);
+        debug_assert!(
+            !self.log.is_restoring(),
+            "entry {} would overwrite the membership of a pending snapshot",
+            entry.id
+        );
         let applied = self.membership.after_committed(entry)?;
         match &applied.result {
             Ok(membership) => {

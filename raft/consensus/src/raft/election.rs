@@ -116,7 +116,7 @@ impl Raft {
         if self.log.has_unapplied_change() {
             return Err(CampaignError::UnappliedChange);
         }
-        if self.term >= Term::LAST {
+        if self.term >= Term::MAX {
             return Err(CampaignError::LastTerm);
         }
         Ok(())
@@ -331,7 +331,10 @@ impl Raft {
         self.log.commit_to(committed.index);
         let is_campaigning = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
         if is_campaigning && self.log.has_unapplied_change() {
-            debug!(self.logger, "a membership change is now committed -> stop campaigning until it is applied");
+            debug!(
+                self.logger,
+                "a membership change is now committed -> stop campaigning until it is applied"
+            );
             self.become_follower(self.term, None);
         }
         Ok(())

@@ -110,7 +110,9 @@ impl Raft {
     /// Handles the leader's request to start an election immediately.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         match self.campaign_for_transfer() {
-            Ok(()) => info!(self.logger, # "election", "starting an election: {from} is transferring leadership to this node"),
+            Ok(()) => {
+                info!(self.logger, # "election", "starting an election: {from} is transferring leadership to this node")
+            }
             Err(error) => debug!(self.logger, "{error} -> do not take leadership from {from}"),
         }
     }
@@ -155,8 +157,15 @@ impl Raft {
     /// Times out a transfer if this node stepped down and no new leader has emerged.
     pub(crate) fn tick_awaited_transfer(&mut self) {
         let Some(PendingTransfer { to, since, .. }) = self.awaited_transfer else { return };
-        debug_assert!(!self.is_leader(), "leader is still awaiting the outcome of an earlier transfer to {to}");
-        debug_assert!(since <= self.now, "transfer to {to} started in the future: {since:?} > {:?}", self.now);
+        debug_assert!(
+            !self.is_leader(),
+            "leader is still awaiting the outcome of an earlier transfer to {to}"
+        );
+        debug_assert!(
+            since <= self.now,
+            "transfer to {to} started in the future: {since:?} > {:?}",
+            self.now
+        );
         if self.now > since + self.config.election_ticks.saturating_mul(2) {
             self.awaited_transfer = None;
             self.transfers.push(Transfer { to, outcome: TransferOutcome::TimedOut });

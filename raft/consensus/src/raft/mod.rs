@@ -116,8 +116,8 @@ impl Raft {
         }
         // A snapshot may end at the maximum valid index and still be followed by entries, so allow some
         // headroom. Anything beyond that indicates corruption.
-        if term > Term::LAST || log.last_index().0 > LogIndex::LAST.0 / 2 * 3 {
-            return Err(NewError::BeyondLast { term, last: log.last_index() });
+        if term > Term::MAX || log.last_index().0 > LogIndex::MAX.0 / 2 * 3 {
+            return Err(NewError::Overflow { term, last: log.last_index() });
         }
         let mut random = Pcg64Mcg::seed_from_u64(config.seed);
         let mut raft = Self {

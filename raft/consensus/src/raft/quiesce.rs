@@ -39,10 +39,7 @@ impl Raft {
             !can_quiesce || committed == last,
             "quiescing with only {committed} of {last} entries committed"
         );
-        debug_assert!(
-            !can_quiesce || uncommitted == 0,
-            "quiescing with {uncommitted} uncommitted bytes"
-        );
+        debug_assert!(!can_quiesce || uncommitted == 0, "quiescing with {uncommitted} uncommitted bytes");
         can_quiesce
     }
 

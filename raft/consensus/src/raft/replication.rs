@@ -258,7 +258,10 @@ impl Raft {
         // conflict, and the hint skips them.
         let hint = self.log.last_at_most(previous.index, previous.term)?;
         // The leader would misread a higher hint as a committed entry that it lacks.
-        debug_assert!(hint.index <= previous.index, "hint {hint} has a higher index than rejected entry {previous}");
+        debug_assert!(
+            hint.index <= previous.index,
+            "hint {hint} has a higher index than rejected entry {previous}"
+        );
         debug_assert!(
             hint.term <= previous.term,
             "hint {hint} has a higher term than rejected entry {previous}"
@@ -370,10 +373,7 @@ impl Raft {
         // 2 2 3 3 3 3 3. The leader probes at 10@6, and the follower responds with hint 10@3. The leader's
         // last entry with a term of at most 3 is entry 3, so it probes there next instead of at entry 9.
         let candidate = self.log.last_at_most(hint.index, hint.term)?;
-        debug_assert!(
-            candidate.index <= hint.index,
-            "candidate match {candidate} is beyond hint {hint}"
-        );
+        debug_assert!(candidate.index <= hint.index, "candidate match {candidate} is beyond hint {hint}");
         let Some(progress) = self.heard_from(from) else { return Ok(()) };
         let rejection = progress.on_rejected(rejected, candidate.index);
         let next = progress.next;
@@ -489,7 +489,11 @@ fn next_append(
         };
     }
     let Some(batch) = latest else { return snapshot_for(progress, progress.matched.next(), log, now) };
-    debug_assert!(batch.previous.index == index, "batch follows {}, which does not match the follower's next index", batch.previous);
+    debug_assert!(
+        batch.previous.index == index,
+        "batch follows {}, which does not match the follower's next index",
+        batch.previous
+    );
     progress.on_append_sent(batch.last, batch.bytes);
     let commit = log.committed();
     progress.commit_sent = progress.commit_sent.max(commit.min(batch.last));

@@ -193,10 +193,7 @@ impl Raft {
             "already voted for {vote} in term {}, cannot vote for {candidate}",
             self.term
         );
-        debug_assert!(
-            !self.has_lost_entries(),
-            "voting for {candidate} while missing acknowledged entries"
-        );
+        debug_assert!(!self.has_lost_entries(), "voting for {candidate} while missing acknowledged entries");
         self.vote = Some(candidate);
         self.vote_write = Some(self.log.next_write());
         self.state_changed = true;
@@ -216,7 +213,7 @@ impl Raft {
     /// §5.2: a candidate increments its term, votes for itself, and resets its election timer.
     pub(crate) fn become_candidate(&mut self) {
         debug_assert!(!self.is_leader(), "leader of term {} cannot become a candidate", self.term);
-        debug_assert!(self.term < Term::LAST, "term {} cannot be incremented", self.term);
+        debug_assert!(self.term < Term::MAX, "term {} cannot be incremented", self.term);
         self.leave_role();
         self.term = self.term.next();
         self.vote = Some(self.id);

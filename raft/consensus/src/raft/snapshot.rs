@@ -74,7 +74,10 @@ impl Raft {
         }
         if index > progress.wanted_snapshot {
             progress.wanted_snapshot = index;
-            info!(self.logger, "{from} will not accept entries until it receives a snapshot covering index {index}");
+            info!(
+                self.logger,
+                "{from} will not accept entries until it receives a snapshot covering index {index}"
+            );
         }
         if let Some(message) = snapshot_for(progress, index, &self.log, self.now)? {
             self.send(from, message);
@@ -103,7 +106,7 @@ impl Raft {
         );
         let last = snapshot.last;
         let exists = last.index == LogIndex::ZERO || last.term > Term::ZERO;
-        if !exists || last.term > self.term || last.index > LogIndex::LAST {
+        if !exists || last.term > self.term || last.index > LogIndex::MAX {
             return Err(StepError::MalformedSnapshot { from: leader, last, term: self.term });
         }
         if !snapshot.membership.is_known() {

@@ -18,8 +18,8 @@ impl Raft {
         if to != self.id || from == self.id {
             return Err(StepError::Misdirected { from, to, id: self.id });
         }
-        if term > Term::LAST {
-            return Err(StepError::BeyondLastTerm { from, term });
+        if term > Term::MAX {
+            return Err(StepError::TermOverflow { from, term });
         }
         // Requests to the leader do not change terms. They are only valid in the term in which they were
         // made.
@@ -31,7 +31,7 @@ impl Raft {
             self.on_read_index(from, term, token);
             return Ok(());
         }
-        if !self.follows(from) && message.shows_leader() {
+        if !self.follows(from) && message.is_from_leader() {
             self.require_same_cluster(from, term)?;
         }
         if term < self.term {
@@ -47,7 +47,7 @@ impl Raft {
         if term > self.term && !self.adopt_newer_term(from, term, &message) {
             return Ok(());
         }
-        if message.shows_leader() {
+        if message.is_from_leader() {
             if !self.follows(from) {
                 self.follow_leader(from)?;
             }
@@ -96,7 +96,7 @@ impl Raft {
             self.become_follower(next, None);
             return false;
         }
-        let leader = message.shows_leader().then_some(from);
+        let leader = message.is_from_leader().then_some(from);
         debug!(self.logger, "{from} is in term {term}, newer than {} -> adopt it", self.term);
         self.become_follower(term, leader);
         true
@@ -118,7 +118,7 @@ impl Raft {
         }
         // A non-member cannot be responding to this node's requests, but it may be a new member that was
         // elected leader.
-        let is_ignored = !message.shows_leader() || self.has_active_leader();
+        let is_ignored = !message.is_from_leader() || self.has_active_leader();
         is_ignored.then_some("the sender is not a member")
     }
 

@@ -119,10 +119,7 @@ impl Inner {
     fn check(&self) {
         let base = self.log.base();
         let last = self.snapshot.as_ref().map(|snapshot| snapshot.last).unwrap_or_default();
-        debug_assert!(
-            base.index <= last.index,
-            "log starts after {base}, but the snapshot ends at {last}"
-        );
+        debug_assert!(base.index <= last.index, "log starts after {base}, but the snapshot ends at {last}");
         debug_assert!(base.term <= last.term, "log starts after {base}, but the snapshot ends at {last}");
     }
 

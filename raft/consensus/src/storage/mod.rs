@@ -68,6 +68,9 @@ pub struct RaftState {
     pub hard_state: HardState,
     /// The last index covered by the latest snapshot, or 0 if there is none. The log may retain earlier
     /// entries.
+    ///
+    /// If the state machine is durable and snapshots are built on demand, return its applied index, and set
+    /// [`Config::applied`](crate::Config::applied) to the same value.
     pub snapshot_index: LogIndex,
     /// The latest snapshot's membership, or the initial members if there is no snapshot. The node replays
     /// later changes from the log.
@@ -169,8 +172,10 @@ pub enum StorageError {
     /// The disk is full, or the system is out of file descriptors or memory. The call had no effect, no data
     /// was lost, and it can be retried later.
     #[cfg(feature = "std")]
-    #[error("the log is out of disk space or another resource ({0}); the node resumes automatically once some \
-         is freed")]
+    #[error(
+        "the log is out of disk space or another resource ({0}); the node resumes automatically once some \
+         is freed"
+    )]
     Full(io::Error),
     /// A read or write failed. The node must stop, because acknowledged entries may be unreadable.
     #[cfg(feature = "std")]

@@ -1,4 +1,4 @@
-//! Storages with one bug each.
+//! Storage implementations with one deliberate bug each.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -148,7 +148,7 @@ pub(crate) struct Flawed {
     staged: Vec<(Vec<Entries>, Option<HardState>, Option<Snapshot>)>,
 }
 
-/// The part for reading.
+/// The read half of [`Flawed`].
 pub(crate) struct FlawedReader {
     disk: MemStorage,
     flaw: Flaw,
@@ -233,8 +233,8 @@ impl Flawed {
         let snapshot = snapshot.map(Box::new);
         self.disk.stage(&Ready { entries, hard_state, snapshot, ..Ready::default() })?;
         if let Some(kept) = kept.filter(|_| self.flaw == Flaw::InstallKeepsEntriesBehind && !has_entries) {
-            // The terms of these entries are lower than that of the snapshot, which the correct storage would
-            // refuse. So they get new terms.
+            // A correct storage would reject these entries, because their terms are lower than the
+            // snapshot's. Rewrite their terms.
             let term = self.disk.term(self.disk.last_index()?)?;
             let kept = kept?;
             let anew = kept.iter().cloned().map(|mut entry| {

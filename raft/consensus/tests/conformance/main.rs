@@ -1,5 +1,5 @@
-//! Tests the conformance suite for storages: `MemStorage` passes, and each storage with a bug fails with the
-//! right rule.
+//! Tests the storage conformance suite: `MemStorage` passes, and each buggy storage violates the expected
+//! rule.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
@@ -14,7 +14,7 @@ use quorate_consensus::{
 };
 
 #[test]
-fn memory_conforms() {
+fn mem_storage_conforms() {
     check(MemStorage::with_membership).unwrap();
 }
 
@@ -61,7 +61,7 @@ fn each_buggy_storage_violates_its_expected_rule() {
 }
 
 #[test]
-fn all_broken_rules_are_reported_with_what_was_seen() {
+fn report_lists_all_violations_with_observed_values() {
     let broken = check_durable(with_flaw(Flaw::LastIsExcluded)).unwrap_err();
     assert!(broken.rules().len() > 1);
     let report = broken.to_string();

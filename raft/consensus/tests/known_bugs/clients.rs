@@ -1,4 +1,4 @@
-//! The outcomes of proposals that clients receive.
+//! Proposal outcomes, as reported to clients.
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
@@ -14,7 +14,7 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ForwardOutcome> {
 /// committed later.
 /// <https://github.com/RedisLabs/redisraft/issues/23>
 #[test]
-fn i1_proposal_whose_leader_is_gone_is_unknown() {
+fn forward_outcome_is_unknown_after_leader_loss() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(3, "from n3");
@@ -34,10 +34,11 @@ fn i1_proposal_whose_leader_is_gone_is_unknown() {
     assert_eq!(outcomes(&mut cut_off, 3), [ForwardOutcome::Unknown]);
 }
 
-/// In another implementation, a proposal was refused and appeared in the log anyway, or was accepted without
-/// appearing there.
+/// In another implementation, a rejected proposal appeared in the log anyway, or an accepted one did not.
+///
+/// Covers known bug I1.
 #[test]
-fn i1_rejections_are_final_and_reported() {
+fn rejections_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
     assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
     cluster.elect(1);
@@ -53,10 +54,12 @@ fn i1_rejections_are_final_and_reported() {
     assert_eq!(cluster.applied(1), ["fills the leader"]);
 }
 
-/// A forwarded proposal that was not sent yet when the leader is lost cannot be in any log. So the client
-/// gets an immediate refusal, which says that the proposal had no effect.
+/// If the leader is lost before a forwarded proposal is sent, the proposal cannot be in any log. The client
+/// therefore gets an immediate, definite rejection.
+///
+/// Covers known bug I1.
 #[test]
-fn i1_proposal_that_was_never_sent_is_rejected() {
+fn unsent_forward_is_rejected_after_leader_loss() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.node(3).raw().propose("kept back").unwrap();
@@ -66,8 +69,10 @@ fn i1_proposal_that_was_never_sent_is_rejected() {
 
 /// The follower may have a greater size limit for proposals than its leader, and a malicious peer may forward
 /// anything. The leader applies its own limits.
+///
+/// Covers known bug I1.
 #[test]
-fn i1_proposals_from_peers_keep_the_leaders_limits() {
+fn leader_enforces_its_limits_on_forwarded_proposals() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let limit = quorate_consensus::Config::new(NodeId(1), 0).max_entry_bytes;
@@ -88,7 +93,7 @@ fn i1_proposals_from_peers_keep_the_leaders_limits() {
 /// twice.
 /// <https://github.com/RedisLabs/redisraft/issues/13>
 #[test]
-fn i2_forwarded_proposal_that_comes_twice() {
+fn duplicate_forward_is_appended_once() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(3, "once");
@@ -102,8 +107,10 @@ fn i2_forwarded_proposal_that_comes_twice() {
 }
 
 /// A delayed copy arrives at the leader of another term, which must not append it.
+///
+/// Covers known bug I2.
 #[test]
-fn i2_forwarded_proposal_is_for_one_term() {
+fn forward_from_earlier_term_is_dropped() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(3, "for n1 in term 1");
@@ -121,8 +128,10 @@ fn i2_forwarded_proposal_is_for_one_term() {
 /// An earlier version of this library had this bug: after a restart, half of the followers began with smaller
 /// sequence numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored
 /// them for the rest of the term.
+///
+/// Covers known bug I2.
 #[test]
-fn i2_proposals_of_a_restarted_follower_are_accepted() {
+fn proposals_of_a_restarted_follower_are_accepted() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let mut expected = Vec::new();
@@ -147,8 +156,8 @@ fn i2_proposals_of_a_restarted_follower_are_accepted() {
 /// them in an endless loop.
 /// <https://github.com/etcd-io/raft/commit/f215eff>
 #[test]
-fn i5_nobody_sends_to_itself() {
-    // The network of the test harness refuses such messages, so the simulation checks this too.
+fn node_never_sends_to_itself() {
+    // The harness network rejects such messages, so the simulation checks this too.
     for size in 1..=3 {
         let mut cluster = Cluster::of(size);
         cluster.elect(1);
@@ -182,7 +191,7 @@ fn i5_nobody_sends_to_itself() {
 ///
 /// A proposal can be limited to one term, with `RawNode::propose_in_term` or `Handle::propose_in_term`.
 #[test]
-fn j25_command_from_an_earlier_leadership() {
+fn propose_in_term_rejects_stale_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let term = Term(cluster.term(1));

@@ -1,6 +1,6 @@
-//! Mistakes of the program that drives a node. Each is harmless, or an error: `docs/design.md` has the list.
+//! Driver mistakes. Each is either harmless or reported as an error; `docs/design.md` lists them.
 //!
-//! These tests do not use the harness, because that is a correct driver.
+//! These tests bypass the harness, which is a correct driver.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quorate_consensus::{
     UsageError, discard_logger,
 };
 
-/// A node whose state is the text of all commands.
+/// A node whose state is the concatenation of all commands.
 struct Node {
     raw: RawNode,
     storage: MemStorage,
@@ -28,7 +28,7 @@ impl Node {
         Self { raw, storage, state: Vec::new(), answers: Vec::new() }
     }
 
-    /// The loop of the README, in the opposite order.
+    /// Runs the README's driver loop with its steps in reverse order.
     fn run(&mut self) -> Vec<Envelope> {
         let mut sent = Vec::new();
         while self.raw.has_ready() {
@@ -67,7 +67,7 @@ impl Node {
 struct Cluster(BTreeMap<u64, Node>);
 
 impl Cluster {
-    /// n1 leads. Those of the three nodes that are no `voters` have empty storage.
+    /// Creates three nodes with n1 as the leader. Nodes not in `voters` start with empty storage.
     fn with_voters(voters: &[u64]) -> Self {
         let storage = |id| {
             let first_voters = MemStorage::with_voters(voters.iter().copied().map(NodeId));
@@ -162,7 +162,7 @@ fn restart_with_applied_changes_and_no_snapshot_keeps_the_members() {
 }
 
 #[test]
-fn restart_with_empty_state_restores_the_snapshot_and_repeats_no_entry() {
+fn restart_restores_snapshot_without_reapplying_entries() {
     let mut cluster = Cluster::with_voters(&[1]);
     let node = cluster.node(1);
     for command in ["a", "b", "c"] {
@@ -178,7 +178,7 @@ fn restart_with_empty_state_restores_the_snapshot_and_repeats_no_entry() {
 }
 
 #[test]
-fn restart_behind_the_snapshot_repeats_no_kept_change() {
+fn restart_behind_snapshot_does_not_reapply_retained_changes() {
     let mut cluster = Cluster::with_voters(&[1]);
     let applied = cluster.change(ChangeStep::AddVoter(NodeId(2)));
     cluster.change(ChangeStep::Remove(NodeId(2)));
@@ -190,7 +190,7 @@ fn restart_behind_the_snapshot_repeats_no_kept_change() {
 }
 
 #[test]
-fn removal_takes_effect_automatically_and_late_answers_are_ignored() {
+fn removal_is_automatic_and_late_responses_are_ignored() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     cluster.node(1).raw.propose("a").unwrap();
     cluster.node(1).raw.tick();
@@ -208,7 +208,7 @@ fn removal_takes_effect_automatically_and_late_answers_are_ignored() {
 }
 
 #[test]
-fn snapshot_of_the_leader_is_restored_after_it_is_written() {
+fn received_snapshot_is_restored_after_it_is_written() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     let ready = cluster.ready_with_snapshot();
     let node = cluster.node(3);
@@ -264,7 +264,7 @@ fn duplicate_response_is_queued_once_while_the_disk_hangs() {
 }
 
 #[test]
-fn entries_or_snapshot_that_were_not_written_are_an_error() {
+fn unwritten_entries_or_snapshot_are_an_error() {
     for take_ready in [Cluster::ready_with_entry, Cluster::ready_with_snapshot] {
         let mut cluster = Cluster::with_voters(&[1, 2, 3]);
         let ready = take_ready(&mut cluster);
@@ -333,7 +333,7 @@ fn ready_of_another_node_is_an_error() {
 }
 
 #[test]
-fn ready_that_is_advanced_twice_or_reported_early_is_an_error() {
+fn double_advance_or_early_persist_report_is_an_error() {
     let twice = |raw: &mut RawNode, ready: &Ready| raw.advance_append_async(ready);
     let early = |raw: &mut RawNode, ready: &Ready| raw.on_persist_ready(ready.number + 1);
     for mistake in [twice, early] {
@@ -348,7 +348,7 @@ fn ready_that_is_advanced_twice_or_reported_early_is_an_error() {
 }
 
 #[test]
-fn applying_an_entry_that_was_not_handed_out_is_an_error() {
+fn applying_undispatched_entry_is_an_error() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     let ready = cluster.ready_with_entry();
     let node = cluster.node(3);
@@ -374,7 +374,7 @@ fn repeated_writes_and_reports_are_harmless() {
 }
 
 #[test]
-fn read_that_is_answered_at_once_sees_the_latest_write() {
+fn immediately_served_read_sees_latest_write() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     cluster.node(1).raw.propose("a").unwrap();
     cluster.settle(&[1, 2]);
@@ -388,7 +388,7 @@ fn read_that_is_answered_at_once_sees_the_latest_write() {
 }
 
 #[test]
-fn snapshot_is_created_only_if_its_entry_is_handed_out_and_new() {
+fn create_snapshot_requires_new_dispatched_index() {
     let mut cluster = Cluster::with_voters(&[1]);
     let node = cluster.node(1);
     node.compact(0);
@@ -404,7 +404,7 @@ fn snapshot_is_created_only_if_its_entry_is_handed_out_and_new() {
 }
 
 #[test]
-fn snapshot_of_an_earlier_state_has_its_members_and_loses_no_later_command() {
+fn snapshot_at_earlier_index_keeps_membership_and_later_commands() {
     let mut cluster = Cluster::with_voters(&[1]);
     let mut states = Vec::new();
     for (command, step) in [("a", add_voter(2)), ("b", add_learner(3)), ("c", remove(2))] {

@@ -37,13 +37,16 @@ fn go_on_without_n1(cluster: &mut Cluster) {
     assert!(cluster.leads(1), "as far as it knows");
 }
 
-fn take_word_to_stand(cluster: &mut Cluster) -> Envelope {
+fn take_timeout_now(cluster: &mut Cluster) -> Envelope {
     cluster.network.take(|m| kind(m) == "timeout_now").pop().unwrap()
 }
 
-/// The same with lease reads: a lease does not tell a new leader which entries its predecessor has committed.
+/// A lease does not tell a new leader which entries its predecessor committed, so lease reads must also wait
+/// for the term's first commit.
+///
+/// Covers known bug F1.
 #[test]
-fn f1_lease_before_the_first_commit_of_the_term() {
+fn lease_read_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::with_config(3, |config| config.lease_reads = true);
     cluster.ids().for_each(|id| cluster.tick(id, ELECTION));
     cluster.lose_in_flight();
@@ -62,7 +65,7 @@ fn f1_lease_before_the_first_commit_of_the_term() {
 /// reads from its lease.
 /// <https://github.com/tikv/raft-rs/issues/141>
 #[test]
-fn f3_leases_need_check_quorum() {
+fn leases_need_check_quorum() {
     let mut config = Config::new(NodeId(1), 1);
     config.lease_reads = true;
     config.check_quorum = false;
@@ -73,7 +76,7 @@ fn f3_leases_need_check_quorum() {
     let mut without = Cluster::of(3);
     without.elect(1);
     without.pass(1);
-    assert_eq!(without.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsOff));
+    assert_eq!(without.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsDisabled));
 }
 
 /// F4: A leader asked another node to start an election, to transfer its leadership, but still trusted its
@@ -83,13 +86,13 @@ fn f3_leases_need_check_quorum() {
 /// <https://github.com/etcd-io/etcd/issues/12704>
 /// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
-fn f4_lease_while_leadership_is_handed_over() {
+fn lease_is_not_used_during_transfer() {
     let mut cluster = cluster_with_lease();
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
     cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
-    let word = take_word_to_stand(&mut cluster);
+    let timeout_now = take_timeout_now(&mut cluster);
     cluster.isolate(1);
-    cluster.step(word);
+    cluster.step(timeout_now);
     cluster.settle();
     assert!(cluster.leads(2), "nobody waits for the lease to end");
     cluster.propose(2, "unknown to n1");
@@ -107,7 +110,7 @@ fn f4_lease_while_leadership_is_handed_over() {
 /// <https://github.com/hashicorp/raft/issues/108>
 /// <https://github.com/baidu/braft/issues/463>
 #[test]
-fn f5_lease_begins_when_the_heartbeat_is_sent() {
+fn lease_starts_when_heartbeat_is_sent() {
     let mut cluster = cluster_with_lease();
     cluster.tick(1, 1);
     cluster.deliver(|m| kind(m) == "heartbeat");
@@ -121,8 +124,10 @@ fn f5_lease_begins_when_the_heartbeat_is_sent() {
 
 /// In another implementation, the leader's clock was slightly slower than those of the voters. It still
 /// answered reads from its lease when they had already elected another leader.
+///
+/// Covers known bug F5.
 #[test]
-fn f5_clocks_run_at_different_rates() {
+fn lease_tolerates_clock_drift() {
     let mut cluster = cluster_with_lease();
     cluster.isolate(1);
     cluster.tick(1, LEASE);
@@ -134,8 +139,10 @@ fn f5_clocks_run_at_different_rates() {
 
 /// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease
 /// that had expired long ago.
+///
+/// Covers known bug F5.
 #[test]
-fn f5_process_was_paused() {
+fn lease_stays_expired_after_process_pause() {
     let mut cluster = cluster_with_lease();
     cluster.tick(1, 1);
     cluster.deliver(|m| kind(m) == "heartbeat");
@@ -156,7 +163,7 @@ fn f5_process_was_paused() {
 /// because it has received a message with a newer term.
 /// <https://github.com/etcd-io/raft/issues/78>
 #[test]
-fn f7_leader_with_a_lease_is_not_forgotten() {
+fn forget_leader_respects_lease() {
     let mut cluster = cluster_with_lease();
     cluster.isolate(1);
     [2, 3].into_iter().for_each(|id| cluster.on(id, RawNode::forget_leader));
@@ -171,8 +178,10 @@ fn f7_leader_with_a_lease_is_not_forgotten() {
 
 /// An earlier version of this library had this bug: a voter that received a message with a newer term forgot
 /// its leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
+///
+/// Covers known bug F7.
 #[test]
-fn f7_voter_respects_a_lease_despite_a_newer_term() {
+fn voter_respects_a_lease_despite_a_newer_term() {
     let mut cluster = cluster_with_lease();
     cluster.isolate(1);
     cluster.tick(1, 2 * ELECTION - 3);
@@ -210,17 +219,17 @@ fn f7_voter_respects_a_lease_despite_a_newer_term() {
 /// not been elected yet.
 /// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
-fn f9_read_while_leadership_is_handed_over() {
+fn read_during_transfer_requires_quorum() {
     for is_replaced in [false, true] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
-        let word = take_word_to_stand(&mut cluster);
+        let timeout_now = take_timeout_now(&mut cluster);
         cluster.read(1);
         let heartbeats = cluster.network.take(|m| kind(m) == "heartbeat");
         if is_replaced {
             cluster.isolate(1);
-            cluster.step(word);
+            cluster.step(timeout_now);
             cluster.settle();
             cluster.propose(2, "unknown to n1");
             cluster.settle();
@@ -238,11 +247,13 @@ fn f9_read_while_leadership_is_handed_over() {
 /// In another implementation, the leader used its lease again after a transfer had failed. But the
 /// `TimeoutNow` message was still in transit, and could make the target start an election in spite of the
 /// lease.
+///
+/// Covers known bug G5.
 #[test]
-fn g5_lease_is_not_used_while_timeout_now_may_still_arrive() {
+fn lease_is_not_used_while_timeout_now_may_still_arrive() {
     let mut cluster = cluster_with_lease();
     cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
-    let word = take_word_to_stand(&mut cluster);
+    let timeout_now = take_timeout_now(&mut cluster);
     cluster.lose("timeout_now");
     cluster.pass(ELECTION);
     let outcomes: Vec<_> = cluster.node(1).transfers.iter().map(|transfer| transfer.outcome).collect();
@@ -251,7 +262,7 @@ fn g5_lease_is_not_used_while_timeout_now_may_still_arrive() {
     cluster.settle();
 
     cluster.isolate(1);
-    cluster.step(word);
+    cluster.step(timeout_now);
     cluster.settle();
     assert!(cluster.leads(2), "voters take it that n1 wants this");
     cluster.propose(2, "unknown to n1");

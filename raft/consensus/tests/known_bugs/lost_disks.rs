@@ -1,4 +1,4 @@
-//! Nodes whose disk has lost entries that they had acknowledged.
+//! Nodes that lost acknowledged entries from their disks.
 
 use harness::{Cluster, envelope, kind, log_of};
 use quorate_consensus::{
@@ -31,7 +31,7 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
 /// <https://github.com/nexi-lab/nexus/issues/3939>
 /// <https://github.com/databendlabs/openraft/issues/2002>
 #[test]
-fn c17_wiped_node_neither_votes_nor_campaigns() {
+fn wiped_node_neither_votes_nor_campaigns() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
     cluster.crash(1);
     cluster.heal();
@@ -49,7 +49,7 @@ fn c17_wiped_node_neither_votes_nor_campaigns() {
 ///
 /// An earlier version of this library had this bug.
 #[test]
-fn j32_restored_node_remembers_its_loss_across_restarts() {
+fn restored_node_remembers_its_loss_across_restarts() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.restore_older_disk(2, 1));
     cluster.crash(1);
     cluster.heal();
@@ -65,8 +65,10 @@ fn j32_restored_node_remembers_its_loss_across_restarts() {
 }
 
 /// The leader sends the lost entries again. After that, the node votes as before, even if n1 fails next.
+///
+/// Covers known bug C17.
 #[test]
-fn c17_leader_repairs_a_node_that_lost_entries() {
+fn leader_repairs_a_node_that_lost_entries() {
     let restore: fn(&mut Cluster) = |cluster| cluster.restore_older_disk(2, 1);
     for lose in [|cluster: &mut Cluster| cluster.wipe(2), restore] {
         let mut cluster = cluster_with_a_loss(lose);
@@ -84,8 +86,10 @@ fn c17_leader_repairs_a_node_that_lost_entries() {
 }
 
 /// The node votes again when it has received an entry of a leader that was elected without its vote.
+///
+/// Covers known bug C17.
 #[test]
-fn c17_wiped_node_votes_when_a_later_leader_has_restored_it() {
+fn wiped_node_votes_after_repair_by_later_leader() {
     let mut cluster = cluster_with_a_loss(|cluster| {
         cluster.lose("propose");
         cluster.wipe(2);
@@ -178,7 +182,7 @@ fn committed_entries_that_the_leader_lacks_are_reported_by_both_sides() {
 }
 
 #[test]
-fn no_snapshot_replaces_committed_entries_which_the_leader_lacks() {
+fn snapshot_does_not_overwrite_diverged_committed_entries() {
     let mut cluster = with_a_leader_that_lacks_committed_entries();
     for term in [2, 3] {
         cluster.step(snapshot(2, 1, term, EntryId::new(2, 9)));
@@ -187,7 +191,7 @@ fn no_snapshot_replaces_committed_entries_which_the_leader_lacks() {
 }
 
 #[test]
-fn a_later_leader_that_has_the_committed_entries_is_followed() {
+fn diverged_node_follows_later_leader_with_its_entries() {
     let mut cluster = with_a_leader_that_lacks_committed_entries();
     cluster.crash(2);
     cluster.crash(3);
@@ -198,9 +202,11 @@ fn a_later_leader_that_has_the_committed_entries_is_followed() {
     assert_eq!(cluster.committed(1), 9);
 }
 
-/// It also refuses a vote request, even from a candidate that the leader has asked to start an election.
+/// A wiped node rejects vote requests, even from the target of a leadership transfer.
+///
+/// Covers known bug C17.
 #[test]
-fn c17_wiped_node_rejects_the_vote_too() {
+fn wiped_node_rejects_transfer_vote_request() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
     cluster.heal();
     cluster.take_sent();
@@ -253,7 +259,7 @@ fn expect_no_effect(cluster: &mut Cluster, late: &[Envelope]) {
 /// An earlier version of this library had this bug: a rejection arrived after the follower had acknowledged
 /// the entry. The leader warned about a lost disk, and sent the log again, or a snapshot.
 #[test]
-fn late_rejection_is_not_taken_for_a_lost_disk() {
+fn stale_rejection_is_not_mistaken_for_disk_loss() {
     for (is_compacted, is_probing) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
@@ -274,8 +280,8 @@ fn late_rejection_is_not_taken_for_a_lost_disk() {
     }
 }
 
-/// The messages with which a node has reported a real loss say nothing about the time after the repair. A
-/// second loss is noticed like the first.
+/// Stale messages that report a loss have no effect after the repair. A second loss is detected like the
+/// first.
 #[test]
 fn each_loss_is_repaired_once() {
     let mut cluster = Cluster::of(3);

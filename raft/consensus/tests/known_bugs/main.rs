@@ -1,18 +1,18 @@
-//! Reproduces the known bugs of other Raft implementations, to show that this library does not have them.
+//! Regression tests for known bugs in other Raft implementations.
 //!
-//! Each bug has an id, such as C3. The letter stands for the topic: elections (A), replication (B),
+//! Each bug has an ID, such as C3. The letter indicates the topic: elections (A), replication (B),
 //! persistence (C), snapshots (D), membership changes (E), reads (F), leadership transfers (G), flow control
-//! (H), clients and the driver (I), later reports of all kinds (J), servers in production (K), health checks
+//! (H), clients and the driver (I), miscellaneous later reports (J), servers in production (K), health checks
 //! (L), or sessions, logs and files (M).
 //!
-//! The names of a bug's tests begin with its id, so `cargo test --workspace c3_` runs them all. Some are in
-//! other packages, and those with TLS need `--all-features`. The comment of one test describes the bug and
-//! links to its reports or fixes: `git grep C3:` finds it. A bug without such a test is described in the
-//! comment of a module.
+//! A bug's tests mention its ID in their doc comments, so `git grep -w C3` finds them all. Some are in other
+//! packages, and those that use TLS need `--all-features`. One test's comment, which starts with the ID and a
+//! colon, describes the bug and links to its reports or fixes. A bug without such a test is described in a
+//! module comment.
 //!
-//! Some bugs have no link. E20 and F8 come from the test suites of etcd's raft and raft-rs, and I4 from an
-//! example program of raft-rs. The others come from our own work, and we know of no public source for them.
-//! Those of K and M were also found in this library, before its first release.
+//! Some bugs have no link. E20 and F8 come from the test suites of etcd's raft and raft-rs, and I4 from a
+//! raft-rs example. We found the rest ourselves and know of no public source for them. The unlinked K and M
+//! bugs also occurred in this library before its first release.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "in a test a broken premise must stop it")]
 
@@ -23,6 +23,7 @@ mod leases;
 mod lost_disks;
 mod membership;
 mod migration;
+mod on_demand_snapshots;
 mod optional_reports;
 mod persistence;
 mod pipelined;

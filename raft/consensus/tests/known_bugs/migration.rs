@@ -1,4 +1,4 @@
-//! What programs that use raft-rs need from the core, while both libraries are in one cluster.
+//! Core features that raft-rs applications need while a cluster runs both libraries.
 
 use bytes::Bytes;
 use harness::{Cluster, add_learner, envelope, kind};
@@ -10,7 +10,7 @@ use quorate_consensus::{
 
 /// The protobuf `ConfChange` that adds the learner 4, with the id 7 and the context "x".
 const CHANGE_V1: &[u8] = &[0x08, 7, 0x10, 2, 0x18, 4, 0x22, 1, b'x'];
-/// The same as a `ConfChangeV2`, which has no id.
+/// [`CHANGE_V1`] as a `ConfChangeV2`, which has no ID.
 const CHANGE_V2: &[u8] = &[0x12, 4, 0x08, 2, 0x10, 4, 0x1a, 1, b'x'];
 
 fn elected() -> Cluster {
@@ -72,7 +72,7 @@ fn simple_change_is_sent_in_the_older_format_with_its_context_and_base() {
 }
 
 #[test]
-fn entries_of_raft_rs_are_sent_on_unchanged() {
+fn raft_rs_entries_round_trip_unchanged() {
     for (entry_type, data) in
         [(0, &[][..]), (0, b"a"), (1, CHANGE_V1), (1, &CHANGE_V1[2..]), (2, CHANGE_V2), (2, &[])]
     {
@@ -155,7 +155,7 @@ fn next_snapshot(cluster: &mut Cluster) -> u64 {
 }
 
 #[test]
-fn ignored_snapshot_is_followed_by_a_newer_one_unless_it_arrived_only_in_part() {
+fn snapshot_retry_uses_newer_snapshot_unless_transfer_was_partial() {
     use SnapshotStatus::{Failure, Finish, InProgress};
     for (reports, expected) in [(&[][..], 4), (&[InProgress, Finish], 4), (&[InProgress], 3), (&[Failure], 3)]
     {

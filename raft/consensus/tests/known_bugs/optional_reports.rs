@@ -1,4 +1,4 @@
-//! The core never waits for a report about something that gave its driver no work.
+//! The core never waits for a completion report if it gave the driver no work to do.
 
 use harness::{Cluster, add_learner, add_voter, kind, remove};
 use quorate_consensus::{LogIndex, RawNode};
@@ -14,7 +14,7 @@ fn single_voter() -> Cluster {
 }
 
 #[test]
-fn changes_and_elections_need_only_reports_of_commands() {
+fn changes_and_elections_need_no_optional_reports() {
     for has_commands in [false, true] {
         let mut cluster = single_voter();
         for steps in [vec![add_learner(2)], vec![add_learner(3), remove(2)], vec![add_voter(1)]] {
@@ -52,7 +52,7 @@ fn slow_state_machine_prevents_neither_a_campaign_nor_a_snapshot() {
 }
 
 #[test]
-fn repeated_append_is_acknowledged_without_a_report() {
+fn duplicate_append_is_acknowledged_without_persist_report() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.propose(1, "a");

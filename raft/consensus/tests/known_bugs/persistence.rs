@@ -30,7 +30,7 @@ fn start(disk: MemStorage, applied: u64) -> Result<RawNode, NewError> {
 /// <https://github.com/qdrant/qdrant/issues/1172>
 /// <https://github.com/tikv/raft-rs/issues/392>
 #[test]
-fn c11_state_machine_is_ahead_of_the_commit_index() {
+fn node_starts_with_applied_index_ahead_of_commit() {
     let node = start(disk(&[1, 1, 1], 1, 1), 3).unwrap();
     let status = node.status();
     assert_eq!((status.hard_state.commit, status.applied), (LogIndex(3), LogIndex(3)));
@@ -38,8 +38,10 @@ fn c11_state_machine_is_ahead_of_the_commit_index() {
 
 /// A snapshot on disk contains only committed entries. So the log is committed at least up to there, even if
 /// the stored commit index is smaller.
+///
+/// Covers known bug C11.
 #[test]
-fn c11_snapshot_is_ahead_of_the_commit_index() {
+fn node_starts_with_snapshot_ahead_of_commit() {
     let disk = disk(&[1, 1, 1], 1, 0);
     compact(&disk, EntryId::new(1, 2));
     let mut node = start(disk, 0).unwrap();
@@ -52,7 +54,7 @@ fn c11_snapshot_is_ahead_of_the_commit_index() {
 /// <https://github.com/CurvineIO/curvine/issues/1368>
 /// <https://github.com/engula/engula/issues/954>
 #[test]
-fn c12_commit_index_is_ahead_of_the_log() {
+fn start_fails_with_commit_index_beyond_log() {
     let rejected = start(disk(&[1, 1, 1], 1, 4), 0);
     assert!(matches!(rejected, Err(NewError::CommitBeyondLog { commit: LogIndex(4), last: LogIndex(3) })));
     assert!(matches!(start(disk(&[1, 1], 1, 1), 3), Err(NewError::AppliedBeyondLog { .. })));
@@ -63,7 +65,7 @@ fn c12_commit_index_is_ahead_of_the_log() {
 /// not yet applied were skipped.
 /// <https://github.com/MartinKalema/horizontal-scaling-convex/issues/145>
 #[test]
-fn c13_committed_and_not_applied_before_the_restart() {
+fn unapplied_committed_entries_are_applied_after_restart() {
     let mut node = start(disk(&[1, 1, 1], 1, 3), 1).unwrap();
     let ready = node.ready().unwrap();
     let ids: Vec<_> =
@@ -75,7 +77,7 @@ fn c13_committed_and_not_applied_before_the_restart() {
 /// acknowledged before the restart. The read returned old data.
 /// <https://github.com/etcd-io/raft/issues/105>
 #[test]
-fn c14_read_after_the_commit_index_was_lost() {
+fn read_is_not_stale_after_commit_index_is_lost() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -103,7 +105,7 @@ fn c14_read_after_the_commit_index_was_lost() {
 /// <https://github.com/tikv/raft-rs/issues/372>
 /// <https://github.com/tikv/tikv/issues/1610>
 #[test]
-fn c15_only_the_commit_index_need_not_be_durable() {
+fn votes_require_fsync_but_commit_index_does_not() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -129,8 +131,10 @@ fn c15_only_the_commit_index_need_not_be_durable() {
 
 /// The commit index must be durable if it commits a membership change. Otherwise, a node that is the only
 /// remaining voter could forget this in a crash, and would ask the removed nodes for their votes.
+///
+/// Covers known bug C15.
 #[test]
-fn c15_commit_of_a_change_is_durable() {
+fn commit_of_a_change_is_durable() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.change(1, [remove(2)]);
@@ -147,7 +151,7 @@ fn c15_commit_of_a_change_is_durable() {
 /// lost.
 /// <https://github.com/etcd-io/etcd/issues/14143>
 #[test]
-fn c16_all_nodes_die_at_once() {
+fn committed_entries_survive_crash_of_all_nodes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     (1..=3).for_each(|id| cluster.hold_writes(id));
@@ -177,7 +181,7 @@ fn c16_all_nodes_die_at_once() {
 /// <https://github.com/lni/dragonboat/issues/256>
 /// <https://github.com/lni/dragonboat/issues/393>
 #[test]
-fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
+fn heartbeat_with_commit_beyond_log_is_an_error() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1], &[1]]);
     let heartbeat = Message::Heartbeat {
         commit: LogIndex(9),
@@ -194,7 +198,7 @@ fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
 /// <https://github.com/databendlabs/openraft/issues/1788>
 /// <https://github.com/databendlabs/openraft/issues/1825>
 #[test]
-fn c22_read_at_a_node_that_came_back() {
+fn read_on_restarted_node_is_not_stale() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -221,7 +225,7 @@ fn c22_read_at_a_node_that_came_back() {
 /// <https://github.com/canonical/raft/issues/199>
 /// <https://github.com/sofastack/sofa-jraft/issues/806>
 #[test]
-fn c23_tail_is_replaced_while_several_writes_are_in_flight() {
+fn log_truncation_with_writes_in_flight_is_crash_safe() {
     let append = |from, term, previous, entries| {
         envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
     };

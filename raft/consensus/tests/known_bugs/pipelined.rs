@@ -1,4 +1,4 @@
-//! Slow writes and slow state machines: what a node must not do before they have finished.
+//! Safety while asynchronous writes and applies are in flight.
 
 use harness::{Cluster, envelope, kind, run_after};
 use quorate_consensus::{Bytes, Entries, EntryId, LogIndex, Message, NodeId, Proposed, RawNode, StateRole};
@@ -13,7 +13,7 @@ fn append(from: u64, term: u64, previous: EntryId, entries: Entries) -> quorate_
 /// <https://github.com/etcd-io/etcd/issues/10508>
 /// <https://github.com/etcd-io/etcd/issues/14413>
 #[test]
-fn c1_sole_voter_commits_only_durable_entries() {
+fn sole_voter_commits_only_durable_entries() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -36,7 +36,7 @@ fn c1_sole_voter_commits_only_durable_entries() {
 /// afterwards, did not notice the replacement, and reported success to the client.
 /// <https://github.com/redpanda-data/redpanda/issues/3003>
 #[test]
-fn b10_write_ends_when_its_entry_is_replaced() {
+fn completed_write_of_replaced_entry_is_not_durable() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -61,7 +61,7 @@ fn b10_write_ends_when_its_entry_is_replaced() {
 /// appended, the data changed during the write.
 /// <https://github.com/etcd-io/raft/issues/33>
 #[test]
-fn b15_entries_in_a_ready_are_immutable() {
+fn entries_in_a_ready_are_immutable() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     let mut held = Vec::new();
@@ -82,7 +82,7 @@ fn b15_entries_in_a_ready_are_immutable() {
 /// being written.
 /// <https://github.com/databendlabs/openraft/commit/a9f696a9>
 #[test]
-fn c2_leader_counts_itself_when_it_has_written() {
+fn leader_counts_itself_only_after_persisting() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -109,7 +109,7 @@ fn c2_leader_counts_itself_when_it_has_written() {
 /// <https://github.com/databendlabs/openraft/commit/ee460f37>
 /// <https://github.com/etcd-io/etcd/issues/12589>
 #[test]
-fn c3_acknowledgement_waits_for_the_write() {
+fn acknowledgement_waits_for_the_write() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     let entries = run_after(0, &[1, 1]);
@@ -126,7 +126,7 @@ fn c3_acknowledgement_waits_for_the_write() {
 /// finished too (an ABA problem).
 /// <https://github.com/etcd-io/raft/issues/8>
 #[test]
-fn c4_same_entries_come_back_while_they_are_written() {
+fn durable_index_is_safe_from_aba_overwrites() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(append(2, 1, EntryId::ZERO, run_after(0, &[1, 1, 1])));
@@ -144,8 +144,10 @@ fn c4_same_entries_come_back_while_they_are_written() {
 
 /// The first write finishes when its entries were already replaced in memory, but the new ones are not being
 /// written yet.
+///
+/// Covers known bug C4.
 #[test]
-fn c4_write_ends_when_its_entries_are_replaced_in_memory() {
+fn durable_index_excludes_entries_replaced_in_memory() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(append(2, 1, EntryId::ZERO, run_after(0, &[1, 1, 1])));
@@ -158,8 +160,10 @@ fn c4_write_ends_when_its_entries_are_replaced_in_memory() {
 }
 
 /// Durable entries that are replaced do not count as durable any more, until the new ones are.
+///
+/// Covers known bug C4.
 #[test]
-fn c4_durable_entries_are_replaced() {
+fn replacing_entries_lowers_durable_index() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[], &[]]);
     cluster.hold_writes(1);
     cluster.step(append(3, 2, EntryId::new(1, 1), run_after(1, &[2, 2])));
@@ -172,7 +176,7 @@ fn c4_durable_entries_are_replaced() {
 /// entries did not exist.
 /// <https://github.com/etcd-io/raft/commit/2e0653d>
 #[test]
-fn c6_pages_of_committed_entries_while_none_is_applied() {
+fn committed_entries_are_paged_in_order_with_applies_in_flight() {
     let mut cluster = Cluster::with_config(1, |config| config.overrides.max_committed_bytes_per_ready = 20);
     cluster.elect(1);
     let commands: Vec<_> = (0..10).map(|number| number.to_string()).collect();
@@ -193,7 +197,7 @@ fn c6_pages_of_committed_entries_while_none_is_applied() {
 /// newer one.
 /// <https://github.com/databendlabs/openraft/issues/1960>
 #[test]
-fn c7_reports_of_writes_in_the_wrong_order() {
+fn out_of_order_persist_reports_do_not_lower_durable_index() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     let mut numbers = Vec::new();
@@ -214,7 +218,7 @@ fn c7_reports_of_writes_in_the_wrong_order() {
 /// <https://github.com/tikv/raft-rs/issues/465>
 /// <https://github.com/tikv/raft-rs/issues/462>
 #[test]
-fn c9_leader_changes_between_reading_and_sending() {
+fn delayed_appends_from_deposed_leader_are_ignored() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -237,7 +241,7 @@ fn c9_leader_changes_between_reading_and_sending() {
 /// <https://github.com/tikv/raft-rs/issues/561>
 /// <https://github.com/tikv/tikv/issues/16796>
 #[test]
-fn c10_only_durable_entries_are_applied() {
+fn only_durable_entries_are_applied() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -272,7 +276,7 @@ fn c10_only_durable_entries_are_applied() {
 /// <https://github.com/canonical/raft/commit/634cb11>
 /// <https://github.com/canonical/raft/commit/4fbd3c0>
 #[test]
-fn c19_candidate_whose_entries_are_still_being_written() {
+fn candidate_with_writes_in_flight_can_win() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(2);
@@ -296,7 +300,7 @@ fn c19_candidate_whose_entries_are_still_being_written() {
 /// then sent with the new term or role, although it answered a request from the old term.
 /// <https://github.com/canonical/raft/commit/35479fc>
 #[test]
-fn c20_term_changes_while_entries_are_written() {
+fn delayed_acknowledgement_keeps_its_original_term() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(append(2, 1, EntryId::ZERO, run_after(0, &[1])));
@@ -318,8 +322,10 @@ fn c20_term_changes_while_entries_are_written() {
 
 /// In another implementation, a leader with a slow disk did not send the new commit index to its followers
 /// before its own write was finished.
+///
+/// Covers known bug C2.
 #[test]
-fn c2_slow_leader_still_serves_its_followers() {
+fn slow_leader_still_serves_its_followers() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);

@@ -18,7 +18,7 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
 /// <https://github.com/jmsadair/raft/issues/65>
 /// <https://github.com/adjoint-io/raft/issues/41>
 #[test]
-fn f1_read_before_the_first_commit_of_the_term() {
+fn read_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -45,7 +45,7 @@ fn f1_read_before_the_first_commit_of_the_term() {
 ///
 /// An earlier version of this library had this bug.
 #[test]
-fn j29_lost_appends_are_sent_again_despite_reads_in_every_tick() {
+fn lost_appends_are_retransmitted_under_read_load() {
     for heartbeat_ticks in 1..=9 {
         let mut cluster = Cluster::with_config(3, |config| config.heartbeat_ticks = heartbeat_ticks);
         cluster.elect(1);
@@ -67,7 +67,7 @@ fn j29_lost_appends_are_sent_again_despite_reads_in_every_tick() {
 /// <https://github.com/etcd-io/raft/issues/397>
 /// <https://github.com/antflydb/antfly/issues/599>
 #[test]
-fn f2_old_answers_confirm_no_new_read() {
+fn stale_heartbeat_responses_do_not_confirm_new_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.read(1);
@@ -93,8 +93,10 @@ fn f2_old_answers_confirm_no_new_read() {
 }
 
 /// A delayed response does not undo what a later one from the same follower has confirmed.
+///
+/// Covers known bug F2.
 #[test]
-fn f2_old_answer_undoes_no_confirmation() {
+fn stale_heartbeat_response_does_not_undo_confirmation() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.read(1);
@@ -112,8 +114,10 @@ fn f2_old_answer_undoes_no_confirmation() {
 
 /// A response to a round of heartbeats that the leader has not started yet confirms nothing, neither now nor
 /// later.
+///
+/// Covers known bug F2.
 #[test]
-fn f2_answer_to_a_future_round_confirms_nothing() {
+fn response_to_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let echo = 1_000_u64.to_be_bytes().to_vec().into();
@@ -126,8 +130,10 @@ fn f2_answer_to_a_future_round_confirms_nothing() {
 
 /// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so
 /// responses confirmed the wrong reads.
+///
+/// Covers known bug F2.
 #[test]
-fn f2_read_request_that_arrives_twice() {
+fn duplicate_read_request_causes_no_stale_read() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.read(3);
@@ -157,8 +163,10 @@ fn f2_read_request_that_arrives_twice() {
 
 /// A replaced leader, together with all nodes that have not heard of the new one, is less than a quorum. So
 /// they can never confirm a read, whichever of them starts it.
+///
+/// Covers known bug F2.
 #[test]
-fn f2_read_in_a_minority() {
+fn minority_cannot_confirm_read() {
     for voters in 3..=9 {
         let mut cluster = Cluster::of(voters);
         cluster.elect(1);
@@ -179,8 +187,10 @@ fn f2_read_in_a_minority() {
 }
 
 /// Reads that start together are confirmed by the same round of heartbeats, which is sent after all of them.
+///
+/// Covers known bug F2.
 #[test]
-fn f2_reads_that_share_a_round_are_all_confirmed_by_it() {
+fn concurrent_reads_share_heartbeat_round() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for _ in 0..3 {
@@ -198,7 +208,7 @@ fn f2_reads_that_share_a_round_are_all_confirmed_by_it() {
 /// <https://github.com/tikv/raft-rs/issues/169>
 /// <https://github.com/etcd-io/etcd/issues/9893>
 #[test]
-fn f6_every_read_ends() {
+fn every_read_completes_or_fails() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::NoLeader));
     cluster.elect(1);
@@ -218,7 +228,7 @@ fn f6_every_read_ends() {
 
 /// F8: Reads that a leader could not confirm stayed in memory forever.
 #[test]
-fn f8_reads_end_when_the_leader_steps_down() {
+fn reads_fail_when_leader_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -248,7 +258,7 @@ fn leader_is_verified_only_by_a_quorum() {
 /// F10: The majority required to confirm a read was computed incorrectly in clusters with one or two nodes.
 /// <https://github.com/databendlabs/openraft/commit/d60f1e85>
 #[test]
-fn f10_reads_in_clusters_of_one_two_and_four() {
+fn read_quorum_is_correct_for_one_two_and_four_voters() {
     let mut alone = Cluster::of(1);
     alone.elect(1);
     alone.read(1);
@@ -268,8 +278,10 @@ fn f10_reads_in_clusters_of_one_two_and_four() {
 
 /// An earlier version of this library had this bug: if a leader without CheckQuorum was cut off, its clients
 /// waited for their reads for ever.
+///
+/// Covers known bug F6.
 #[test]
-fn f6_reads_of_a_leader_that_nobody_answers() {
+fn reads_time_out_on_isolated_leader() {
     let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
     cluster.elect(1);
     cluster.isolate(1);
@@ -291,8 +303,10 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
 
 /// An earlier version of this library had this bug: a leader that could not commit anything accepted an
 /// unlimited number of reads.
+///
+/// Covers known bug F8.
 #[test]
-fn f8_reads_beyond_the_bound_are_rejected() {
+fn reads_beyond_the_bound_are_rejected() {
     let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
     cluster.lose("append_accepted");
     cluster.elect(1);
@@ -356,7 +370,7 @@ impl SlowNetwork {
 /// An earlier version of this library had this bug: a follower gave up a read after an election timeout,
 /// although each round trip may take almost that long.
 #[test]
-fn f11_follower_reads_succeed_on_a_slow_network() {
+fn follower_reads_succeed_on_a_slow_network() {
     for voters in [3, 5, 7] {
         for latency in 1..=4 {
             let mut network = SlowNetwork::new(voters, latency);
@@ -370,8 +384,10 @@ fn f11_follower_reads_succeed_on_a_slow_network() {
 
 /// A leader stays in office while answers keep arriving, even if round trips have become longer than an
 /// election timeout.
+///
+/// Covers known bug F11.
 #[test]
-fn f11_reads_of_a_leader_succeed_when_the_network_slows_down() {
+fn leader_reads_succeed_on_a_slow_network() {
     let mut network = SlowNetwork::new(3, 7);
     network.read_for(1, 60);
     let ended = outcomes(&mut network.cluster, 1);

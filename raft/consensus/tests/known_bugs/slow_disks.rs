@@ -1,4 +1,4 @@
-//! Elections while a disk hangs or is slow.
+//! Elections with slow or hung disks.
 
 use harness::{Cluster, kind};
 use quorate_consensus::{NodeId, RawNode, StateRole, TransferOutcome};
@@ -13,7 +13,7 @@ const ELECTION: u32 = 10;
 /// <https://github.com/hashicorp/raft/issues/666>
 /// <https://github.com/hashicorp/raft/issues/683>
 #[test]
-fn a17_leader_whose_disk_hangs_is_replaced() {
+fn leader_whose_disk_hangs_is_replaced() {
     const STALL: u32 = 30;
     let mut cluster = Cluster::with_config(3, |config| config.overrides.write_stall_ticks = Some(STALL));
     cluster.elect(1);
@@ -41,8 +41,10 @@ fn a17_leader_whose_disk_hangs_is_replaced() {
 
 /// A node whose disk hangs cannot become the leader again and again, because it never sends anything that has
 /// to be written first.
+///
+/// Covers known bug A17.
 #[test]
-fn a17_node_whose_disk_hangs_is_not_elected() {
+fn node_whose_disk_hangs_is_not_elected() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     for _ in 0..10 {
@@ -58,7 +60,7 @@ fn a17_node_whose_disk_hangs_is_not_elected() {
 /// <https://github.com/apache/ratis/issues/130>
 /// <https://github.com/redpanda-data/redpanda/issues/45>
 #[test]
-fn a20_vote_that_takes_long_to_write() {
+fn slow_vote_write_does_not_depose_new_leader() {
     for seed in 0..20 {
         let mut cluster = Cluster::with_config(3, |config| config.seed += 3 * seed);
         cluster.crash(3);
@@ -82,10 +84,12 @@ fn a20_vote_that_takes_long_to_write() {
     }
 }
 
-/// The same without pre-votes, which would also prevent n2 from starting an election. The timer starts when
-/// the vote is durable.
+/// The election timer starts once the vote is durable. Pre-vote is disabled, because it would also keep n2
+/// from starting an election.
+///
+/// Covers known bug A20.
 #[test]
-fn a20_timer_runs_from_when_the_vote_is_durable() {
+fn election_timer_starts_once_vote_is_durable() {
     for seed in 0..20 {
         let mut cluster = Cluster::with_config(3, |config| {
             config.pre_vote = false;

@@ -37,7 +37,7 @@ fn n3_needs_a_snapshot() -> Cluster {
 /// <https://github.com/dgraph-io/dgraph/issues/2707>
 /// <https://github.com/vesoft-inc/nebula/issues/1769>
 #[test]
-fn d1_receiver_dies() {
+fn snapshot_is_retried_after_receiver_crash() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.lose("snapshot_request");
     cluster.pass(5);
@@ -49,9 +49,11 @@ fn d1_receiver_dies() {
     cluster.assert_agreement();
 }
 
-/// The same, but the transport reports the failure, so the leader does not have to wait for a timeout.
+/// The transport reports a failed snapshot transfer, so the leader retries without waiting for a timeout.
+///
+/// Covers known bug D1.
 #[test]
-fn d1_transport_reports_the_failure() {
+fn snapshot_is_retried_after_reported_failure() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.lose("snapshot_request");
     cluster.pass(5);
@@ -64,7 +66,7 @@ fn d1_transport_reports_the_failure() {
 /// In an earlier version of this library, transfers could not be resumed. After each interruption, the leader
 /// sent a newer snapshot from the beginning.
 #[test]
-fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
+fn failed_snapshot_is_retried_despite_newer_one() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.lose("snapshot_request");
     cluster.pass(5);
@@ -83,7 +85,7 @@ fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
 /// was up to date, and kept probing it.
 /// <https://github.com/etcd-io/etcd/issues/10308>
 #[test]
-fn d2_snapshot_up_to_the_last_entry() {
+fn replication_resumes_after_snapshot_of_whole_log() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.pass(3);
     assert_eq!(cluster.progress(1, 3).matched, LogIndex(3));
@@ -94,7 +96,7 @@ fn d2_snapshot_up_to_the_last_entry() {
 /// not all that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
 /// <https://github.com/etcd-io/raft/issues/110>
 #[test]
-fn d3_follower_catches_up_short_of_the_snapshot() {
+fn replication_resumes_when_follower_catches_up_without_pending_snapshot() {
     let mut cluster = forgetful();
     cluster.elect(1);
     cluster.isolate(3);
@@ -121,7 +123,7 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
 /// apply first.
 /// <https://github.com/etcd-io/etcd/issues/14721>
 #[test]
-fn d4_ready_with_a_snapshot_has_no_committed_entries() {
+fn ready_with_a_snapshot_has_no_committed_entries() {
     let mut cluster = Cluster::of(3);
     let raw = cluster.node(1).raw();
     let entries =
@@ -150,7 +152,7 @@ fn d4_ready_with_a_snapshot_has_no_committed_entries() {
 /// old entries were back.
 /// <https://github.com/databendlabs/openraft/commit/674e78aa>
 #[test]
-fn d5_conflicting_entries_below_a_snapshot() {
+fn snapshot_install_discards_conflicting_entries_atomically() {
     let mut cluster = Cluster::with_logs(&[&[1, 2, 2, 2, 2, 2], &[1], &[1]]);
     // After a crash, either all of it is on disk or nothing.
     cluster.hold_writes(1);
@@ -171,7 +173,7 @@ fn d5_conflicting_entries_below_a_snapshot() {
 /// committed.
 /// <https://github.com/databendlabs/openraft/issues/1892>
 #[test]
-fn d6_snapshot_that_contradicts_the_commit() {
+fn snapshot_conflicting_with_committed_entry_is_not_installed() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -188,7 +190,7 @@ fn d6_snapshot_that_contradicts_the_commit() {
 /// <https://github.com/apache/ratis/issues/420>
 /// <https://github.com/apache/ratis/issues/137>
 #[test]
-fn d8_leader_without_entries_meets_an_unknown_follower() {
+fn fully_compacted_leader_sends_snapshot_only_when_needed() {
     let mut cluster = Cluster::with_spares_and_config(3, 1, forget);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -229,7 +231,7 @@ fn snapshots_sent(cluster: &mut Cluster, ticks: u32) -> usize {
 /// index. The client waited forever, or the node crashed.
 /// <https://github.com/databendlabs/openraft/issues/1761>
 #[test]
-fn d10_snapshot_covers_a_waiting_proposal() {
+fn forward_covered_by_snapshot_has_unknown_outcome() {
     let mut cluster = forgetful();
     cluster.elect(1);
     cluster.propose(3, "from n3");
@@ -244,9 +246,11 @@ fn d10_snapshot_covers_a_waiting_proposal() {
     assert_eq!(outcomes, [ForwardOutcome::Unknown]);
 }
 
-/// The follower has not seen its proposal before the entries of a later leader, but that proves nothing.
+/// The follower did not see its proposal before a later leader's entries, but the snapshot may contain it.
+///
+/// Covers known bug D10.
 #[test]
-fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
+fn proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
     let mut cluster = forgetful();
     cluster.elect(1);
     cluster.propose(3, "from n3");
@@ -267,7 +271,7 @@ fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
 /// new term.
 /// <https://github.com/scylladb/scylladb/issues/29092>
 #[test]
-fn d13_snapshot_from_an_earlier_term_of_the_same_leader() {
+fn stale_snapshot_from_reelected_leader_is_ignored() {
     let mut cluster = n3_needs_a_snapshot();
     let old = hold_snapshot(&mut cluster);
     cluster.isolate(3);
@@ -310,7 +314,7 @@ fn hold_snapshot(cluster: &mut Cluster) -> Envelope {
 /// until the receiver has accepted the snapshot before it sends the data. The node itself receives only
 /// complete snapshots.
 #[test]
-fn d14_rejected_snapshot_leaves_nothing_behind() {
+fn rejected_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::new(9, 5)));
     assert!(matches!(cluster.rejected[..], [StepError::MalformedSnapshot { .. }]));
@@ -326,7 +330,7 @@ fn d14_rejected_snapshot_leaves_nothing_behind() {
 /// <https://github.com/canonical/raft/commit/2a38d3d>
 /// <https://github.com/databendlabs/openraft/commit/eed681d5>
 #[test]
-fn d15_node_does_not_campaign_while_it_installs_a_snapshot() {
+fn node_does_not_campaign_while_it_installs_a_snapshot() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 5)));
@@ -350,7 +354,7 @@ fn d15_node_does_not_campaign_while_it_installs_a_snapshot() {
 /// finished, the node assumed that the second snapshot was stored.
 /// <https://github.com/tikv/raft-rs/issues/417>
 #[test]
-fn c8_second_snapshot_while_the_first_is_written() {
+fn first_snapshot_write_does_not_complete_second_install() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 10)));
@@ -364,7 +368,7 @@ fn c8_second_snapshot_while_the_first_is_written() {
 /// D17: A node was restarted while it was receiving a snapshot, and could not start again.
 /// <https://github.com/logcabin/logcabin/issues/174>
 #[test]
-fn d17_restart_while_installing() {
+fn node_recovers_from_crash_during_snapshot_install() {
     let mut cluster = n3_needs_a_snapshot();
     cluster.hold_writes(3);
     cluster.pass(3);
@@ -380,8 +384,10 @@ fn d17_restart_while_installing() {
 
 /// A follower that has not responded for an election timeout gets no snapshot, even if its link is reported
 /// as broken.
+///
+/// Covers known bug D18.
 #[test]
-fn d18_no_snapshot_over_a_broken_link() {
+fn unreachable_follower_gets_no_snapshot() {
     let mut cluster = Cluster::with_config(3, |config| config.max_log_bytes_in_memory = 0);
     cluster.elect(1);
     cluster.crash(3);
@@ -397,7 +403,7 @@ fn d18_no_snapshot_over_a_broken_link() {
 /// <https://github.com/redpanda-data/redpanda/issues/3245>
 /// <https://github.com/canonical/raft/commit/da4a4c1>
 #[test]
-fn d18_one_snapshot_at_a_time_and_none_to_a_follower_that_is_down() {
+fn snapshots_are_sent_one_at_a_time_and_only_to_live_followers() {
     let mut cluster = n3_needs_a_snapshot();
     let sent: usize = (0..15).map(|_| snapshots_lost_in_a_tick(&mut cluster)).sum();
     assert_eq!(sent, 1);
@@ -420,7 +426,7 @@ fn snapshots_lost_in_a_tick(cluster: &mut Cluster) -> usize {
 /// <https://github.com/nats-io/nats-server/issues/3844>
 /// <https://github.com/etcd-io/raft/issues/370>
 #[test]
-fn d19_empty_snapshot() {
+fn empty_snapshot_is_harmless() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::ZERO));
     assert_eq!(cluster.status(1).last_index, LogIndex::ZERO);
@@ -431,7 +437,7 @@ fn d19_empty_snapshot() {
 /// entries that the candidate needed, so it could not catch up.
 /// <https://github.com/rabbitmq/ra/issues/607>
 #[test]
-fn j5_candidate_takes_the_snapshot_of_the_winner() {
+fn candidate_installs_snapshot_from_election_winner() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.on(3, RawNode::campaign).unwrap();
     assert_eq!(cluster.role(3), StateRole::Candidate);
@@ -463,9 +469,10 @@ fn compacted_entries_that_were_not_applied_are_restored_from_storage() {
     assert_eq!(node.status().last_index, LogIndex(5), "it keeps what it has acknowledged");
 }
 
-/// The membership of that snapshot takes effect, so a leader appends an entry after it has sent its messages.
+/// Restoring a snapshot from storage activates its membership, so the leader appends an entry after sending
+/// its messages.
 #[test]
-fn a_leader_that_is_restored_from_storage_has_another_ready() {
+fn leader_has_another_ready_after_restore_from_storage() {
     let mut storage = MemStorage::with_voters((1..=3).map(NodeId));
     let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
     storage.append(&log_of(&[1, 1, 1])).unwrap();

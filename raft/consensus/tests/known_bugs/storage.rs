@@ -1,4 +1,4 @@
-//! Storages that fail, return too much, or have lost entries.
+//! Storage implementations that fail, return too many entries, or lose entries.
 
 use std::{
     collections::VecDeque,
@@ -73,7 +73,7 @@ impl Storage for Reader {
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         self.count()?;
         let (last, max_bytes) =
-            if self.is_generous { (LogIndex::LAST, usize::MAX) } else { (last, max_bytes) };
+            if self.is_generous { (LogIndex::MAX, usize::MAX) } else { (last, max_bytes) };
         self.disk.entries(first, last, max_bytes)
     }
 
@@ -177,7 +177,7 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
 /// empty result, and the append claimed that no entries come before its own.
 /// <https://github.com/databendlabs/openraft/issues/1795>
 #[test]
-fn b14_failed_read_is_not_treated_as_empty() {
+fn failed_read_is_not_treated_as_empty() {
     for reads in 0.. {
         let disk = disk(&[1; 6], 1, 3);
         let (failures, has_failed) = lead(disk.clone(), Reader::new(&disk), reads);
@@ -195,7 +195,7 @@ fn b14_failed_read_is_not_treated_as_empty() {
 /// <https://github.com/etcd-io/raft/commit/8ecce32>
 /// <https://github.com/cockroachdb/cockroach/issues/28918>
 #[test]
-fn c5_storage_gives_more_than_it_was_asked_for() {
+fn excess_entries_from_storage_are_ignored() {
     let disk = disk(&[1; 6], 1, 3);
     let generous = |disk| Reader { is_generous: true, ..Reader::new(disk) };
     let mut node = RawNode::new(config(), generous(&disk), logger()).unwrap();
@@ -223,7 +223,7 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
     lead(disk.clone(), generous(&disk), usize::MAX);
 }
 
-/// C21: A file of the storage was damaged, incomplete or missing, and the node treated it as an empty file.
+/// C21: A storage file was corrupt, incomplete or missing, and the node treated it as an empty file.
 /// It then deleted the remaining files, or voted as if it were a new node.
 /// <https://github.com/nats-io/nats-server/issues/7556>
 /// <https://github.com/nats-io/nats-server/issues/3844>
@@ -231,10 +231,10 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
 /// <https://github.com/RedisLabs/redisraft/issues/654>
 /// <https://github.com/camunda/camunda/issues/6894>
 ///
-/// A node does not start if a part of its storage is missing, damaged or unreadable. A server first repairs
-/// what it can. For a disk that has lost everything, see C17.
+/// A node does not start if part of its storage is missing, corrupt or unreadable. A server first repairs
+/// what it can. For total disk loss, see C17.
 #[test]
-fn c21_node_with_incomplete_storage_does_not_start() {
+fn node_with_incomplete_storage_does_not_start() {
     let start = |disk: &MemStorage, applied, reads| {
         let reader = Reader::new(disk);
         reader.reads_left.store(reads, Ordering::Relaxed);

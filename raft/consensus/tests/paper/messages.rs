@@ -1,4 +1,4 @@
-//! The messages that the tests use.
+//! Message constructors for the tests.
 
 use bytes::Bytes;
 use harness::{Cluster, envelope};

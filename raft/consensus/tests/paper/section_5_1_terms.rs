@@ -7,7 +7,7 @@ use crate::messages::{ELECTION, heartbeat, no_pre_vote, vote};
 
 /// Each term begins with an election, and each new election needs a new term.
 #[test]
-fn each_election_begins_a_term() {
+fn each_election_starts_a_new_term() {
     let mut cluster = Cluster::of(3);
     for term in 1..=3 {
         cluster.expire_leader_timeout(&[1, 2, 3]);
@@ -58,7 +58,7 @@ fn leader_with_an_old_term_steps_down() {
 
 /// A response from an older term is ignored.
 #[test]
-fn answer_of_an_older_term_is_ignored() {
+fn response_with_stale_term_is_ignored() {
     let mut cluster = no_pre_vote(3);
     cluster.tick(1, 2 * ELECTION - 1);
     cluster.tick(1, 2 * ELECTION - 1);

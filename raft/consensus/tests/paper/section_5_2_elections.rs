@@ -7,7 +7,7 @@ use crate::messages::{ELECTION, empty_append, no_pre_vote, vote};
 
 /// Servers remain followers as long as they hear from a leader.
 #[test]
-fn follower_that_hears_from_its_leader_stays_one() {
+fn follower_with_live_leader_does_not_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.pass(20 * ELECTION);
@@ -34,7 +34,7 @@ fn followers_elect_a_new_leader_within_two_election_timeouts() {
 
 /// Timeouts are random numbers from a fixed interval: from the configured timeout to twice its length.
 #[test]
-fn election_timeout_lies_between_once_and_twice_the_configured_one() {
+fn election_timeout_is_one_to_two_times_configured_value() {
     let mut seen = [0_u32; 20];
     for seed in 0..500 {
         let mut cluster = Cluster::with_config(3, |config| config.seed = seed);
@@ -117,7 +117,7 @@ fn candidate_recognizes_a_leader_of_its_own_term() {
 
 /// If the votes are split, nobody wins. Then the candidates time out, and start an election in a later term.
 #[test]
-fn split_vote_ends_in_a_later_term() {
+fn split_vote_is_resolved_in_later_term() {
     let mut cluster = no_pre_vote(4);
     for id in [1, 2] {
         cluster.on(id, RawNode::campaign).unwrap();

@@ -22,9 +22,9 @@ fn command_is_applied_when_a_majority_has_it() {
     cluster.assert_agreement();
 }
 
-/// The leader sends its appends again, indefinitely, until all followers have all entries.
+/// The leader retries appends indefinitely, until all followers have all entries.
 #[test]
-fn appends_are_sent_again_until_they_arrive() {
+fn appends_are_retried_until_they_arrive() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -37,8 +37,7 @@ fn appends_are_sent_again_until_they_arrive() {
     assert_eq!(cluster.applied(3), ["a", "b", "c"]);
 }
 
-/// This continues after the client has its answer: the leader also replicates the entry to the remaining
-/// followers.
+/// The leader keeps replicating an entry to the remaining followers after responding to the client.
 #[test]
 fn slow_follower_does_not_delay_commits_and_catches_up() {
     let mut cluster = Cluster::of(3);
@@ -86,7 +85,7 @@ fn followers_learn_the_commit_index_from_appends() {
     assert_eq!(cluster.applied(1), ["1@1"]);
 }
 
-/// Heartbeats contain it too, but only up to the entries that the follower is known to have.
+/// Heartbeats also carry the commit index, capped at the follower's match index.
 #[test]
 fn heartbeat_commit_index_is_limited_to_the_match_index() {
     let mut cluster = Cluster::of(3);
@@ -103,7 +102,7 @@ fn heartbeat_commit_index_is_limited_to_the_match_index() {
 
 /// If a heartbeat contains a commit index beyond the end of the log, nothing beyond the end is committed.
 #[test]
-fn nothing_is_committed_that_is_not_in_the_log() {
+fn commit_index_never_exceeds_last_index() {
     let mut cluster = Cluster::with_logs(&[&[1], &[], &[]]);
     cluster.step(envelope(2, 1, 1, heartbeat(2)));
     assert_eq!((cluster.committed(1), cluster.rejected.len()), (0, 1));

@@ -8,7 +8,7 @@ use crate::messages::{accepted, vote_request};
 
 /// §5.4.1: a voter refuses a candidate with an older log. The later last term wins, and then the longer log.
 #[test]
-fn vote_is_rejected_to_a_log_that_is_behind() {
+fn candidate_with_stale_log_is_rejected() {
     let cases: [(&[u64], EntryId, bool); 7] = [
         (&[1], EntryId::new(1, 1), true),
         (&[1], EntryId::new(1, 2), true),
@@ -56,7 +56,7 @@ fn uncommitted_entries_count_in_the_comparison() {
 
 /// §5.4.2: a leader does not commit entries of earlier terms by counting copies.
 #[test]
-fn copies_of_older_entries_are_not_counted() {
+fn replicas_of_earlier_term_entries_are_not_counted() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1, 1], &[1, 1]]);
     cluster.lose("append_request");
     cluster.elect(1);
@@ -95,7 +95,7 @@ fn voter_in_both_majorities_rejects_a_candidate_without_the_entry() {
 
 /// §5.4.3: a server does not acknowledge entries of an older term after it has voted in a newer one.
 #[test]
-fn voter_that_has_voted_in_a_newer_term_accepts_no_older_append() {
+fn stale_append_is_rejected_after_vote_in_newer_term() {
     let mut cluster =
         Cluster::with_config(3, |config| (config.pre_vote, config.check_quorum) = (false, false));
     cluster.elect(1);

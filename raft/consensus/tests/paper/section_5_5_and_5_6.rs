@@ -7,7 +7,7 @@ use crate::messages::{ELECTION, append, no_pre_vote, vote_request};
 
 /// §5.5: requests to a crashed server are repeated until it is back.
 #[test]
-fn crashed_follower_gets_its_entries_when_it_is_back() {
+fn crashed_follower_catches_up_after_restart() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.crash(3);
@@ -21,7 +21,7 @@ fn crashed_follower_gets_its_entries_when_it_is_back() {
 /// §5.5: a server that crashes after writing and before responding gets the same append again, which does no
 /// harm.
 #[test]
-fn crash_between_write_and_answer_does_no_harm() {
+fn crash_between_write_and_response_is_harmless() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -48,7 +48,7 @@ fn append_is_idempotent() {
 
 /// §5.5: a vote request that is repeated after a crash gets the same response.
 #[test]
-fn request_for_a_vote_is_idempotent_over_a_crash() {
+fn vote_request_is_idempotent_across_crash() {
     let mut cluster = Cluster::of(3);
     for _ in 0..2 {
         cluster.step(envelope(2, 1, 1, vote_request(EntryId::ZERO)));
@@ -113,13 +113,13 @@ fn election_timeout_below_the_heartbeat_is_rejected() {
     for (election_ticks, heartbeat_ticks) in [(1, 1), (3, 5)] {
         let mut config = Config::new(NodeId(1), 1);
         (config.election_ticks, config.heartbeat_ticks) = (election_ticks, heartbeat_ticks);
-        assert!(matches!(config.validate(), Err(ConfigError::ElectionNotAfterHeartbeat { .. })));
+        assert!(matches!(config.validate(), Err(ConfigError::ElectionTimeoutTooShort { .. })));
     }
 }
 
 /// §5.6: when the leader fails, there is no leader for about an election timeout.
 #[test]
-fn cluster_is_without_a_leader_for_a_few_timeouts_at_most() {
+fn failover_completes_within_a_few_election_timeouts() {
     for seed in 0..20 {
         let mut cluster = Cluster::with_config(5, |config| config.seed = seed * 100 + config.id.0);
         cluster.elect(1);

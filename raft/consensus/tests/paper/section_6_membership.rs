@@ -1,4 +1,4 @@
-//! §6, Cluster membership changes, by joint consensus: from n1, n2, n3 to n1, n4, n5.
+//! §6, Cluster membership changes. The tests use joint consensus to move from n1, n2, n3 to n1, n4, n5.
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
@@ -33,7 +33,7 @@ fn leave(cluster: &mut Cluster) {
 
 /// A change is a special entry in the log, and is replicated like any other.
 #[test]
-fn configuration_is_an_entry_of_the_log() {
+fn configuration_is_a_log_entry() {
     let cluster = &mut joint();
     for id in 1..=5 {
         let disk = cluster.node(id).disk().clone();
@@ -199,7 +199,7 @@ fn learner_gets_no_vote_requests_and_does_not_campaign() {
     assert_eq!((cluster.role(4), cluster.term(4)), (StateRole::Follower, 0));
 }
 
-/// First issue: once it has caught up, it becomes a voter.
+/// First issue: a learner becomes a voter once it has caught up.
 #[test]
 fn learner_becomes_a_voter() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -284,7 +284,7 @@ fn without_check_quorum() -> Cluster {
     cluster
 }
 
-/// The programs of n2 and n3 forget the address of n1. They must then elect one of themselves.
+/// Simulates n2 and n3 forgetting n1's address, and checks that they elect a new leader.
 fn expect_successor_although_n1_gets_no_answers(cluster: &mut Cluster) {
     for follower in [2, 3] {
         cluster.network.cut_one_way(NodeId(follower), NodeId(1));
@@ -307,7 +307,7 @@ fn commit_own_change(cluster: &mut Cluster, step: ChangeStep) {
 
 /// Second issue: a leader that is not part of the new configuration must step down in the end.
 #[test]
-fn leader_without_a_vote_steps_down_if_nobody_answers_even_without_check_quorum() {
+fn isolated_non_voting_leader_steps_down_without_check_quorum() {
     for step in [Remove(NodeId(1)), AddLearner(NodeId(1))] {
         let mut cluster = without_check_quorum();
         commit_own_change(&mut cluster, step);
@@ -318,7 +318,7 @@ fn leader_without_a_vote_steps_down_if_nobody_answers_even_without_check_quorum(
 /// A node can be elected without knowing that its removal is committed. If its followers find that out first,
 /// it never applies the removal, and so it keeps its vote.
 #[test]
-fn leader_that_has_missed_its_removal_steps_down_even_without_check_quorum() {
+fn leader_unaware_of_removal_steps_down_without_check_quorum() {
     let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
     cluster.elect(2);
     cluster.change(2, [Remove(NodeId(1))]);
@@ -339,7 +339,7 @@ fn leader_that_has_missed_its_removal_steps_down_even_without_check_quorum() {
 }
 
 #[test]
-fn leader_without_a_vote_leads_while_the_new_voters_answer() {
+fn non_voting_leader_stays_while_new_voters_respond() {
     let mut cluster = without_check_quorum();
     commit_own_change(&mut cluster, Remove(NodeId(1)));
     cluster.lose_in_flight();

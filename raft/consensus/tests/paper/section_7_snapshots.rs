@@ -26,7 +26,7 @@ fn sent_snapshots(cluster: &mut Cluster) -> Vec<quorate_consensus::Snapshot> {
 
 /// Each server compacts its own applied entries, independently of the others.
 #[test]
-fn each_server_compacts_by_itself() {
+fn servers_compact_independently() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -79,7 +79,7 @@ fn snapshot_holds_the_membership() {
 
 /// After a restart, a server restores its snapshot, and applies the entries after it.
 #[test]
-fn restart_begins_with_the_snapshot() {
+fn restart_restores_snapshot_then_replays_log() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -121,7 +121,7 @@ fn follower_that_keeps_up_gets_no_snapshot() {
     assert_eq!(cluster.applied(3), ["a", "b", "c"]);
 }
 
-/// A new server with an empty log also gets one.
+/// A new server with an empty log also receives a snapshot.
 #[test]
 fn new_member_gets_a_snapshot() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -141,7 +141,7 @@ fn new_member_gets_a_snapshot() {
 
 /// Arguments: the last applied entry with its index and term, and the state. Here, also the membership.
 #[test]
-fn snapshot_request_names_last_entry_and_membership() {
+fn snapshot_request_carries_last_entry_and_membership() {
     let mut cluster = n3_needs_a_snapshot();
     for _ in 0..5 {
         cluster.tick(1, 1);
@@ -156,7 +156,7 @@ fn snapshot_request_names_last_entry_and_membership() {
 
 /// InstallSnapshot 1: a snapshot from an older term is refused.
 #[test]
-fn snapshot_of_an_older_term_is_rejected() {
+fn snapshot_with_stale_term_is_rejected() {
     let mut cluster = Cluster::with_logs(&[&[9], &[], &[]]);
     cluster.step(snapshot(EntryId::new(3, 9)));
     assert_eq!((cluster.terms(1), cluster.term(1)), (vec![9], 9));
@@ -196,7 +196,7 @@ fn snapshot_that_matches_the_log_only_advances_the_commit_index() {
 
 /// InstallSnapshot 7 and 8: otherwise, the whole log is discarded, and the state machine is reset.
 #[test]
-fn snapshot_replaces_a_log_that_differs() {
+fn snapshot_replaces_conflicting_log() {
     for last in [EntryId::new(3, 2), EntryId::new(3, 9)] {
         let mut cluster = Cluster::with_logs(&[&[1, 2, 2], &[], &[]]);
         cluster.step(snapshot(last));

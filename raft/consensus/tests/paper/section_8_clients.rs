@@ -1,4 +1,4 @@
-//! §8, Client interaction, as far as the core is concerned. Client sessions are in the crate `quorate`.
+//! §8, Client interaction: the parts that concern the core. Client sessions are in the `quorate` crate.
 
 use harness::{Cluster, command};
 use quorate_consensus::{
@@ -9,7 +9,7 @@ use crate::messages::ELECTION;
 
 /// If forwarding is disabled, a follower refuses a client's request, and names the leader.
 #[test]
-fn follower_names_the_leader() {
+fn follower_rejects_proposal_with_leader_hint() {
     let mut cluster = Cluster::with_config(3, |config| config.forward_proposals = false);
     cluster.elect(1);
     let rejected = cluster.on(2, |raw| raw.propose(command("a")));
@@ -18,7 +18,7 @@ fn follower_names_the_leader() {
 
 /// A server that knows no leader says so, and the client tries again elsewhere or later.
 #[test]
-fn server_without_a_leader_rejects() {
+fn requests_are_rejected_without_a_leader() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.on(2, |raw| raw.propose(command("a"))), Err(ProposeError::NoLeader));
     assert_eq!(cluster.on(2, RawNode::read_index), Err(ReadError::NoLeader));
@@ -35,9 +35,9 @@ fn clients_find_the_next_leader() {
     assert!((2..=3).all(|id| cluster.status(id).leader.map(|id| id.0) == leader));
 }
 
-/// If a client repeats a command, it may be applied twice, because the core has no sessions.
+/// If a client retries a command, it may be applied twice, because the core has no sessions.
 #[test]
-fn command_that_is_tried_again_is_applied_again() {
+fn retried_command_is_applied_twice() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for _ in 0..2 {
@@ -47,7 +47,7 @@ fn command_that_is_tried_again_is_applied_again() {
     assert_eq!(cluster.applied(2), ["a", "a"]);
 }
 
-/// But a command that a follower forwards once is applied once, even if the network duplicates the message.
+/// A forwarded command is applied once, even if the network duplicates the message.
 #[test]
 fn forwarded_command_is_applied_once() {
     let mut cluster = Cluster::of(3);
@@ -65,7 +65,7 @@ fn forwarded_command_is_applied_once() {
 /// Reads: a leader commits a no-op entry at the beginning of its term, to find out which entries are
 /// committed.
 #[test]
-fn leader_opens_its_term_with_a_blank_entry() {
+fn leader_starts_term_with_noop_entry() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let disk = cluster.node(1).disk().clone();
@@ -74,7 +74,7 @@ fn leader_opens_its_term_with_a_blank_entry() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (1, 0));
 }
 
-/// Reads: until that entry is committed, no read is answered.
+/// Reads: no read is served until the leader's no-op entry is committed.
 #[test]
 fn read_waits_for_the_first_commit_of_the_term() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1, 1], &[1, 1]]);

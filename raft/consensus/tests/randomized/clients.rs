@@ -1,4 +1,4 @@
-//! The clients who propose: what they were promised, and whether it was true.
+//! Clients that propose commands and check that the reported outcomes are true.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +10,17 @@ use quorate_consensus::{
 
 use crate::{counts::Counts, world::World};
 
-/// All proposals, of all nodes' clients. Each begins with a number of its own.
+/// Tracks the proposals on all nodes. Each payload starts with a unique number.
 #[derive(Default)]
 pub(crate) struct Clients {
     next: u64,
     forwarded: BTreeMap<(NodeId, ForwardId), u64>,
-    /// Never to be seen in any log.
+    /// Proposals that must never appear in any log.
     rejected: BTreeSet<u64>,
-    /// Never to be committed. An earlier leader may have appended them.
+    /// Proposals that must never be committed, although an earlier leader may have appended them.
     superseded: BTreeSet<u64>,
     committed: BTreeSet<u64>,
-    /// These have their number as their context too.
+    /// Proposals that also carry their number as their context.
     with_context: BTreeSet<u64>,
     /// Where each proposal was seen in a log.
     seen: BTreeMap<u64, EntryId>,
@@ -33,7 +33,7 @@ fn number_of(entry: &Entry) -> Option<u64> {
 }
 
 impl Clients {
-    /// Proposes so many commands together. What became of the last.
+    /// Proposes a batch of `count` commands and returns the result for the last one.
     fn propose(&mut self, node: &mut Node, padding: usize, count: usize) -> Result<Proposed, ProposeError> {
         let numbers = self.next + 1..=self.next + count as u64;
         self.next += count as u64;
@@ -71,7 +71,7 @@ impl Clients {
         }
     }
 
-    /// A node's clients are told something.
+    /// Checks the entries and forward outcomes in a node's Ready.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
         ready.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.on_entry(entry));
         for number in ready.committed_entries.iter().flatten().filter_map(number_of) {
@@ -107,7 +107,7 @@ impl Clients {
         }
     }
 
-    /// A proposal stands in one place at most, and nowhere if it was refused.
+    /// Checks that a proposal is appended at most once, and never if it was rejected.
     fn on_entry(&mut self, entry: &Entry) {
         let Some(number) = number_of(entry) else { return };
         assert!(!self.rejected.contains(&number), "proposal {number} was refused, and is entry {}", entry.id);
@@ -118,7 +118,7 @@ impl Clients {
         assert_eq!(first_seen, entry.id, "proposal {number} was appended twice");
     }
 
-    /// A node died, and its clients with it.
+    /// Drops the pending forwards of a crashed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.forwarded.retain(|(at, _), _| *at != node);
     }
@@ -133,8 +133,8 @@ impl Clients {
 }
 
 impl World {
-    /// A client proposes something at a node, or several things together. A refusal because of a transfer is
-    /// true as long as one goes on.
+    /// Proposes a command or a batch on a node. A `TransferringLeadership` error is valid only during a
+    /// transfer.
     pub(crate) fn propose(&mut self, at: usize, padding: usize) -> Option<Proposed> {
         self.note(format_args!("{} propose", self.nodes[at].id()));
         self.drivers[at].on_input();
@@ -143,7 +143,7 @@ impl World {
         if let Err(ProposeError::TransferringLeadership { to }) = proposed {
             let id = self.nodes[at].id();
             assert!(
-                self.leader_transfers.may_be_under_way(id, to),
+                self.leader_transfers.may_be_in_progress(id, to),
                 "{id} hands over to {to} without being asked"
             );
             self.counts.count("proposals held back by a transfer");

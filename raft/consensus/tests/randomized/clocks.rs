@@ -1,11 +1,12 @@
-//! The nodes' clocks: each at a pace of its own, and where leases count on it, not faster than promised.
+//! Per-node clocks that tick at different rates. With leases enabled, their drift stays within the required
+//! bound.
 
 use std::collections::VecDeque;
 
 use rand::Rng;
 use rand_pcg::Pcg64Mcg;
 
-/// How far each clock has come.
+/// The tick counts of all nodes.
 pub(crate) struct Clocks {
     /// How often each ticks, relative to the others.
     paces: Vec<u32>,
@@ -13,13 +14,12 @@ pub(crate) struct Clocks {
     bound: Option<Bound>,
 }
 
-/// What `Config::lease_reads` asks of clocks: in the time in which a node counts three quarters of an
-/// election timeout, no other may count all of it. No more than that is kept: a clock may race until it is at
-/// the bound.
+/// The drift bound that `Config::lease_reads` requires: while one node counts three quarters of an election
+/// timeout, no other node may count a full one. A clock may drift all the way to this bound.
 struct Bound {
     election_ticks: usize,
     lease_ticks: u64,
-    /// For each clock, where all stood just before each of its latest ticks.
+    /// For each clock, the tick counts of all clocks just before each of its recent ticks.
     past: Vec<VecDeque<Vec<u64>>>,
 }
 
@@ -34,8 +34,8 @@ impl Clocks {
         Self { paces, ticks: vec![0; count], bound }
     }
 
-    /// Whose turn it is. `runs` says which clocks go; the second is whether another would have been the
-    /// first.
+    /// Ticks one of the clocks enabled in `runs`. Returns its position, and whether the drift bound forced it
+    /// to tick in place of the randomly chosen one.
     pub(crate) fn next(&mut self, random: &mut Pcg64Mcg, runs: &[bool]) -> Option<(usize, bool)> {
         let total: u32 = self.paces.iter().sum();
         let mut dice = random.random_range(0..total);
@@ -47,8 +47,8 @@ impl Clocks {
         if !runs[chosen] {
             return None;
         }
-        // Whoever is too far behind for `chosen` to go on goes on itself; there is an end to it, for the
-        // furthest behind holds nobody back.
+        // If a lagging clock blocks `chosen`, tick that clock instead. The chain ends at the clock that is
+        // furthest behind.
         let mut at = chosen;
         for _ in 0..runs.len() {
             match self.held_back_by(at, runs) {
@@ -80,7 +80,7 @@ impl Clocks {
         self.ticks[at] += 1;
     }
 
-    /// A clock stood still, and its node knows: it counts on nothing from before.
+    /// Records a pause that the node knows about. The node no longer relies on any earlier lease.
     pub(crate) fn on_standstill(&mut self, at: usize) {
         if let Some(bound) = &self.bound {
             self.ticks[at] += bound.lease_ticks;

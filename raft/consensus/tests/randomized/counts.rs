@@ -1,4 +1,4 @@
-//! What the runs have exercised: a test that exercises nothing proves nothing.
+//! Coverage counters, which verify that the runs exercise every scenario.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -9,7 +9,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// All that is counted, and must happen.
+    /// All counted events. Each must occur at least once.
     const ALL: [&str; 87] = [
         "elections",
         "leaders",
@@ -100,7 +100,7 @@ impl Counts {
         "forwards unknown",
     ];
 
-    /// It happened.
+    /// Records one occurrence of an event.
     pub(crate) fn count(&mut self, what: &'static str) {
         debug_assert!(Self::ALL.contains(&what), "{what} is not among what must happen");
         *self.counted.entry(what).or_default() += 1;
@@ -111,7 +111,7 @@ impl Counts {
         other.counted.iter().for_each(|(what, times)| *self.counted.entry(what).or_default() += times);
     }
 
-    /// What never happened.
+    /// Returns the events that never occurred.
     pub(crate) fn missing(&self) -> Vec<&'static str> {
         Self::ALL.into_iter().filter(|what| !self.counted.contains_key(what)).collect()
     }

@@ -1,4 +1,5 @@
-//! The ways to drive a node that the documents allow. Each node keeps its way in the liveness phase.
+//! The driver behaviors that the documentation allows. Each node keeps its behavior during the liveness
+//! phase.
 
 use harness::{IoMode, Machine, Node};
 use quorate_consensus::{Envelope, LogIndex};
@@ -7,7 +8,7 @@ use rand_pcg::Pcg64Mcg;
 
 use crate::{stray_messages::STRANGER, world::World};
 
-/// How the program of one node uses the core, beyond what its [`Node`] decides.
+/// How one node's application drives the core, in addition to the settings in its [`Node`].
 pub(crate) struct Driver {
     /// How often a pipelined node finishes all its work and calls `advance`, in percent.
     advances: u32,
@@ -103,7 +104,7 @@ impl World {
         }
     }
 
-    /// Does the same with the jobs of the state machine.
+    /// Runs a few state machine jobs. Their reports may be late, skipped or duplicated.
     pub(crate) fn apply_some(&mut self, at: usize) {
         for _ in 0..self.few() {
             let max_entries = if self.chance(80) { usize::MAX } else { 1 };

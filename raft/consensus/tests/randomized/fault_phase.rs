@@ -1,4 +1,4 @@
-//! One step of the fault phase: the scheduler's dice.
+//! The fault phase's random scheduler.
 
 use quorate_consensus::{NodeId, RawNode, SnapshotStatus};
 use rand::Rng;
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl World {
-    /// Something happens somewhere.
+    /// Runs one random event, then checks the invariants.
     pub(crate) fn fault_step(&mut self) {
         let at = self.any_node();
         let Profile { changes, transfers, nudges, pauses, lease_reads, .. } = self.profile;
@@ -28,18 +28,19 @@ impl World {
             993..1000 if self.fails(self.conditions.stray_messages) => self.deliver_stray_message(at),
             993..1000 => self.transport_hints(at),
             _ if dice < 1000 + changes => self.change_membership(),
-            _ if dice < 1000 + changes + transfers => self.hand_over(),
+            _ if dice < 1000 + changes + transfers => self.request_random_transfer(),
             _ if dice < 1000 + changes + transfers + nudges => self.nudge(at),
             _ if dice < 1000 + changes + transfers + nudges + pauses => self.stand_still(at),
             _ => self.leaders_read_by_lease(),
         }
         self.wake();
-        self.lull_comes_or_goes();
+        self.maybe_toggle_faults();
         self.check();
     }
 
-    /// Between gusts nothing new fails, so that there is something for the next gust to interrupt.
-    fn lull_comes_or_goes(&mut self) {
+    /// Alternates between faulty and fault-free periods, so that the cluster makes progress for later faults
+    /// to interrupt.
+    fn maybe_toggle_faults(&mut self) {
         const LENGTH: u32 = 700;
         if self.random.random_ratio(1, LENGTH) {
             self.is_lull = !self.is_lull;
@@ -52,7 +53,7 @@ impl World {
         !self.is_lull && self.chance(percent)
     }
 
-    /// Most often a node acts at once on what it was told; else more comes together in one Ready.
+    /// Usually processes a node's Readys immediately. Otherwise, several inputs accumulate in one Ready.
     pub(crate) fn perhaps_act(&mut self, at: usize) {
         if self.chance(80) {
             self.node_acts(at);
@@ -71,7 +72,7 @@ impl World {
     fn message_arrives(&mut self) {
         let count = self.network.in_flight.len();
         if count == 0 {
-            // Everybody waits for a disk or for a clock.
+            // All nodes are waiting for I/O or a tick.
             return if self.chance(50) { self.disk_writes() } else { self.state_machine_applies() };
         }
         let chosen =
@@ -126,7 +127,7 @@ impl World {
         if !self.runs(at) {
             return;
         }
-        // Chance alone would rarely end a leadership between the hand-out of a change and its application.
+        // A leader would rarely step down by chance between dispatching a membership change and applying it.
         if self.nodes[at].leads()
             && self.oracle.memberships.has_change_to_apply(&self.nodes[at])
             && self.fails(10)
@@ -138,7 +139,7 @@ impl World {
         self.perhaps_act(at);
     }
 
-    /// Where disks are quick, one that has something to do; else any.
+    /// Picks a node, preferring one with pending work if disks are fast.
     fn perhaps_busy_node(&mut self) -> usize {
         let busy: Vec<_> = (0..self.nodes.len()).filter(|at| self.nodes[*at].is_busy()).collect();
         let is_quick = self.chance(self.conditions.quick_disks) && !busy.is_empty();
@@ -158,14 +159,14 @@ impl World {
             self.restart(at);
         } else if self.fails(self.conditions.crashes) {
             self.crash(at);
-            // Often somebody sees to it that it is back at once.
+            // Simulate a supervisor that restarts the node immediately.
             if self.chance(40) {
                 self.restart(at);
             }
         }
     }
 
-    /// A process dies, and whoever waits for it is not answered.
+    /// Crashes a node. Its pending requests never complete.
     pub(crate) fn crash(&mut self, at: usize) {
         let id = self.nodes[at].id();
         self.note(format_args!("{id} crash"));
@@ -181,7 +182,7 @@ impl World {
         self.leader_transfers.forget(id);
     }
 
-    /// A process stands still for a while: that of a leader more often than others.
+    /// Pauses a node's process for a while, with a bias toward leaders.
     fn stand_still(&mut self, at: usize) {
         let at = if self.chance(50) { self.any_leader().unwrap_or(at) } else { at };
         if self.runs(at) {
@@ -191,7 +192,7 @@ impl World {
         }
     }
 
-    /// Whoever stood still goes on, and is told so before anything else.
+    /// Resumes nodes whose pause is over, and expires their leases before they do anything else.
     pub(crate) fn wake(&mut self) {
         for at in 0..self.nodes.len() {
             if self.standstill[at] == 0 {
@@ -208,7 +209,7 @@ impl World {
 
     fn link_changes(&mut self, at: usize) {
         if !self.fails(self.conditions.cuts) {
-            // Seldom, or no partition would last for an election.
+            // Heal rarely, so that partitions can outlast an election.
             if self.chance(25) {
                 self.note("heal");
                 self.network.heal();
@@ -216,7 +217,7 @@ impl World {
             return;
         }
         self.counts.count("links cut");
-        // Who leads has most to lose.
+        // Prefer leaders, where a partition has the most effect.
         let at = if self.chance(50) { self.any_leader().unwrap_or(at) } else { at };
         let (shape, boundary) = (self.random.random_range(0..5), self.any_node());
         self.note(format_args!("cut {shape} at {at} and {boundary}"));
@@ -226,13 +227,13 @@ impl World {
             match shape {
                 // Isolated.
                 0 => self.network.cut(one, *other),
-                // Mute: it hears, and is not heard.
+                // The node can receive but not send.
                 1 => self.network.cut_one_way(one, *other),
-                // Halves.
+                // Split the cluster in two.
                 2 if position >= boundary => {
                     all[..boundary].iter().for_each(|near| self.network.cut(*near, *other));
                 }
-                // One link, so that not everybody sees the same.
+                // Cut one link, creating a partial partition.
                 3 if position == boundary => self.network.cut(one, *other),
                 // All links but one: a quorum may be left on either side.
                 4 if position != boundary => self.network.cut(one, *other),
@@ -241,7 +242,7 @@ impl World {
         }
     }
 
-    /// What a transport says is a hint; it may be wrong.
+    /// Reports a random transport status. Such reports are only hints and may be wrong.
     fn transport_hints(&mut self, at: usize) {
         if !self.drivers[at].reports_transport {
             return;

@@ -1,4 +1,5 @@
-//! Transfers of leadership: each ends, and holds proposals back only until then (thesis §3.10).
+//! Checks that every leadership transfer terminates, and blocks proposals only while in progress (thesis
+//! §3.10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +8,23 @@ use quorate_consensus::{NodeId, RawNode, Ready, StateRole, TransferError, Transf
 
 use crate::{counts::Counts, world::World};
 
-/// All transfers that were begun and have not ended.
+/// The leadership transfers in progress.
 #[derive(Default)]
 pub(crate) struct LeaderTransfers {
-    /// To whom, and for how many ticks of the leader's clock.
+    /// For each leader, the transfer targets and the ticks elapsed on the leader's clock.
     begun: BTreeMap<NodeId, Vec<(NodeId, u32)>>,
-    /// Who has ever asked its leader for it. Whether such a transfer was begun, only the leader knows.
+    /// Followers that ever requested a transfer. Only the leader knows whether it started one.
     asked: BTreeSet<NodeId>,
 }
 
 impl LeaderTransfers {
-    /// Whether leadership may be on its way from `from` to `to`.
-    pub(crate) fn may_be_under_way(&self, from: NodeId, to: NodeId) -> bool {
+    /// Whether a transfer from `from` to `to` may be in progress.
+    pub(crate) fn may_be_in_progress(&self, from: NodeId, to: NodeId) -> bool {
         self.asked.contains(&to)
             || self.begun.get(&from).is_some_and(|begun| begun.iter().any(|(target, _)| *target == to))
     }
 
-    /// A node tells how transfers ended.
+    /// Checks the transfer outcomes in a node's Ready.
     pub(crate) fn on_ready(&mut self, from: NodeId, ready: &Ready, counts: &mut Counts) {
         for transfer in &ready.transfers {
             let to = transfer.to;
@@ -49,8 +50,8 @@ impl LeaderTransfers {
         self.begun.entry(node).or_default().iter_mut().for_each(|(_, ticks)| *ticks += 1);
     }
 
-    /// A node that leads has told all that it has to tell: what goes on goes to a voter, and not for too
-    /// long.
+    /// Checks a leader that has no pending Ready: any transfer in progress targets a voter and has not
+    /// exceeded its timeout.
     pub(crate) fn check_at_rest(&self, leader: &Node, election_ticks: u32) {
         let begun = self.begun.get(&leader.id()).filter(|begun| !begun.is_empty());
         for (to, ticks) in begun.into_iter().flatten() {
@@ -59,7 +60,7 @@ impl LeaderTransfers {
         }
     }
 
-    /// A node died, and whoever waited for it.
+    /// Drops the pending transfers of a crashed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.begun.remove(&node);
     }
@@ -70,9 +71,8 @@ impl LeaderTransfers {
 }
 
 impl World {
-    /// Asks a node to hand over, or one that follows to ask for it: to anybody, also to whom it makes no
-    /// sense.
-    pub(crate) fn hand_over(&mut self) {
+    /// Requests a leadership transfer on a leader or follower. The target is random and may be invalid.
+    pub(crate) fn request_random_transfer(&mut self) {
         let leader = self.any_leader().filter(|_| self.chance(80));
         let (at, to) = (leader.unwrap_or_else(|| self.any_node()), self.any_node());
         // A follower can ask only for itself.
@@ -80,7 +80,7 @@ impl World {
         self.transfer(at, self.nodes[to].id());
     }
 
-    /// Asks one node to hand over to another. It is refused only for the reason that is given.
+    /// Requests a leadership transfer to `to`. If it is rejected, checks that the stated reason is true.
     pub(crate) fn transfer(&mut self, at: usize, to: NodeId) {
         if !self.runs(at) {
             return;
@@ -109,7 +109,9 @@ impl World {
                     TransferError::NotLeader { leader } => !leads && leader == before.leader,
                     TransferError::AlreadyLeader => leads && to == before.id,
                     TransferError::NotVoter { to } => leads && !before.membership.voters.contains(to),
-                    TransferError::InProgress { to } => self.leader_transfers.may_be_under_way(before.id, to),
+                    TransferError::InProgress { to } => {
+                        self.leader_transfers.may_be_in_progress(before.id, to)
+                    }
                     _ => panic!("this test does not know the error {error:?}"),
                 };
                 assert!(is_true, "{} refuses a transfer for no reason: {error}", before.id);
@@ -119,7 +121,7 @@ impl World {
         self.perhaps_act(at);
     }
 
-    /// Calls that change who leads, at any time.
+    /// Makes a random call that can cause a leader change.
     pub(crate) fn nudge(&mut self, at: usize) {
         match self.dice(10) {
             0..5 => {

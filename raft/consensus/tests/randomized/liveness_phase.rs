@@ -1,4 +1,4 @@
-//! After the fault phase: nothing fails any more, and the cluster must come to rest.
+//! The liveness phase: faults stop, and the cluster must converge.
 
 use harness::Node;
 use quorate_consensus::{ChangeStep, ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
@@ -6,9 +6,9 @@ use quorate_consensus::{ChangeStep, ConfChange, Envelope, Membership, NodeId, Pr
 use crate::world::World;
 
 impl World {
-    /// So many ticks are many election timeouts, a few of which may end in split votes.
+    /// Allows for many election timeouts, because some elections end in split votes.
     const TICKS_MAX: u32 = 400;
-    /// Far more messages than a tick can need, beside what the fault phase has left.
+    /// Far more messages than one tick needs, not counting those left over from the fault phase.
     const MESSAGES_MAX: usize = 5_000;
 
     /// Ends all faults and waits for agreement.
@@ -25,12 +25,12 @@ impl World {
         }
         self.wake();
         self.wait_for("a leader of its own membership", |world| world.leader());
-        self.stop_who_disturbs();
+        self.stop_removed_nodes();
         self.wait_for("no joint configuration", |world| world.is_out_of_joint());
         self.remove_leader();
-        // Others have left with these changes.
-        self.stop_who_disturbs();
-        // Something new, so that all that went before must be settled too.
+        // These changes may have removed more nodes.
+        self.stop_removed_nodes();
+        // Committing a new entry forces all earlier ones to be resolved.
         let proposed = self.wait_for("a proposal to be taken", |world| {
             let at = world.leader()?;
             match world.propose(at, 1) {
@@ -48,7 +48,7 @@ impl World {
             world.members().all(agrees).then_some(())
         });
         self.expect_followers_to_keep_up();
-        // Each accepted id has ended, or ends when its time is up.
+        // Every accepted request must complete or time out.
         self.wait_for("every read, forward and transfer to end", |world| {
             let nobody_waits = world.clients.nobody_waits() && world.reads.nobody_waits();
             (nobody_waits && world.leader_transfers.all_ended()).then_some(())
@@ -102,7 +102,7 @@ impl World {
             let at = self.any_node();
             if self.is_member(self.nodes[at].id()) {
                 self.propose(at, 1);
-                self.carry_out_everything(at);
+                self.process_until_idle(at);
             }
         }
         for message in self.network.take(|_| true) {
@@ -119,8 +119,8 @@ impl World {
         assert_eq!(self.clients.unknown_outcomes(), unknown_before, "reordering dropped a proposal");
     }
 
-    /// Who leads the newest term of those that lead, if it will go on doing so: it has committed in its term,
-    /// and nobody takes its place by a change that is not applied yet.
+    /// Returns the leader with the highest term, if it is stable: it has applied its whole log and is a voter
+    /// in the latest membership.
     fn leader(&self) -> Option<usize> {
         let leaders = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads());
         let newest = leaders.max_by_key(|at| self.nodes[*at].status().hard_state.term)?;
@@ -141,9 +141,9 @@ impl World {
         self.nodes.iter().filter(|node| self.is_member(node.id()))
     }
 
-    /// Those who have left are not told that they have. Voters who hear from a leader refuse them; where some
-    /// do not listen for it (without CheckQuorum), they must be switched off before there can be rest.
-    fn stop_who_disturbs(&mut self) {
+    /// Stops removed nodes if any node runs without CheckQuorum. Removed nodes are not notified and keep
+    /// campaigning, and only CheckQuorum makes voters with a live leader ignore them.
+    fn stop_removed_nodes(&mut self) {
         if self.nodes.iter().all(|node| node.config().check_quorum) {
             return;
         }
@@ -154,7 +154,8 @@ impl World {
         }
     }
 
-    /// An explicit joint configuration is left on request, any other by itself.
+    /// Returns `Some` once the configuration is not joint. Proposes leaving an explicit joint configuration;
+    /// other kinds are left automatically.
     fn is_out_of_joint(&mut self) -> Option<()> {
         let at = self.leader()?;
         let membership = self.nodes[at].status().membership;
@@ -184,7 +185,7 @@ impl World {
     fn deliver_everything(&mut self) {
         for _ in 0..Self::MESSAGES_MAX + 5 * self.network.in_flight.len() {
             for at in 0..self.nodes.len() {
-                self.carry_out_everything(at);
+                self.process_until_idle(at);
             }
             let Some(message) = self.network.in_flight.pop_front() else {
                 self.check();
@@ -202,7 +203,7 @@ impl World {
         }
     }
 
-    fn carry_out_everything(&mut self, at: usize) {
+    fn process_until_idle(&mut self, at: usize) {
         for _ in 0..Self::MESSAGES_MAX {
             let acted = self.process(at);
             if !self.nodes[at].is_up() || (!acted && !self.nodes[at].is_busy()) {
@@ -214,13 +215,13 @@ impl World {
         panic!("{} always has something to do", self.nodes[at].id());
     }
 
-    /// A cluster at rest says nothing but heartbeats. Who does not belong to it may ask in vain.
+    /// Checks that members exchange only heartbeats once idle. Non-members may still send requests.
     fn expect_silence(&mut self) {
         for _ in 0..10 {
             self.calm_tick();
             for at in 0..self.nodes.len() {
                 self.tick(at);
-                self.carry_out_everything(at);
+                self.process_until_idle(at);
             }
             let is_among_members = |m: &&Envelope| self.is_member(m.from) && self.is_member(m.to);
             let mut said = self.network.in_flight.iter().filter(is_among_members);

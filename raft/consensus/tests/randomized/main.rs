@@ -1,20 +1,20 @@
-//! A cluster under random faults, from a seed.
+//! Runs a cluster under seeded random faults.
 //!
-//! A seed decides everything: how many nodes, how they are configured, and then, one step at a time, which
-//! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
-//! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to
-//! lead. It also decides the order of the calls that `docs/design.md` leaves to the driver: how many writes
-//! and entries are finished together, how late and how often they are reported, and in which order the parts
-//! of a `Ready` are handled. `drivers.rs` has the ways to drive a node, which stay in use after the faults
-//! have ended. `restarts.rs` has the ways in which a node takes snapshots and starts again. After each step
-//! the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes. Each call
-//! to a node is also compared with `specification/`, and checked against the limits in `limits.rs`. Then the
-//! fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say
-//! but heartbeats.
+//! The seed determines the cluster's size and configuration, and then each step: message delivery (including
+//! delay, duplication and loss), clock ticks, crashes that lose unwritten data, restarts, partitions,
+//! proposals, reads, membership changes and leadership transfers. It also makes the choices that
+//! `docs/design.md` leaves to the driver: how writes and applies are batched, how late and how often they are
+//! reported, and the order in which the parts of a `Ready` are handled. `drivers.rs` defines the driver
+//! behaviors, which remain in use after the faults stop. `restarts.rs` defines how nodes take snapshots and
+//! restart.
 //!
-//! `QUORATE_SEEDS` says how many seeds to try; `QUORATE_SEED` is the first. Alone, it replays one.
-//! `QUORATE_PROFILE` makes all of them of one kind (`profile.rs`). With `QUORATE_TRACE` set, every step is
-//! printed.
+//! After each step, the invariants in `oracle.rs`, `memberships.rs` and the clients are checked across all
+//! nodes. Each call to a node is also compared with `specification/` and checked against `limits.rs`. After
+//! the fault phase, the cluster must converge: it has a leader and identical logs, and sends only heartbeats.
+//!
+//! `QUORATE_SEEDS` sets the number of seeds, and `QUORATE_SEED` the first one. Set only `QUORATE_SEED` to
+//! replay a single seed. `QUORATE_PROFILE` forces one profile for all seeds (see `profile.rs`).
+//! `QUORATE_TRACE` prints every step.
 
 #![expect(
     clippy::panic,
@@ -49,10 +49,10 @@ use world::World;
 
 const STEPS: u32 = 12_000;
 const SEEDS: u64 = 200;
-/// Seeds that are played side by side, on as many threads as there are cores.
+/// The number of seeds per batch. A batch runs in parallel, with one thread per core.
 const BATCH: usize = 64;
 
-/// Plays one seed; the world as it is afterwards.
+/// Runs one seed and returns the final state.
 fn play(seed: u64) -> World {
     let mut world = World::from_seed(seed);
     (0..STEPS).for_each(|_| world.fault_step());
@@ -60,13 +60,13 @@ fn play(seed: u64) -> World {
     world
 }
 
-/// What plays a seed again.
+/// Returns the command that replays a seed.
 fn command(seed: u64) -> String {
     let pinned = profile::pinned().map(|name| format!("QUORATE_PROFILE={name} ")).unwrap_or_default();
     format!("QUORATE_SEED={seed} {pinned}cargo test -p quorate-consensus --test randomized random_schedules")
 }
 
-/// Plays these seeds; how often each thing happened.
+/// Runs `seeds` and returns their combined coverage counters.
 fn play_batch(seeds: &[u64]) -> Counts {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let play_part = |seeds: &[u64]| {
@@ -93,9 +93,9 @@ fn random_schedules_keep_all_invariants_and_converge() {
     let mut counts = Counts::default();
     seeds.chunks(BATCH).for_each(|batch| counts.add(&play_batch(batch)));
     println!("{counts}");
-    // A few seeds, or those of one kind, need not meet everything.
+    // A short run or a single profile need not cover every event.
     if seeds.len() as u64 >= SEEDS && profile::pinned().is_none() {
-        assert_eq!(counts.missing(), [""; 0], "this never happened: nothing is known of it");
+        assert_eq!(counts.missing(), [""; 0], "these events were never exercised");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The operator who changes the membership, at any time and in any way that is allowed.
+//! A simulated operator that proposes random membership changes.
 
 use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange, ConfChangeError, StateRole, Transition};
 use rand::Rng;
@@ -6,14 +6,14 @@ use rand::Rng;
 use crate::world::World;
 
 impl World {
-    /// Asks for a change, most often where it can be made.
+    /// Proposes a random change, usually on a leader.
     pub(crate) fn change_membership(&mut self) {
         let at = if self.chance(95) { self.any_leader() } else { Some(self.any_node()) };
         let Some(at) = at.filter(|at| self.runs(*at)) else { return };
         let is_joint = self.nodes[at].status().membership.voters.is_joint();
         let change = if is_joint && self.chance(60) { ConfChange::leave_joint() } else { self.draw_change() };
         if self.propose_change(at, &change) && self.profile.transfers > 0 && self.chance(20) {
-            // To somebody who perhaps will have no vote by the time he has the log.
+            // The target may no longer be a voter by the time it catches up.
             let to = self.any_node();
             self.transfer(at, self.nodes[to].id());
         }
@@ -39,7 +39,8 @@ impl World {
         }
     }
 
-    /// Proposes a change; whether it was taken. It is refused only for the reason that is given.
+    /// Proposes a change and returns whether it was accepted. If it is rejected, checks that the stated
+    /// reason is true.
     pub(crate) fn propose_change(&mut self, at: usize, change: &ConfChange) -> bool {
         let status = self.nodes[at].status();
         self.note(format_args!("{} change {change:?}", status.id));
@@ -58,7 +59,7 @@ impl World {
                 (status.hard_state.commit < status.last_index, "changes refused: term not committed")
             }
             ConfChangeError::TransferringLeadership { to } => {
-                (self.leader_transfers.may_be_under_way(status.id, *to), "changes refused: transferring")
+                (self.leader_transfers.may_be_in_progress(status.id, *to), "changes refused: transferring")
             }
             ConfChangeError::Change(reason) => {
                 (status.membership.after(change).as_ref() == Err(reason), "changes refused: no sense")
@@ -70,8 +71,7 @@ impl World {
         false
     }
 
-    /// A node that leads, if one does: the one in the newest term, or another that does not know it is
-    /// deposed.
+    /// Returns a random node that considers itself the leader, possibly a stale one.
     pub(crate) fn any_leader(&mut self) -> Option<usize> {
         let leaders: Vec<_> = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads()).collect();
         if leaders.is_empty() { None } else { Some(leaders[self.dice(leaders.len())]) }

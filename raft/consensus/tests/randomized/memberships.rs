@@ -1,4 +1,4 @@
-//! Who belonged to the cluster when, and what must be true of it (§6; thesis §4).
+//! The membership history and its invariants (§6; thesis §4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,23 @@ use crate::{counts::Counts, profile::Bootstrap, world::position_of};
 
 /// Every membership that was ever committed.
 pub(crate) struct Memberships {
-    /// Each with the entry that made it, the initial one first.
+    /// Each membership with the index of the entry that created it, oldest first.
     sequence: Vec<(LogIndex, Membership)>,
     /// The position in `sequence` of the latest change that a node has called settled.
     settled: usize,
-    /// They know of no membership until a change or a snapshot tells them.
+    /// Nodes that start without a membership and learn it from a change or snapshot.
     uninitialized: BTreeSet<NodeId>,
     spares: BTreeSet<NodeId>,
-    /// Who has ever been removed.
+    /// All nodes that were ever removed.
     removed: BTreeSet<NodeId>,
-    /// How far each node knew the log to be committed as of its last Ready, and the changes in its log
-    /// beyond.
+    /// Each node's commit index as of its last Ready, and the indexes of the changes after it.
     uncommitted: BTreeMap<NodeId, (LogIndex, Vec<LogIndex>)>,
-    /// Snapshots that were delivered to each node: one that it takes is in effect before it is restored.
+    /// The snapshots delivered to each node. An accepted snapshot's membership takes effect before the
+    /// snapshot is restored.
     delivered: BTreeMap<NodeId, Vec<LogIndex>>,
 }
 
-/// Whether so many of the voters are a quorum: arithmetic of its own, so that the core's is put to the test.
+/// Whether the voters that satisfy `holds` form a quorum. Implemented independently, to cross-check the core.
 pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(NodeId) -> bool) -> bool {
     let majority = |set: &[NodeId]| set.iter().filter(|node| holds(**node)).count() * 2 > set.len();
     let (incoming, outgoing) = (membership.voters.incoming.nodes(), membership.voters.outgoing.nodes());
@@ -55,19 +55,19 @@ impl Memberships {
         self.sequence.partition_point(|(made, _)| *made <= index) - 1
     }
 
-    /// The membership that the log up to `index` makes.
+    /// Returns the membership as of `index`.
     pub(crate) fn at(&self, index: LogIndex) -> &Membership {
         &self.sequence[self.position(index)].1
     }
 
-    /// That one, and the one before it. Whoever leads with the entry at `index` in its log has applied all
-    /// changes up to there but perhaps the last, so it decides by one of these.
+    /// Returns the membership as of `index` and its predecessor. A leader with that entry in its log has
+    /// applied all changes up to it except possibly the last, so it uses one of the two.
     pub(crate) fn around(&self, index: LogIndex) -> &[(LogIndex, Membership)] {
         let position = self.position(index);
         &self.sequence[position.saturating_sub(1)..=position]
     }
 
-    /// An entry is known to be committed, for the first time; `leader` has appended it.
+    /// Records a newly committed entry, which `leader` appended.
     pub(crate) fn on_committed(&mut self, entry: &Entry, leader: Option<NodeId>, counts: &mut Counts) {
         if entry.kind() != EntryKind::ConfChange {
             return;
@@ -113,9 +113,10 @@ impl Memberships {
         }
     }
 
-    /// In each log, all changes but the last are known to be committed there: a leader proposes one when it
-    /// has applied the one before, and whoever takes the new one from it learns that. So a node that has
-    /// applied what it knows to be committed stands for election by the latest membership but one at worst.
+    /// Checks that each node knows all changes in its log but the last to be committed. A leader proposes a
+    /// change only after applying the previous one, and a follower learns of that commit along with the new
+    /// change. A node that has applied its committed entries therefore campaigns with a membership that is at
+    /// most one change behind.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
         if ready.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.voters.is_joint()) {
             counts.count("snapshots in a joint configuration");
@@ -146,7 +147,7 @@ impl Memberships {
         assert!(index <= latest || knows_none, "{id} creates no snapshot at {index}");
     }
 
-    /// A node starts again: what is committed, and not known to be there, is found again.
+    /// Checks that a restarted node recovered the right membership, and resets its tracking.
     pub(crate) fn on_restart(&mut self, node: &Node, counts: &mut Counts) {
         let (id, snapshot) = (node.id(), node.snapshot_index());
         let start = node.machine.index().max(snapshot);
@@ -162,11 +163,11 @@ impl Memberships {
             }
         }
         self.delivered.remove(&node.id());
-        // The changes that its log holds are forgotten here: those that it takes from now on are looked at.
+        // Ignore the changes already in the log, and track only those appended from now on.
         self.uncommitted.insert(node.id(), (node.disk().hard_state().commit, Vec::new()));
     }
 
-    /// In force is what the entries make that were applied here, and nothing else.
+    /// Checks that a node's active membership matches the changes it applied.
     pub(crate) fn check_in_force(&self, node: &Node, status: &Status) {
         let id = node.id();
         let is_uninitialized = |membership: &Membership, index: LogIndex| {
@@ -213,9 +214,9 @@ impl Memberships {
         assert_eq!(&status.membership, expected, "{} stands with a change to apply", status.id);
     }
 
-    /// A node has just been elected: by a quorum of voters, and by a membership that is not too old. Of the
-    /// changes that earlier leaders committed, all but the last are in effect at it; by an older membership,
-    /// its voters and those of another leader might have none in common.
+    /// Checks that a new leader won a quorum of votes under a recent enough membership. It must have applied
+    /// all but the last of the changes that earlier leaders committed. Otherwise its quorum might not overlap
+    /// with another leader's.
     pub(crate) fn check_elected(
         &self,
         status: &Status,
@@ -251,7 +252,8 @@ impl Memberships {
     }
 }
 
-/// No quorum of one can do without the other: else each could elect a leader, or commit an entry, of its own.
+/// Checks that all quorums of the two memberships overlap. Otherwise each could elect a leader or commit
+/// entries independently.
 fn expect_overlap(before: &Membership, next: &Membership) {
     let mut voters: Vec<_> = before.voters.nodes().chain(next.voters.nodes()).collect();
     voters.sort_unstable();

@@ -1,4 +1,4 @@
-//! What must be true across all nodes (Figure 3), judged by one who sees them all.
+//! Checks the cluster-wide safety invariants (Figure 3) from a global view of all nodes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     memberships::{Memberships, is_quorum},
 };
 
-/// Remembers everything that was ever seen.
+/// The observed history of the whole run.
 pub(crate) struct Oracle {
     pub(crate) memberships: Memberships,
     /// Election Safety: who led each term.
@@ -26,7 +26,7 @@ pub(crate) struct Oracle {
     committed: Vec<(Entry, Term)>,
     /// How far `check_durability` has come.
     checked: usize,
-    /// Each node's log as of its last Ready, after the entry in front.
+    /// Each node's log as of its last Ready, starting with the ID that precedes its first entry.
     logs: BTreeMap<NodeId, Vec<EntryId>>,
     /// Each node's term, commit index and applied index when it was last looked at.
     progress: BTreeMap<NodeId, (Term, LogIndex, LogIndex)>,
@@ -37,7 +37,7 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    /// Before anything happens.
+    /// Creates the oracle for a new cluster.
     pub(crate) fn of(nodes: &[Node], memberships: Memberships) -> Self {
         let logs = nodes.iter().map(|node| (node.id(), vec![EntryId::ZERO])).collect();
         Self {
@@ -54,7 +54,7 @@ impl Oracle {
         }
     }
 
-    /// A node says what it wants done.
+    /// Records and checks a node's Ready.
     pub(crate) fn on_ready(&mut self, id: NodeId, ready: &Ready, counts: &mut Counts) {
         self.memberships.on_ready(id, ready, counts);
         if let Some(snapshot) = &ready.restore {
@@ -132,8 +132,8 @@ impl Oracle {
         }
     }
 
-    /// What is applied anywhere is on a quorum of disks: by the membership that the log makes up to there, or
-    /// by the one before, if the last change was not yet applied by the leader who counted.
+    /// Checks that every applied entry is durable on a quorum, under either the membership as of that entry
+    /// or the previous one. The committing leader may not have applied the last change yet.
     pub(crate) fn check_durability(&mut self, nodes: &[Node]) {
         while let Some((entry, _)) = self.committed.get(self.checked) {
             let holds = |voter: NodeId| {
@@ -162,7 +162,7 @@ impl Oracle {
         }
     }
 
-    /// A message leaves; its sender's disk must bear it out.
+    /// Checks that an outgoing message is backed by the sender's durable state.
     pub(crate) fn on_sent(&mut self, envelope: &Envelope, disk: &MemStorage, counts: &mut Counts) {
         let (from, to, term) = (envelope.from, envelope.to, envelope.term);
         if let Message::VoteRequest { .. } = &envelope.message {
@@ -181,7 +181,7 @@ impl Oracle {
         if let Message::AppendAccepted { matched } = &envelope.message {
             let (held, last) = (disk.hard_state(), disk.last_index().unwrap());
             assert!(held.term >= term, "the term is not durable: {envelope}");
-            // An acknowledgement in a term that the node has left since may name entries replaced since.
+            // An acknowledgement from an earlier term may refer to entries that were since overwritten.
             assert!(held.term > term || last >= *matched, "acknowledged, not durable: {envelope}");
         }
         if let Message::AppendRequest { entries, .. } = &envelope.message {
@@ -199,7 +199,8 @@ impl Oracle {
         assert!(is_durable, "{voter}'s vote in term {term} is not durable");
     }
 
-    /// What each node shows of itself: one leader a term, and nothing goes back.
+    /// Checks a node's status: there is one leader per term, and the term, commit index and applied index
+    /// never regress.
     pub(crate) fn check_node(&mut self, node: &Node, counts: &mut Counts) {
         if !node.is_up() {
             return;
@@ -225,8 +226,8 @@ impl Oracle {
         assert!(is_forward, "{id} went back: {before:?} -> {now:?}");
     }
 
-    /// A leader commits as soon as it knows that a quorum holds an entry of its term: also when it was a
-    /// change of membership that made a quorum of those who do.
+    /// Checks that a leader commits an entry from its term as soon as it knows that a quorum has it, even if
+    /// that quorum results from a membership change.
     fn check_counted(&self, status: &Status) {
         let (id, term, log) = (status.id, status.hard_state.term, &self.logs[&status.id]);
         let is_own = |index: &LogIndex| log.binary_search(&EntryId { term, index: *index }).is_ok();
@@ -257,7 +258,7 @@ impl Oracle {
         }
     }
 
-    /// A node leads a term in which nobody was seen to lead.
+    /// Checks the first leader observed in a term.
     fn check_elected(&mut self, node: &Node, status: &Status, counts: &mut Counts) {
         let (id, term) = (status.id, status.hard_state.term);
         let voted = |voter| voter == id || self.votes.get(&(voter, term)) == Some(&id);
@@ -274,7 +275,7 @@ impl Oracle {
         self.leaders.insert(term, id);
     }
 
-    /// A node starts again, and knows what its disk holds.
+    /// Reloads a restarted node's tracked state from its disk.
     pub(crate) fn on_restart(&mut self, node: &Node, counts: &mut Counts) {
         self.progress.remove(&node.id());
         self.memberships.on_restart(node, counts);
@@ -294,7 +295,7 @@ impl Oracle {
         self.known_committed
     }
 
-    /// At the end nothing that was ever committed is missing at any member.
+    /// Checks at the end of a run that every member applied all committed entries.
     pub(crate) fn check_end<'a>(&self, members: impl Iterator<Item = &'a Node>) {
         let last = self.committed.last().map(|(entry, _)| entry.id).unwrap_or_default();
         for node in members {

@@ -1,4 +1,4 @@
-//! The parameters that a seed chooses: the size of the cluster, its workload, and the faults.
+//! The parameters derived from a seed: cluster size, workload and faults.
 
 use quorate_consensus::{Config, Membership, NodeId};
 use rand::Rng;
@@ -8,9 +8,9 @@ use rand_pcg::Pcg64Mcg;
 #[derive(Clone, Copy)]
 pub(crate) struct Profile {
     pub(crate) name: &'static str,
-    /// Clocks keep the bound that leases ask for, and every node counts on it.
+    /// Whether all nodes use leases, with clock drift bounded accordingly.
     pub(crate) has_leases: bool,
-    /// How often each of these happens, beside a thousand ordinary steps.
+    /// This and the following fields are event frequencies per 1,000 ordinary steps.
     pub(crate) changes: u32,
     pub(crate) transfers: u32,
     pub(crate) nudges: u32,
@@ -66,7 +66,7 @@ const PROFILES: [Profile; 5] = [
     },
 ];
 
-/// How rough this seed is, in percent.
+/// A seed's fault probabilities, in percent.
 pub(crate) struct NetworkConditions {
     pub(crate) loss: u32,
     pub(crate) doubling: u32,
@@ -81,7 +81,7 @@ pub(crate) struct NetworkConditions {
 
 impl NetworkConditions {
     pub(crate) fn draw(random: &mut Pcg64Mcg) -> Self {
-        // From hardly a breeze: only where leaders stay for a while, the next thing can happen to them.
+        // Include low fault rates: some bugs need a long-lived leader.
         let force = random.random_range(1..=4);
         Self {
             loss: random.random_range(0..4) * force,
@@ -97,17 +97,17 @@ impl NetworkConditions {
     }
 }
 
-/// The nodes that there are: members first, then those that may become some.
+/// The initial members and the nodes that may join later.
 pub(crate) struct Bootstrap {
     pub(crate) membership: Membership,
-    /// These know the initial membership, and are no part of it.
+    /// Non-members that know the initial membership.
     pub(crate) spares: Vec<NodeId>,
-    /// These do not even know that.
+    /// Non-members that start with empty storage.
     pub(crate) uninitialized: Vec<NodeId>,
 }
 
 impl Profile {
-    /// The one that the seed decides on, unless `QUORATE_PROFILE` names another.
+    /// Picks a random profile, unless `QUORATE_PROFILE` names one.
     pub(crate) fn draw(random: &mut Pcg64Mcg) -> Self {
         let drawn = PROFILES[random.random_range(0..PROFILES.len())];
         let Some(name) = pinned() else { return drawn };
@@ -115,7 +115,7 @@ impl Profile {
         *known.unwrap_or_else(|| panic!("QUORATE_PROFILE={name}: there is {:?}", PROFILES.map(|p| p.name)))
     }
 
-    /// Who is there at first.
+    /// Picks the initial set of nodes.
     pub(crate) fn bootstrap(&self, random: &mut Pcg64Mcg) -> Bootstrap {
         /// Voters and learners.
         const SIZES: [(u64, u64); 10] =
@@ -134,7 +134,7 @@ impl Profile {
         }
     }
 
-    /// How every node is told to behave. Small limits, so that each of them is met.
+    /// Picks the configuration shared by all nodes. Limits are small, so that each is reached.
     pub(crate) fn configure(&self, random: &mut Pcg64Mcg) -> Config {
         let mut config = Config::new(NodeId(1), 0);
         config.election_ticks = random.random_range(5..=10);
@@ -157,7 +157,7 @@ impl Profile {
         config
     }
 
-    /// What a node may be told otherwise than its peers.
+    /// Randomizes the settings that may differ between nodes.
     pub(crate) fn differ(&self, config: &mut Config, random: &mut Pcg64Mcg) {
         config.pre_vote = random.random_bool(0.5);
         config.check_quorum = self.has_leases || random.random_bool(0.5);

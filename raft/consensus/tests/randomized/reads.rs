@@ -1,4 +1,4 @@
-//! The clients who read: none sees a state older than what was committed when it asked (§8; thesis §6.4).
+//! Checks that reads are linearizable: each sees everything committed before it started (§8; thesis §6.4).
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,18 @@ use quorate_consensus::{LogIndex, NodeId, ReadId, ReadOutcome, Ready, StateRole}
 
 use crate::{counts::Counts, world::World};
 
-/// All reads that were begun and have not ended.
+/// The reads in progress.
 #[derive(Default)]
 pub(crate) struct Reads {
     waiting: BTreeMap<(NodeId, ReadId), Waiting>,
 }
 
 struct Waiting {
-    /// What the answer must not fall short of.
+    /// The lowest acceptable read index.
     committed: LogIndex,
     kind: Kind,
-    /// No Ready was taken since: an answer now comes from a lease, for nobody was asked.
+    /// Whether no Ready was taken since the read started. If so, no heartbeat was sent and only a lease can
+    /// serve it.
     is_new: bool,
 }
 
@@ -47,7 +48,7 @@ impl Reads {
         }
     }
 
-    /// A node's clients are told something.
+    /// Checks the read outcomes in a node's Ready.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
         for read in &ready.reads {
             let Some(waiting) = self.waiting.remove(&(node, read.id)) else {
@@ -76,7 +77,7 @@ impl Reads {
         }
     }
 
-    /// A node died, and its clients with it.
+    /// Drops the pending reads of a crashed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.waiting.retain(|(at, _), _| *at != node);
     }
@@ -101,7 +102,8 @@ impl World {
         self.perhaps_act(at);
     }
 
-    /// Of several who think that they lead, each: the one who does no longer must not answer.
+    /// Starts a lease read on every node that considers itself the leader. A deposed leader must not serve
+    /// it.
     pub(crate) fn leaders_read_by_lease(&mut self) {
         for at in 0..self.nodes.len() {
             if self.nodes[at].leads() {

@@ -1,4 +1,4 @@
-//! Snapshots, and all the states with which a state machine may come back after a crash.
+//! Snapshots, and the states from which a state machine may restart after a crash.
 
 use std::cmp::Ordering;
 
@@ -54,7 +54,7 @@ impl World {
         Some(snapshot)
     }
 
-    /// A process starts again, with more or less of the state that it had.
+    /// Restarts a node with an empty, restored, complete or checkpointed state machine.
     pub(crate) fn restart(&mut self, at: usize) {
         let (way, node) = (self.dice(4), &mut self.nodes[at]);
         let snapshot = node.disk().snapshot().unwrap();

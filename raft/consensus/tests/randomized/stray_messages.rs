@@ -1,4 +1,4 @@
-//! Messages from a node that never was a member, such as a server of another cluster with a wrong address.
+//! Messages from a node that was never a member, such as a misconfigured server in another cluster.
 
 use bytes::Bytes;
 use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Message, NodeId, Term};
@@ -20,7 +20,7 @@ impl World {
         let term = Term(match self.dice(4) {
             0 | 1 => current + self.random.random_range(0..4),
             2 => current + (1 << self.dice(64)),
-            _ => [Term::LAST.0, u64::MAX, u64::MAX / 2][self.dice(3)],
+            _ => [Term::MAX.0, u64::MAX, u64::MAX / 2][self.dice(3)],
         });
         let (last, commit) = (EntryId { term, index: LogIndex(1 << 40) }, LogIndex::ZERO);
         let message = match self.dice(7) {

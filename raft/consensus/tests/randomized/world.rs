@@ -1,4 +1,4 @@
-//! The nodes, the network, and what is known of them: the state of one simulation.
+//! The state of one simulation: nodes, network and checkers.
 
 use std::fmt::Display;
 
@@ -28,13 +28,13 @@ pub(crate) struct World {
     pub(crate) profile: Profile,
     pub(crate) conditions: NetworkConditions,
     pub(crate) is_lull: bool,
-    /// Of all nodes.
+    /// The election timeout, shared by all nodes.
     election_ticks: u32,
     pub(crate) nodes: Vec<Node>,
     pub(crate) drivers: Vec<Driver>,
     /// The state that each node's state machine has last saved.
     pub(crate) checkpoints: Vec<Machine>,
-    /// How many more steps each node's process stands still.
+    /// The remaining steps of each node's pause.
     pub(crate) standstill: Vec<u32>,
     pub(crate) clocks: Clocks,
     pub(crate) network: Network,
@@ -60,7 +60,7 @@ pub(crate) fn add_tracers(node: &mut Node) {
 }
 
 impl World {
-    /// The cluster that the seed decides on.
+    /// Creates a cluster from a seed.
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut random = Pcg64Mcg::seed_from_u64(seed);
         let profile = Profile::draw(&mut random);
@@ -137,7 +137,7 @@ impl World {
         self.dice(self.nodes.len())
     }
 
-    /// Whether the node's process is there, and does not stand still.
+    /// Whether the node is up and not paused.
     pub(crate) fn runs(&self, at: usize) -> bool {
         self.nodes[at].is_up() && self.standstill[at] == 0
     }
@@ -156,7 +156,7 @@ impl World {
         let (text, from) = (message.to_string(), message.from);
         match self.nodes[at].raw().step(message) {
             Ok(()) => {}
-            Err(StepError::BeyondLastTerm { .. } | StepError::OtherCluster { .. }) if from == STRANGER => {}
+            Err(StepError::TermOverflow { .. } | StepError::OtherCluster { .. }) if from == STRANGER => {}
             Err(StepError::SecondLeader { leader, .. }) if from == STRANGER || leader == STRANGER => {
                 self.counts.count("second leaders refused");
             }
@@ -164,10 +164,10 @@ impl World {
         }
     }
 
-    /// Takes one Ready of a node and sends what leaves by it. Whether there was one.
+    /// Processes one of a node's Readys and sends its messages. Returns whether there was a Ready.
     pub(crate) fn process(&mut self, at: usize) -> bool {
         if self.nodes[at].leads() {
-            // Before it goes on: what it was elected by may soon be no longer in effect.
+            // Check first, because the Ready may replace the membership that elected this leader.
             self.oracle.check_node(&self.nodes[at], &mut self.counts);
         }
         let Some(io_mode) = self.next_io_mode(at) else { return false };
@@ -203,7 +203,7 @@ impl World {
         self.transmit(at, messages);
     }
 
-    /// What is checked after each step.
+    /// Checks the invariants. Runs after each step.
     pub(crate) fn check(&mut self) {
         for node in &self.nodes {
             self.oracle.check_node(node, &mut self.counts);

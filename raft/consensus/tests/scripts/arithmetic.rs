@@ -1,4 +1,4 @@
-//! The commands that need no nodes: they compute memberships, commit indexes and the results of elections.
+//! Commands that compute memberships, commit indexes and election results without a cluster.
 
 use std::collections::BTreeMap;
 

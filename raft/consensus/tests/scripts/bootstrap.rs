@@ -1,4 +1,4 @@
-//! The command `cluster`, which creates the nodes with their configurations and disks.
+//! The `cluster` command, which creates the nodes with their configurations and disks.
 
 use harness::{Cluster, IoMode, Node, command};
 use quorate_consensus::{Config, Entries, Entry, EntryId, HardState, LogIndex, MemStorage, NodeId, Term};

@@ -1,32 +1,32 @@
-//! The commands of the language.
+//! The script commands.
 //!
-//! Nothing happens without a command. A node executes each Ready at once, unless it is `slow`. A message
-//! stays in the network until it is delivered or dropped. Time passes only with `tick` and `run`. All orders
-//! and seeds are fixed.
+//! Nothing happens without a command. A node processes each Ready immediately, unless it is `slow`. A message
+//! stays in flight until it is delivered or dropped. Only `tick` and `run` advance time. Ordering and seeds
+//! are fixed.
 //!
-//! | command | what |
+//! | Command | Effect |
 //! |---|---|
-//! | `cluster nodes=3` | nodes 1 to 3, all voters. Also `voters="1 2" learners="3 4" outgoing="1 5"`; `spare="6"` for nodes that are no members yet, `uninitialized="6"` for those of them that do not even know the initial members |
-//! | … `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1` | the contents of a node's disk at the start. Without `.1`, they are the same for all nodes |
+//! | `cluster nodes=3` | creates voters 1 to 3. Also accepts `voters="1 2" learners="3 4" outgoing="1 5"`, `spare="6"` for nodes that are not members yet, and `uninitialized="6"` for spares that do not know the initial members |
+//! | … `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1` | sets a node's initial disk contents. Without `.1`, applies to all nodes |
 //! | … `slow.1=on` | the node writes and applies entries only on command |
 //! | … `pre-vote=off check-quorum=off lease-reads=on election=10 heartbeat=1 priority.1=5 forward=off write-stall=50 snapshot-ticks=600` | the configuration of all nodes, or of one node. The limits are `max-message max-entry max-inflight max-inflight-bytes max-uncommitted max-committed memory` |
 //! | … `trace=on` | also prints ignored messages |
-//! | `campaign 1`, `step-down 1`, `forget-leader 2`, `transfer 1 2` | elections and transfers of leadership |
-//! | `propose 1 a b`, `read 2`, `lease-read 1`, `expire-lease 1` | proposals and reads of clients |
-//! | `conf-change 1 add-voter="4 5" add-learner=6 remove=1 transition=explicit`, `conf-change 1 leave` | changes of the membership; `transition` is `auto`, `implicit` or `explicit` |
-//! | `tick 1 10`, `tick all` | lets time pass on one node, or on all. Messages are not delivered |
-//! | `run 20` | lets 20 ticks pass on all nodes, and delivers all messages in between |
-//! | `deliver`, `deliver 2 3 from=1 type=Heartbeat count=1` | delivers the messages that are in the network now, or some of them |
-//! | `stabilize`, `stabilize 1 2` | delivers, writes and applies until nothing happens any more, on all nodes or between these |
-//! | `drop …`, `duplicate …` | loses or duplicates messages; the arguments are those of `deliver` |
-//! | `partition "1 2" 3`, `heal` | cuts the network between the groups, or repairs it. All nodes that are not named form another group |
-//! | `slow 1`, `slow 1 off` | changes from now on whether the node is `slow` |
+//! | `campaign 1`, `step-down 1`, `forget-leader 2`, `transfer 1 2` | elections and leadership transfers |
+//! | `propose 1 a b`, `read 2`, `lease-read 1`, `expire-lease 1` | client proposals and reads |
+//! | `conf-change 1 add-voter="4 5" add-learner=6 remove=1 transition=explicit`, `conf-change 1 leave` | membership changes; `transition` is `auto`, `implicit` or `explicit` |
+//! | `tick 1 10`, `tick all` | ticks one node or all nodes, without delivering messages |
+//! | `run 20` | ticks all nodes 20 times, delivering all messages after each tick |
+//! | `deliver`, `deliver 2 3 from=1 type=Heartbeat count=1` | delivers all or some of the messages currently in flight |
+//! | `stabilize`, `stabilize 1 2` | delivers, writes and applies until all nodes, or the given ones, are idle |
+//! | `drop …`, `duplicate …` | drops or duplicates messages; takes the same arguments as `deliver` |
+//! | `partition "1 2" 3`, `heal` | partitions the network into groups, or heals it. Unlisted nodes form one more group |
+//! | `slow 1`, `slow 1 off` | turns a node's `slow` mode on or off |
 //! | `ready 1`, `write 1`, `apply 1` | a slow node takes a Ready and sends the messages that need not wait; completes its oldest write; applies the next entries |
-//! | `crash 1`, `restart 1`, `restart 1 applied=5`, `wipe 1` | the node crashes and keeps only its finished writes; starts again with an empty state machine, or with one that has applied 5 entries; loses its disk too |
+//! | `crash 1`, `restart 1`, `restart 1 applied=5`, `wipe 1` | crashes a node, keeping only its completed writes; restarts it with an empty state machine, or with one that has applied 5 entries; also erases its disk |
 //! | `compact 1 5 keep=2` | takes a snapshot up to entry 5, and compacts the log, except for the last two entries before it |
-//! | `report-unreachable 1 2`, `report-snapshot 1 2 arrived`, `… arriving`, `… lost` | reports of the transport |
-//! | `status 1`, `log 1`, `machine 1`, `digest 1` | prints the status of a node, the log on its disk, the commands that it has applied since it last started or restored a snapshot, or the digest of its whole state; also for `all` |
-//! | `membership nodes=3`, `change add-voter=4` | computes without nodes how a change affects a membership |
+//! | `report-unreachable 1 2`, `report-snapshot 1 2 arrived`, `… arriving`, `… lost` | transport reports |
+//! | `status 1`, `log 1`, `machine 1`, `digest 1` | prints a node's status, its on-disk log, the commands applied since its last start or snapshot restore, or its state digest; also accepts `all` |
+//! | `membership nodes=3`, `change add-voter=4` | computes the result of a membership change, without a cluster |
 //! | `committed "1 2 3" outgoing="4" idx="5 6 _ 7"`, `vote "1 2 3" votes="y n _"` | computes which index is committed, and the result of an election |
 
 use goldenscript::{Command, Runner};

@@ -1,4 +1,4 @@
-//! A logger that turns the decisions of the core into lines of output.
+//! A logger that captures the core's decisions as script output.
 
 use std::{
     fmt::{self, Write},

@@ -1,34 +1,35 @@
-//! Scripts: exchanges between nodes, which are compared word for word. [`commands`] lists the commands.
+//! Golden tests, which compare scripted exchanges between nodes with recorded output. [`commands`] lists the
+//! commands.
 //!
 //! A script is a file `<topic>/<mechanism>_<condition>.txt`, and begins with one sentence that says what it
 //! shows. `election/candidate_behind.txt` is a short example. The format is
 //! [goldenscript](https://docs.rs/goldenscript): blocks of commands, followed by `---` and their output. A
 //! command in parentheses prints nothing, and one after `!` must fail.
 //!
-//! A line of output begins with a node and its term: `n2@2`. An entry is `index@term`. `→` is a message that
-//! was sent, `↛` is one that never arrives, and `->` is followed by the reaction of a node.
+//! Each output line starts with a node and its term: `n2@2`. Entries are written `index@term`. `→` marks a
+//! sent message, `↛` a lost one, and `->` a node's reaction.
 //!
 //! ```sh
-//! cargo test -p quorate-consensus --test scripts                    # all of them
-//! cargo test -p quorate-consensus --test scripts election/forget    # those whose name contains this
-//! QUORATE_REWRITE=1 cargo test -p quorate-consensus --test scripts  # write down what happens
+//! cargo test -p quorate-consensus --test scripts                    # run all scripts
+//! cargo test -p quorate-consensus --test scripts election/forget    # filter by name
+//! QUORATE_REWRITE=1 cargo test -p quorate-consensus --test scripts  # regenerate the expected output
 //! ```
 //!
-//! Rewrite scripts only after intended changes. Then compare each changed line with what Raft demands,
-//! because a script records whatever the code does, even if it is wrong.
+//! Regenerate scripts only after intentional changes, and check each changed line against the Raft protocol.
+//! A script records whatever the code does, even if it is wrong.
 //!
-//! # Where etcd's scenarios are
+//! # Equivalents of etcd's scenarios
 //!
-//! | there | here |
+//! | etcd | Quorate |
 //! |---|---|
 //! | `async_storage_writes` | `pipelining/` |
 //! | `async_storage_writes_append_aba_race` | `pipelining/aba_of_overwritten_entries` |
-//! | `async_storage_writes_apply_nonlocally_committed` | `commit/without_leaders_disk`: applied only when it is on the own disk too |
+//! | `async_storage_writes_apply_nonlocally_committed` | `commit/without_leaders_disk`: entries are applied only once they are also durable locally |
 //! | `campaign`, `single_node`, `vote` | `election/majority_elects`, `single_voter`, `behind_candidate_never_wins` |
 //! | `campaign_learner_must_vote` | `votes/learner_votes_when_asked` |
 //! | `checkquorum`, `prevote`, `prevote_checkquorum` | `check_quorum/`, `pre_vote/` |
 //! | `forget_leader…`, `campaign_now_lease` | `election/forget_leader…` |
-//! | `commit_index_regression` | `replication/lost_disk_…`: an error, and no panic |
+//! | `commit_index_regression` | `replication/lost_disk_…`: returns an error instead of panicking |
 //! | `confchange_disable_validation` | `pending_change/rejected_…`: validation cannot be turned off |
 //! | `confchange_v1_add_single`, `confchange_v2_add_…` | `membership/add_one`, `joint_consensus/add_…` |
 //! | `confchange_v1_remove_leader…` | `removal/remove_leader`: a leader that is removed always steps down |
@@ -38,8 +39,8 @@
 //! | `probe_and_replicate` | `replication/figure_7` |
 //! | `replicate_pause` | `flow_control/pause_is_per_follower` |
 //! | `slow_follower_after_compaction`, `snapshot_succeed_via_app_resp…` | `snapshot/slow_follower_after_compaction`, `accepted_append_…` |
-//! | the families of `confchange/` | `arithmetic/change_…`; there is no step that only updates a node |
-//! | the tables of `quorum/` | `arithmetic/commit_…`, `vote_…` |
+//! | the tests in `confchange/` | `arithmetic/change_…`; there is no step that only updates a node |
+//! | the tables in `quorum/` | `arithmetic/commit_…`, `vote_…` |
 
 mod arguments;
 mod arithmetic;

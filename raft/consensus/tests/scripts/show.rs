@@ -1,4 +1,4 @@
-//! Formats entries, Readys and the state of nodes for the output of scripts.
+//! Formats entries, Readys and node state for script output.
 
 use std::{collections::BTreeMap, fmt::Debug};
 

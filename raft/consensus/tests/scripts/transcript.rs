@@ -27,7 +27,7 @@ pub(crate) struct Transcript {
 }
 
 impl Transcript {
-    /// No script needs so many steps. If a cluster is still busy after them, it never stops.
+    /// A cluster that is still busy after this many steps is assumed to be livelocked.
     const STEPS_MAX: usize = 10_000;
 
     /// Restarts all nodes, so that they log their decisions down to `level`.
@@ -74,7 +74,7 @@ impl Transcript {
         result
     }
 
-    /// Does the same, and prints the error if the node refuses the call.
+    /// Like [`call`](Self::call), but prints the error if the node rejects the call.
     pub(crate) fn try_call<T, E: Display>(
         &mut self,
         id: u64,

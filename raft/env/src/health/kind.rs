@@ -54,7 +54,7 @@ kinds! {
     DiskAlmostFull: "disk_almost_full", Warning, 0 s, "the disk has enough free space again";
     DataCorrupt: "data_corrupt", Warning, 0 s, "the corrupt data was repaired";
     DirectoryUnwritable: "directory_unwritable", Warning, 0 s, "this server can write to its directory again";
-    LogNotExtended: "log_not_extended", Warning, 0 s, "the next log segment was created";
+    SegmentAllocationFailed: "segment_allocation_failed", Warning, 0 s, "the next log segment was created";
     SnapshotFailed: "snapshot_failed", Warning, 0 s, "snapshots can be created again";
     // Replicas. The first two are logged in detail when they occur, so the registry only logs reminders.
     Stopped: "stopped", Critical, 60 s, "the replica is running again";
@@ -71,7 +71,7 @@ kinds! {
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";
     // Other members.
     RivalCluster: "rival_cluster", Critical, 0 s, "the rival cluster is no longer detected";
-    MemberSilent: "member_silent", Warning, 0 s, "{} is no longer reported as unresponsive";
+    MemberUnresponsive: "member_unresponsive", Warning, 0 s, "{} is no longer reported as unresponsive";
     FollowerBehind: "follower_behind", Warning, 0 s, "{} is no longer lagging behind this server";
     SnapshotUndelivered: "snapshot_undelivered", Warning, 0 s, "{} is no longer waiting for a snapshot from this node";
     MembershipDelayed: "membership_delayed", Warning, 10 s, "the delayed membership changes completed";

@@ -178,8 +178,10 @@ impl Replay {
                 segments.push(Arc::new(Segment::new(path, file, header)));
             } else {
                 self.has_foreign_segment = true;
-                self.gaps
-                    .insert(sequence, Corruption::new(&path, 0, "this segment belongs to another log").into());
+                self.gaps.insert(
+                    sequence,
+                    Corruption::new(&path, 0, "this segment belongs to another log").into(),
+                );
             }
         }
         Ok(segments)
@@ -310,7 +312,9 @@ pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), Open
     if !state.is_complete() {
         let expected = state.start.base;
         let found = state.base();
-        return corruption(format!("expected the log to start after entry {expected}, but it starts after {found}"));
+        return corruption(format!(
+            "expected the log to start after entry {expected}, but it starts after {found}"
+        ));
     }
     let commit = state.hard_state.commit;
     let last = state.last_id().index;

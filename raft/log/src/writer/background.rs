@@ -271,11 +271,11 @@ impl TaskRunner {
         match error.filter(|error| !error.is_exhausted() && !self.is_closing.load(Ordering::Relaxed)) {
             Some(error) => raise!(
                 self.shared.conditions,
-                Kind::LogNotExtended,
+                Kind::SegmentAllocationFailed,
                 "cannot preallocate the next log segment, so this server may stop when the current one is \
                  full: {error}"
             ),
-            None => drop(self.shared.conditions.clear(Kind::LogNotExtended)),
+            None => drop(self.shared.conditions.clear(Kind::SegmentAllocationFailed)),
         }
         prepared
     }

@@ -193,7 +193,8 @@ impl LogWriter {
                 debug!(
                     self.shared.logger,
                     "requesting a snapshot of group {}, which pins old log segments with {bytes} bytes of \
-                     entries", log.id
+                     entries",
+                    log.id
                 );
                 if let Some(ask) = &log.usage.lock().on_compaction_needed {
                     ask();

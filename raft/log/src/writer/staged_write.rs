@@ -138,10 +138,7 @@ impl StagedWrite {
         size: WriteSize,
         entries: impl Iterator<Item = &'a Entry>,
     ) {
-        debug_assert!(
-            self.has_room(size, Reserve::Nothing),
-            "a staged frame must fit in the segment"
-        );
+        debug_assert!(self.has_room(size, Reserve::Nothing), "a staged frame must fit in the segment");
         if let Some(codec) = frame.of_group().map(|frame| self.segment.codec(frame.group)) {
             self.buffer.reserve(to_usize(size.entries + PAGE));
             for entry in entries {

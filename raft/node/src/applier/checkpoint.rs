@@ -103,5 +103,5 @@ fn require_entry(log: &dyn Storage, id: EntryId) -> Result<(), StartError> {
     } else {
         log.term(id.index)? == id.term
     };
-    if is_of_log { Ok(()) } else { Err(StartError::StateOfAnotherLog { applied: id.index, log: last }) }
+    if is_of_log { Ok(()) } else { Err(StartError::StateLogMismatch { applied: id.index, log: last }) }
 }

@@ -105,7 +105,7 @@ impl Contacts {
 
     /// Returns the members that are not responding to this leader. Empty on a follower, which hears only from
     /// its leader.
-    pub(super) fn silent_members(&self, raw: &RawNode, context: &Context) -> Vec<NodeId> {
+    pub(super) fn unresponsive_members(&self, raw: &RawNode, context: &Context) -> Vec<NodeId> {
         if raw.role() != StateRole::Leader {
             return Vec::new();
         }

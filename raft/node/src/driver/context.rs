@@ -117,14 +117,14 @@ impl Context {
 
     fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
         let mut silent = Vec::new();
-        for member in contacts.silent_members(raw, self) {
+        for member in contacts.unresponsive_members(raw, self) {
             let message = format!(
                 "{member} is not responding; check that it is running and that the network works in both \
                  directions"
             );
-            silent.push((self.conditions.about(member), Kind::MemberSilent, message));
+            silent.push((self.conditions.about(member), Kind::MemberUnresponsive, message));
         }
-        self.conditions.replace(&[Kind::MemberSilent], &silent);
+        self.conditions.replace(&[Kind::MemberUnresponsive], &silent);
     }
 
     fn check_snapshots(&self, raw: &RawNode) {

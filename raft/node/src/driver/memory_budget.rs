@@ -34,7 +34,10 @@ impl MemoryBudget {
     /// Updates the size of the node's uncommitted commands.
     pub(crate) fn settle(&mut self, own: usize) {
         if own != self.taken {
-            debug_assert!(self.used.load(Ordering::Relaxed) >= self.taken, "the total usage must include every share");
+            debug_assert!(
+                self.used.load(Ordering::Relaxed) >= self.taken,
+                "the total usage must include every share"
+            );
             // If the size shrank, this adds a negative number in two's complement. The total never goes
             // negative.
             self.used.fetch_add(own.wrapping_sub(self.taken), Ordering::Relaxed);

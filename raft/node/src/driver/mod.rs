@@ -343,7 +343,12 @@ impl Driver {
         }
         if self.transfers.is_stopping() && self.raw.role() == StateRole::Leader {
             // The failed server may have been the leadership transfer's target.
-            self.transfers.transfer_to_successor(TransferReason::Stop, &mut self.raw, &self.contacts, &self.context);
+            self.transfers.transfer_to_successor(
+                TransferReason::Stop,
+                &mut self.raw,
+                &self.contacts,
+                &self.context,
+            );
         }
     }
 
@@ -406,7 +411,7 @@ impl Driver {
             counters: self.context.counters,
             is_quiesced: false,
             last_heard: self.contacts.last_heard(&self.context),
-            silent_members: self.contacts.silent_members(&self.raw, &self.context),
+            unresponsive_members: self.contacts.unresponsive_members(&self.raw, &self.context),
             guard: self.guards.guard().map(Arc::clone),
             failure: self.dispatch.failure.clone(),
             stopped: None,

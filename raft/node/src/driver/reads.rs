@@ -119,7 +119,7 @@ impl Reads {
                 continue;
             }
             let mut asked = if may_use_lease { raw.read_lease() } else { raw.read_index() };
-            if asked == Err(ReadError::LeaseReadsOff) {
+            if asked == Err(ReadError::LeaseReadsDisabled) {
                 asked = raw.read_index();
             }
             // Without a leader, the reads wait until there is one or until they time out.

@@ -55,7 +55,10 @@ impl Transfers {
         let leads = raw.role() == StateRole::Leader;
         if leader == Some(to) {
             if leads && raw.transfer_leader(to).is_ok() {
-                debug!(context.logger(), "canceling the leadership transfer because this node was asked to remain the leader");
+                debug!(
+                    context.logger(),
+                    "canceling the leadership transfer because this node was asked to remain the leader"
+                );
             }
             return match raw.read_index() {
                 Ok(read) => self.verifying.push((read, completion, context.now() + context.election_ticks)),

@@ -78,7 +78,7 @@ pub(crate) enum Control {
     Synced,
     /// Only this node prevents the shared log from deleting old segments.
     CompactionNeeded,
-    /// See [`Handle::discard_log`](crate::Handle::discard_log).
+    /// See `HandleExt::discard_log`.
     DiscardLog(LogIndex, Completion<LogIndex>),
     /// A signal from the server's failure detector.
     Quiesce(QuiesceSignal),

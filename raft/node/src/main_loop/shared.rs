@@ -218,7 +218,7 @@ impl Shared {
         self.status.lock().guard.clone()
     }
 
-    /// See [`Handle::is_idle`](crate::Handle::is_idle).
+    /// See `HandleExt::is_idle`.
     pub(crate) fn is_idle(&self) -> bool {
         let status = self.status.lock();
         status.is_quiesced && status.failure.is_none() && self.stopped.get().is_none()

@@ -78,7 +78,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Adds a gauge whose values have several labels.
-    pub fn labelled_gauges(
+    pub fn labeled_gauges(
         &mut self,
         name: &str,
         help: &str,
@@ -101,7 +101,7 @@ impl<'a> Encoder<'a> {
                 count,
             )
         };
-        self.labelled_gauges("quorate_conditions", help, conditions.counts().map(labelled));
+        self.labeled_gauges("quorate_conditions", help, conditions.counts().map(labelled));
         let help = "Number of occurrences of each `event`, including those that were not logged";
         self.counters("quorate_events", help, "event", conditions.event_counts());
     }

@@ -80,8 +80,7 @@ impl NodeMetrics {
     pub(crate) fn collect(&self, out: &mut Encoder<'_>) {
         let help = "Command latency, from the client's request to the response";
         out.histogram("quorate_command_seconds", help, &self.commands.applied);
-        let help =
-            "Commands by outcome: rejected ones had no effect, unknown ones may or may not have been \
+        let help = "Commands by outcome: rejected ones had no effect, unknown ones may or may not have been \
              applied";
         out.counters("quorate_commands", help, "outcome", self.commands.outcomes("applied"));
         let help = "Query latency, from the client's request to the answer";
@@ -90,15 +89,13 @@ impl NodeMetrics {
         out.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
         let help = "Log lines that this process dropped because they could not be written";
         out.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
-        let help =
-            "Duration of one main loop iteration, during which peers and clients may have to wait";
+        let help = "Duration of one main loop iteration, during which peers and clients may have to wait";
         out.histogram("quorate_loop_iteration_seconds", help, &self.iterations);
         let help = "Time to write and fsync a batch of log entries";
         out.histogram("quorate_write_seconds", help, &self.writes.durations);
         let help = "Number of log entries per fsynced batch";
         out.histogram("quorate_write_entries", help, &self.writes.entries);
-        let help =
-            "Time for the state machine to apply a batch, including client callbacks";
+        let help = "Time for the state machine to apply a batch, including client callbacks";
         out.histogram("quorate_apply_seconds", help, &self.applies.durations);
         let help = "Number of log entries per applied batch";
         out.histogram("quorate_apply_entries", help, &self.applies.entries);

@@ -61,7 +61,7 @@ impl Quiescence {
 
     /// Records a message that will be processed next.
     pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode) {
-        if envelope.message.shows_leader() {
+        if envelope.message.is_from_leader() {
             // The leader's lease may now rely on this node's response, so earlier missed ticks must not be
             // replayed.
             self.quiesced_since = None;
@@ -142,7 +142,11 @@ impl Quiescence {
 
     fn quiesce(&mut self, driver: &mut Driver, now: Duration) {
         let hard_state = driver.raw.hard_state();
-        debug_assert_eq!(hard_state.commit, driver.raw.status().last_index, "the whole log must be committed");
+        debug_assert_eq!(
+            hard_state.commit,
+            driver.raw.status().last_index,
+            "the whole log must be committed"
+        );
         self.quiesced_at = Some((hard_state.term, hard_state.commit));
         if driver.raw.role() == StateRole::Leader {
             // Give up the lease, because a quiesced node gets no ticks to count it down.

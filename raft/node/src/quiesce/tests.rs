@@ -22,7 +22,8 @@ struct Servers {
 
 impl Servers {
     fn new() -> Self {
-        let detectors = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
+        let detectors =
+            (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
         let mut servers = Self { detectors, now: Duration::ZERO, signals: Vec::new(), cuts: Vec::new() };
         assert!((1..=3).all(|server| !servers.leader_quiesces(server)), "the peers' liveness is unknown");
         servers.turns(3);

@@ -74,7 +74,9 @@ pub enum RejectionReason {
     /// This version of the state machine does not recognize the command
     /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its timeout,
     /// because the servers may be upgraded in the meantime.
-    #[error("the server does not recognize this command or query; upgrade all servers to the client's version")]
+    #[error(
+        "the server does not recognize this command or query; upgrade all servers to the client's version"
+    )]
     UnknownCommand,
     /// Too many requests are pending. Reduce the request rate.
     #[error("too many pending requests; reduce the request rate")]
@@ -98,9 +100,7 @@ pub enum RejectionReason {
     RejectedByLeader,
     /// No leader confirmed the read in time ([`Options::request_timeout`](crate::Options::request_timeout)).
     /// Only queries are rejected for this reason.
-    #[error(
-        "no leader confirmed the read in time; check for a lost majority or a stuck state machine"
-    )]
+    #[error("no leader confirmed the read in time; check for a lost majority or a stuck state machine")]
     ReadTimeout,
     /// The node has stopped. [`Handle::stop_reason`](crate::Handle::stop_reason) returns the reason.
     #[error("this node has stopped; retry on another node")]
@@ -121,7 +121,9 @@ pub enum RejectionReason {
     // The remaining variants are never sent from servers to clients.
     /// This node is not the leader in the term passed to
     /// [`Handle::propose_in_term`](crate::Handle::propose_in_term).
-    #[error("this node is not the leader in term {term}; read the state again before proposing a new command")]
+    #[error(
+        "this node is not the leader in term {term}; read the state again before proposing a new command"
+    )]
     #[serde(skip)]
     NotLeaderInTerm {
         /// The requested term.
@@ -144,8 +146,10 @@ pub enum RejectionReason {
     #[serde(skip)]
     NotTransferred(TransferOutcome),
     /// The requested [snapshot](crate::Handle::snapshot) could not be created.
-    #[error("cannot create a snapshot; unless the node has only just joined, check its status and logs for the \
-         cause")]
+    #[error(
+        "cannot create a snapshot; unless the node has only just joined, check its status and logs for the \
+         cause"
+    )]
     #[serde(skip)]
     SnapshotFailed,
 }
@@ -165,8 +169,10 @@ pub enum UnknownReason {
     /// This node lost leadership before the membership operation completed. The new leader does not resume
     /// the operation, but a change that is already in the log may still be committed. Check the membership
     /// and retry if necessary.
-    #[error("this node lost leadership during the membership change; retry on the new leader if the change did \
-         not take effect")]
+    #[error(
+        "this node lost leadership during the membership change; retry on the new leader if the change did \
+         not take effect"
+    )]
     LeadershipLost,
     /// Only a prefix of the commands that were [proposed together](crate::Handle::propose_all) was applied.
     /// The rest never will be.

@@ -64,7 +64,7 @@ impl NodeStatus {
                 .iter()
                 .find(|(node, _)| *node == id)
                 .map(|(_, time)| millis(*time)),
-            is_silent: self.silent_members.contains(&id),
+            is_silent: self.unresponsive_members.contains(&id),
         }
     }
 

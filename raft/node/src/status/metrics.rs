@@ -40,11 +40,7 @@ impl NodeStatus {
         out.gauge("quorate_queued_messages", help, self.queued_messages as u64);
         let help = "Commands awaiting an outcome";
         out.gauge("quorate_waiting_commands", help, self.waiting_proposals as u64);
-        out.gauge(
-            "quorate_waiting_queries",
-            "Queries awaiting an answer",
-            self.waiting_queries as u64,
-        );
+        out.gauge("quorate_waiting_queries", "Queries awaiting an answer", self.waiting_queries as u64);
         let help = "Ready batches being written to storage";
         out.gauge("quorate_writing_readys", help, self.readys_being_written as u64);
         let help = "Log entries dispatched to the state machine but not yet applied";
@@ -76,7 +72,11 @@ fn collect_role(core: &Status, out: &mut Encoder<'_>) {
 
 fn collect_log(core: &Status, out: &mut Encoder<'_>) {
     out.gauge("quorate_log_last_index", "Index of the last entry in the log", core.last_index.0);
-    out.gauge("quorate_log_durable_index", "Index of the last entry that is durable on this node", core.durable.0);
+    out.gauge(
+        "quorate_log_durable_index",
+        "Index of the last entry that is durable on this node",
+        core.durable.0,
+    );
     out.gauge(
         "quorate_commit_index",
         "Index of the last entry known to be committed",
@@ -93,19 +93,10 @@ fn collect_log(core: &Status, out: &mut Encoder<'_>) {
 
 fn collect_counters(counters: &Counters, core: &Status, out: &mut Encoder<'_>) {
     out.counter("quorate_ticks", "Logical clock ticks processed", counters.ticks);
-    out.counter(
-        "quorate_readys",
-        "Ready batches produced by the consensus core",
-        counters.readys,
-    );
-    out.counter(
-        "quorate_leader_changes",
-        "Leader changes seen by the node",
-        counters.leader_changes,
-    );
+    out.counter("quorate_readys", "Ready batches produced by the consensus core", counters.readys);
+    out.counter("quorate_leader_changes", "Leader changes seen by the node", counters.leader_changes);
     out.counter("quorate_messages_received", "Peer messages processed", counters.messages);
-    let help =
-        "Peer messages dropped, by reason: full queue, invalid or stale";
+    let help = "Peer messages dropped, by reason: full queue, invalid or stale";
     let dropped = [
         ("queue_full", counters.messages_dropped),
         ("rejected", counters.messages_rejected),

@@ -61,7 +61,7 @@ pub struct NodeStatus {
     pub last_heard: Vec<(NodeId, Duration)>,
     /// The members from which this leader has received nothing for two election timeouts. Empty if the node
     /// is not the leader.
-    pub silent_members: Vec<NodeId>,
+    pub unresponsive_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
     /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts skipped
@@ -145,7 +145,7 @@ pub struct MemberStatus {
     /// Milliseconds since the node last received a message from this member. `None` for the node itself, or
     /// if no message was ever received.
     pub last_heard_ms: Option<u64>,
-    /// Whether the member is [unresponsive](NodeStatus::silent_members).
+    /// Whether the member is [unresponsive](NodeStatus::unresponsive_members).
     pub is_silent: bool,
 }
 
@@ -176,7 +176,7 @@ impl NodeStatus {
         let watched = |it: &Self| (it.core.leader, it.core.role, it.is_storage_full, it.stopped.is_some());
         watched(self) != watched(before)
             || self.core.membership != before.core.membership
-            || self.silent_members != before.silent_members
+            || self.unresponsive_members != before.unresponsive_members
             || self.failure != before.failure
     }
 

@@ -57,8 +57,8 @@ const PROBED_BYTES_MAX: usize = 64 << 20;
 /// times the state's size.
 const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 
-/// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
-const OTHER_VALUE: &str = "it is decoded as another value";
+/// The reason for [`EncodingError::RoundTripMismatch`] if decoding succeeds.
+const OTHER_VALUE: &str = "it decodes to a different value";
 
 /// Encodes a value and verifies that it round-trips. Applications need this only to propose commands as
 /// bytes, for example through a [`Handle`](crate::Handle), or to store values in a database.
@@ -91,7 +91,7 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
     drop(value);
     let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
     if fingerprint(&decoded)? != original {
-        return Err(EncodingError::NotPreserved(OTHER_VALUE.into()));
+        return Err(EncodingError::RoundTripMismatch(OTHER_VALUE.into()));
     }
     Ok(bytes)
 }
@@ -147,7 +147,7 @@ pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
         |source| fingerprint(&read::<T>(source)?).map_err(EncodingError::from);
     let decoded = write_and_verify(output, |output| write(value, output), decode)?;
     if decoded.map_err(|error| io::Error::other(not_preserved(error)))? != fingerprint(value)? {
-        return Err(io::Error::other(EncodingError::NotPreserved(OTHER_VALUE.into())));
+        return Err(io::Error::other(EncodingError::RoundTripMismatch(OTHER_VALUE.into())));
     }
     Ok(())
 }
@@ -194,8 +194,10 @@ pub fn read_state<T: Serialize + DeserializeOwned>(
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other error messages apply unchanged")]
 fn not_preserved(error: EncodingError) -> EncodingError {
     match error {
-        EncodingError::OtherType(reason) => EncodingError::NotPreserved(reason),
-        EncodingError::TrailingBytes => EncodingError::NotPreserved(reason("only a part of it is decoded")),
+        EncodingError::TypeMismatch(reason) => EncodingError::RoundTripMismatch(reason),
+        EncodingError::TrailingBytes => {
+            EncodingError::RoundTripMismatch(reason("it is only partially decoded"))
+        }
         error => error,
     }
 }

@@ -73,9 +73,10 @@ impl ReplicaStatus {
             Some(None) => Err(("computing its digest timed out", COMPUTE_TIMEOUT)),
             None if self.failure.is_some() => Err(("its state machine has failed", Duration::ZERO)),
             None if self.applied.0 < index => Err(("it did not apply the log in time", BEGIN_TIMEOUT)),
-            None => {
-                Err(("it computed no digest at that index, or newer digests have replaced it", Duration::ZERO))
-            }
+            None => Err((
+                "it computed no digest at that index, or newer digests have replaced it",
+                Duration::ZERO,
+            )),
         }
     }
 }

@@ -115,7 +115,7 @@ fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String
         // Omit secondary symptoms. For an unresponsive server, it is enough to report that the leader cannot
         // reach it either. For a follower whose log has diverged, advice about its disk would be misleading.
         let is_consequence = |it: &Condition| match it.server.map(|other| status.servers.get(&other)) {
-            Some(None) => it.kind != Kind::MemberSilent,
+            Some(None) => it.kind != Kind::MemberUnresponsive,
             Some(Some(other)) => {
                 it.kind == Kind::FollowerBehind
                     && other.conditions.iter().any(|own| own.kind == Kind::LogDiverged)

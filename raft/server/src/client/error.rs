@@ -46,9 +46,7 @@ pub enum CallError {
     TimedOut,
     /// A read timed out for a reason other than servers being down. The string describes what the client
     /// observed for each server.
-    #[error(
-        "read timed out ({0}); run `quorate status` to find the cause"
-    )]
+    #[error("read timed out ({0}); run `quorate status` to find the cause")]
     ReadTimedOut(Arc<str>),
     /// None of the responding servers knows a [group](crate::Client::group) with this name. The request was
     /// not executed.
@@ -101,9 +99,7 @@ pub enum CallError {
     ReadFailed(Arc<str>),
     /// The state machine failed on the command, and an operator [skipped](crate::admin::GroupAdmin::skip) it.
     /// The command did not take effect and never will.
-    #[error(
-        "an operator skipped this command because the state machine failed on it; do not retry it"
-    )]
+    #[error("an operator skipped this command because the state machine failed on it; do not retry it")]
     Skipped,
     /// The servers do not recognize the command, or their reply is not of the type that the client expects.
     /// The command may have taken effect.
@@ -112,9 +108,7 @@ pub enum CallError {
     )]
     TypeMismatch,
     /// The awaited state change did not happen before the timeout. Retry, or increase the timeout.
-    #[error(
-        "timed out waiting for the state to change; retry to keep waiting"
-    )]
+    #[error("timed out waiting for the state to change; retry to keep waiting")]
     WaitTimedOut,
     /// The call would block the only thread that can complete it: either the group's state machine thread,
     /// for example in a read closure, or a main loop in a callback.

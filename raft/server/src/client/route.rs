@@ -170,8 +170,7 @@ impl GroupRoute {
                 // The batch exceeds the cluster's message size limit, so retry each read individually.
                 return Vec::new();
             }
-            let reason =
-                format!("read request of {size} bytes exceeds `tcp.max_message_bytes` ({max})");
+            let reason = format!("read request of {size} bytes exceeds `tcp.max_message_bytes` ({max})");
             return vec![ReadOutcome::Failed(CallError::ReadFailed(reason.into()))];
         }
         (0..count).map(|_| self.failed_read(error.clone(), preference)).collect()

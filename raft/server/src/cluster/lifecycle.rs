@@ -67,11 +67,8 @@ impl Lifecycle {
         let error = (self.directory.identity().stage != stage)
             .then(|| self.directory.set_stage(stage).err())
             .flatten();
-        let message = |error| {
-            format!(
-                "cannot persist a cluster change in the data directory (will retry): {error}"
-            )
-        };
+        let message =
+            |error| format!("cannot persist a cluster change in the data directory (will retry): {error}");
         self.conditions.set(Kind::DirectoryUnwritable, error.map(message));
     }
 }

@@ -172,7 +172,9 @@ impl Skipper {
             };
         };
         match failure.index.0.cmp(&index) {
-            Ordering::Greater => has_applied(&format!("its replica failed later, at index {}", failure.index)),
+            Ordering::Greater => {
+                has_applied(&format!("its replica failed later, at index {}", failure.index))
+            }
             Ordering::Less => waits(&format!("failed earlier, at index {}", failure.index)),
             Ordering::Equal if failure.cause == FailureCause::Promise => {
                 waits("is waiting for an earlier skip attempt to finish")

@@ -208,7 +208,8 @@ impl Verifier {
         out.counters("quorate_comparisons", help, "outcome", outcomes);
         let help = "Groups hosted on this server whose replicas have diverged";
         out.gauge("quorate_groups_diverged", help, differing as u64);
-        let help = "Replicas on this server that are never compared because their state machine supplies no digest";
+        let help =
+            "Replicas on this server that are never compared because their state machine supplies no digest";
         out.gauge("quorate_replicas_without_digest", help, self.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
@@ -216,7 +217,7 @@ impl Verifier {
         let help = "1 for each `group` whose replicas have diverged, labeled with the `servers` grouped by state \
              and the suspect `entries`";
         let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
-        out.labelled_gauges("quorate_replicas_diverged", help, differences);
+        out.labeled_gauges("quorate_replicas_diverged", help, differences);
     }
 }
 

@@ -80,7 +80,9 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<Request>, Response> {
     let (Some(host), None) = (hosts.next(), hosts.next()) else {
         return Err(bad("it must have exactly one `Host` header"));
     };
-    let Ok(host) = str::from_utf8(host.value) else { return Err(bad("its `Host` header is not valid UTF-8")) };
+    let Ok(host) = str::from_utf8(host.value) else {
+        return Err(bad("its `Host` header is not valid UTF-8"));
+    };
     let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
     Ok(Some(Request { path: path.to_owned(), host: host.trim().to_owned(), is_head }))
 }

@@ -57,7 +57,7 @@ function showPlot(plot, { history, events }) {
 
   const position = selected === null ? history.length - 1 : Math.max(history.length - 1 - selected, 0);
   const [time, values] = history[position];
-  const parts = [...grid(plot, scale, start, end, x, y, width), ...marks(events, start, end, x, height)];
+  const parts = [...grid(plot, scale, start, end, x, y, width), ...marks(events.map(([event]) => event), start, end, x, height)];
   plot.lines.forEach(([, index], order) =>
     parts.push(svgElement("path", { class: order ? "second" : "first", d: path(history, index, x, y), "stroke-dasharray": order ? "5 3" : "none" })));
   if (selected !== null) parts.push(svgElement("line", { class: "cursor", x1: x(time), x2: x(time), y1: MARGIN.top, y2: height - MARGIN.bottom }));

@@ -360,7 +360,10 @@ impl PlacementTable {
         self.groups.remove_mut(&group);
         self.names.remove_mut(&placement.name);
         let was_converging = self.converging.remove_mut(&group);
-        debug_assert_ne!(was_converging, placement.is_converged, "the set of converging groups is inconsistent");
+        debug_assert_ne!(
+            was_converging, placement.is_converged,
+            "the set of converging groups is inconsistent"
+        );
         for node in placement.replicas() {
             let server = ServerId::of(node);
             let load = self.loads.remove(&server).unwrap_or_default();
@@ -380,7 +383,10 @@ impl PlacementTable {
         for node in placement.replicas() {
             *self.loads.entry(ServerId::of(node)).or_default() += 1;
         }
-        debug_assert!(!self.groups.contains_key(&group), "a placement must be taken out before it is changed");
+        debug_assert!(
+            !self.groups.contains_key(&group),
+            "a placement must be taken out before it is changed"
+        );
         self.groups.insert_mut(group, placement);
     }
 }

@@ -181,8 +181,7 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
             return Err(RecoveryError::OtherCluster(known.directory.clone(), report.directory.clone()));
         }
     }
-    let nothing =
-        || RecoveryError::MetadataLost("no directory has a readable `identity` file".to_owned());
+    let nothing = || RecoveryError::MetadataLost("no directory has a readable `identity` file".to_owned());
     first.map(|(_, server)| server).ok_or_else(nothing)
 }
 

@@ -184,10 +184,7 @@ impl Repairer {
                 }
                 Step::Compact(last) => {
                     log.compact_entries(&reader, LogIndex(last))?;
-                    self.record(
-                        group,
-                        "the affected entries were removed because the snapshot covers them",
-                    );
+                    self.record(group, "the affected entries were removed because the snapshot covers them");
                     continue;
                 }
                 // The first round of responses only proves that no leader can still commit the entry. The
@@ -248,7 +245,8 @@ impl Repairer {
             entry.id.index.0 == *index && own.contains(*index, entry.id.term.0)
         };
         entries.truncate((first..).zip(&entries).take_while(is_own).count());
-        let last = entries.last().ok_or_else(|| io::Error::other("the peer now has a different entry"))?.id.index;
+        let last =
+            entries.last().ok_or_else(|| io::Error::other("the peer now has a different entry"))?.id.index;
         log.replace_entries(reader, &entries).map_err(io::Error::other)?;
         self.metrics.entries_repaired.inc_by(entries.len() as u64);
         Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
@@ -346,7 +344,9 @@ impl Repairer {
 
     fn record_discard(&self, group: GroupId, first: u64, last: u64, reason: DiscardReason) {
         let reason = match reason {
-            DiscardReason::Replaced(server) => format!("the log of {server} shows that it was never committed"),
+            DiscardReason::Replaced(server) => {
+                format!("the log of {server} shows that it was never committed")
+            }
             DiscardReason::Minority => "a majority does not have it, so it was never committed".to_owned(),
             DiscardReason::Unconfirmed => {
                 "no voter has an intact copy, and on every server that has it, it was part of the last \

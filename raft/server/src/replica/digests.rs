@@ -191,8 +191,8 @@ impl Digests {
         drop(state);
 
         let begin = Instant::now();
-        let view =
-            catch_unwind(AssertUnwindSafe(|| user.view())).unwrap_or_else(|_| Err("the state machine panicked".into()));
+        let view = catch_unwind(AssertUnwindSafe(|| user.view()))
+            .unwrap_or_else(|_| Err("the state machine panicked".into()));
         let viewing = begin.elapsed();
         let digests = Arc::clone(self);
         let compute = move || {

@@ -315,8 +315,9 @@ impl ReplicaMachine {
             for (index, head, reply) in commands {
                 let (command, timestamp) = SessionCommand::decode_with_timestamp(&head)?;
                 self.sessions.advance_time(timestamp);
-                let _response =
-                    self.sessions.apply(index, &command, |_| reply.ok_or("a commit record is missing a reply"))?;
+                let _response = self
+                    .sessions
+                    .apply(index, &command, |_| reply.ok_or("a commit record is missing a reply"))?;
             }
         }
         // The previous process may have exited between a commit and its fsync.

@@ -210,7 +210,11 @@ impl MetricSource for AdmissionControl {
     fn collect(&self, out: &mut Encoder<'_>) {
         let help = "Memory held by client connections, beyond the first 16 KiB of each";
         out.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
-        out.gauge("quorate_client_budget_bytes", "Limit on the memory held by client connections", self.max_bytes as u64);
+        out.gauge(
+            "quorate_client_budget_bytes",
+            "Limit on the memory held by client connections",
+            self.max_bytes as u64,
+        );
         let help = "Throttling actions taken against clients that exceeded their limits";
         let names = ["rejected", "reply_dropped", "disconnected"].into_iter();
         let counts = names.zip(self.throttles.iter().map(|count| count.load(Ordering::Relaxed)));

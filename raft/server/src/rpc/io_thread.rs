@@ -253,10 +253,7 @@ impl IoThread {
             && let Some(((bytes, is_moving), number)) = slow.pop()
             && !(is_moving && slow.is_empty())
         {
-            debug!(
-                self.shared.conditions.logger(),
-                "closing slow client connection to free memory"
-            );
+            debug!(self.shared.conditions.logger(), "closing slow client connection to free memory");
             self.connections.remove(&number);
             self.shared.control.count(Throttle::Disconnected);
             shortage = shortage.saturating_sub(bytes);

@@ -205,9 +205,7 @@ fn check_name(name: &str) -> Result<(), ServerError> {
             )
         }
         length if length > NAME_MAX => {
-            format!(
-                "group name is {length} bytes long, but the limit is {NAME_MAX}"
-            )
+            format!("group name is {length} bytes long, but the limit is {NAME_MAX}")
         }
         _ => return Ok(()),
     };

@@ -30,8 +30,7 @@ use crate::{
 /// The maximum number of connections to a server that has no cluster yet.
 const CONNECTIONS_MAX: usize = 64;
 
-const NO_ADDRESS: &str =
-    "the server has no address for its peers to connect to; set one with `listen`";
+const NO_ADDRESS: &str = "the server has no address for its peers to connect to; set one with `listen`";
 
 impl Settings {
     /// Runs startup up to the point where the server belongs to a cluster.
@@ -264,10 +263,7 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
     let mut initial = BTreeSet::new();
     for address in addresses {
         if !initial.insert(address.clone()) {
-            return wrong(
-                "cluster",
-                format!("the `cluster` list contains {address} twice"),
-            );
+            return wrong("cluster", format!("the `cluster` list contains {address} twice"));
         }
     }
     if !initial.contains(own) {

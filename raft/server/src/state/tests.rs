@@ -120,7 +120,7 @@ fn truncated_overlong_or_unknown_format_bytes_are_an_error() {
     let (command, state) = (encode(&put(300, "ab")).unwrap(), snapshot(&Typed::new(names())));
     let restore = |bytes: &[u8]| Typed::<Names>::default().restore(EntryId::ZERO, &mut &*bytes);
     for length in 0..command.len() {
-        let cut_short = EncodingError::OtherType("they end too early".into());
+        let cut_short = EncodingError::TypeMismatch("unexpected end of input".into());
         assert_eq!(decode::<Command>(&command[..length]), Err(cut_short), "{length} bytes");
     }
     for length in 0..state.len() {

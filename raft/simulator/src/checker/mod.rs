@@ -1,8 +1,8 @@
-//! Checks the invariants of Raft (§5, Figure 3) after every call to the core of every node.
+//! Checks Raft's invariants (§5, Figure 3) after every call into each node's core.
 //!
-//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::consensus::RawNode), so it does not
-//! depend on how the node is driven. It keeps no copy of any log. Each term continues the log after one entry
-//! of an earlier term, so all logs are paths in one tree, and the last entry of a log identifies the others.
+//! The checker sees a [`RawNode`](quorate::consensus::RawNode) only through an [`observer`], so it is
+//! independent of the driver. It does not copy logs. Each term branches off at one entry of an earlier term,
+//! so all logs are paths in a single tree, and a log's last entry identifies all earlier ones.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most messages promise nothing")]
 
@@ -59,12 +59,13 @@ struct Disk {
     pending: VecDeque<(u64, View)>,
 }
 
-/// What has happened in one group.
+/// The observed history of one group.
 #[derive(Default)]
 struct Group {
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(Term, NodeId), NodeId>,
-    /// The entry after which the leader of each term has continued. Terms from before a restore are missing.
+    /// The last entry in each term's leader's log when it was elected. Terms from before a restore are
+    /// missing.
     parents: BTreeMap<Term, EntryId>,
     checksums: BTreeMap<EntryId, u32>,
     /// The last entry of each term that each node has had on its disk.
@@ -73,7 +74,7 @@ struct Group {
     commits: BTreeMap<Term, EntryId>,
     commit: LogIndex,
     memberships: BTreeMap<EntryId, Membership>,
-    /// By machine and node.
+    /// Disk state, keyed by machine and node.
     disks: BTreeMap<(usize, NodeId), Disk>,
 }
 
@@ -114,12 +115,12 @@ impl Group {
             || (now.term == before.term && before.vote.is_none_or(|vote| now.vote == Some(vote)));
         // A write that was in progress may have replaced entries.
         let mut ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
-        // The repair of a torn write may have stored a committed snapshot of a later term, which replaces
-        // entries as one from the leader does.
+        // Repairing a torn write may have stored a committed snapshot from a later term, which replaces
+        // entries just like a snapshot from the leader.
         let is_replaced =
             node.last.term > durable.last.term && node.last.index <= now.commit.min(self.commit);
         ensure(has_vote && (is_replaced || ends.any(|last| self.may_hold(node.last, last))), RECOVERY, || {
-            format!("it starts with {node:?}, but {durable:?} was durable")
+            format!("node started with {node:?}, but {durable:?} was durable")
         })
     }
 
@@ -152,7 +153,7 @@ impl Group {
         ensure(
             is.term >= was.term && is.commit >= was.commit && (has_appended || !goes_on_leading),
             MONOTONIC,
-            || format!("{before:?} has become {node:?}"),
+            || format!("node regressed from {before:?} to {node:?}"),
         )?;
         if node.is_leader && !goes_on_leading {
             self.on_elected(before.last, node, members)?;
@@ -168,18 +169,18 @@ impl Group {
         let (id, term) = (node.id, node.hard_state.term);
         let earlier = self.leaders.insert(term, id);
         ensure(earlier.is_none(), ELECTION_SAFETY, || {
-            format!("{earlier:?} was elected in term {term} before")
+            format!("{earlier:?} was already elected in term {term}")
         })?;
         self.parents.insert(term, parent);
         self.on_vote(id, term, id)?;
         let has_voted = |voter| self.votes.get(&(term, voter)) == Some(&id);
         ensure(members.voters.is_quorum(has_voted), ELECTION_SAFETY, || {
-            format!("it leads term {term} without the votes of a quorum of {members}")
+            format!("node became leader in term {term} without votes from a quorum of {members}")
         })?;
         let committed = self.commits.range(..term).next_back().map_or(EntryId::ZERO, |(_, id)| *id);
         ensure(self.may_hold(parent, committed), LEADER_COMPLETENESS, || {
             format!(
-                "it leads term {term}, but its log ends with {parent} and lacks the committed {committed}"
+                "the leader of term {term} is missing committed entry {committed}; its log ends at {parent}"
             )
         })
     }
@@ -187,7 +188,7 @@ impl Group {
     fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Checked {
         let first = *self.votes.entry((term, voter)).or_insert(candidate);
         ensure(first == candidate, ONE_VOTE, || {
-            format!("it votes for {first} and {candidate} in term {term}")
+            format!("node voted for both {first} and {candidate} in term {term}")
         })
     }
 
@@ -195,15 +196,15 @@ impl Group {
     fn on_commit(&mut self, leads: bool, node: View, members: &Membership) -> Checked {
         let id = EntryId { term: node.hard_state.term, index: node.hard_state.commit };
         ensure(leads && self.id_at(node.last, id.index) == Some(id), COMMITMENT, || {
-            format!("{node:?} commits an entry that it has not created as the leader")
+            format!("{node:?} committed an entry that it did not append as leader")
         })?;
         let has_stored = |voter| self.stored.get(&(voter, id.term)).is_some_and(|last| *last >= id.index);
         ensure(members.voters.is_quorum(has_stored), COMMITMENT, || {
-            format!("it commits {id}, which is not durable on a quorum of {members}")
+            format!("node committed {id}, which is not durable on a quorum of {members}")
         })?;
         let latest = self.commits.values().next_back().copied().unwrap_or(EntryId::ZERO);
         ensure(self.may_hold(id, latest), STATE_MACHINE_SAFETY, || {
-            format!("{id} does not follow the committed {latest}")
+            format!("the log ending at {id} does not contain committed entry {latest}")
         })?;
         self.commits.insert(id.term, id);
         self.commit = id.index;
@@ -214,39 +215,39 @@ impl Group {
     fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
         let checksum = crc32fast::hash(entry.data());
         let is_equal = *self.checksums.entry(entry.id).or_insert(checksum) == checksum;
-        ensure(is_equal, LOG_MATCHING, || format!("{} has other contents than in another log", entry.id))?;
+        ensure(is_equal, LOG_MATCHING, || format!("entry {} has different contents in two logs", entry.id))?;
         ensure(self.may_hold(last, entry.id), LOG_MATCHING, || {
-            format!("no leader has {} before {last}", entry.id)
+            format!("no leader's log contains {} before {last}", entry.id)
         })
     }
 
-    /// Checks that a log which ended with `before`, and was written from `first` to `last`, has kept only
-    /// what the leader of `last` has too.
+    /// After entries `first` to `last` are written to a log that ended at `before`, checks that the retained
+    /// prefix matches the log of the leader that created `last`.
     fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
         let kept = self.id_at(before, LogIndex(first.0 - 1));
         ensure(kept.is_none_or(|kept| self.may_hold(last, kept)), LOG_MATCHING, || {
-            format!("it keeps {kept:?}, which no leader has before {last}")
+            format!("node kept {kept:?}, which no leader's log contains before {last}")
         })
     }
 
     fn on_membership(&mut self, id: EntryId, members: &Membership) -> Checked {
         let first = self.memberships.entry(id).or_insert_with(|| members.clone());
         ensure(first == members, CONFIGURATIONS, || {
-            format!("after {id}, it has {members}, and another {first}")
+            format!("membership after {id} is {members} on this node, but {first} on another")
         })
     }
 
-    /// Checks that what a message promises is true.
+    /// Checks that an outgoing message is backed by the sender's role and durable state.
     fn on_sent(&mut self, host: usize, envelope: &Envelope) -> Checked {
         let &Envelope { from, to, term, ref message } = envelope;
         let vote = match message {
             Message::VoteRequest { .. } => Some(from),
             Message::VoteResponse { granted: true, .. } => Some(to),
             Message::AppendAccepted { .. } => None,
-            _ if message.shows_leader() => {
+            _ if message.is_from_leader() => {
                 let leads = self.leaders.get(&term) == Some(&from);
                 return ensure(leads, ELECTION_SAFETY, || {
-                    format!("it was not elected, but sends {envelope}")
+                    format!("node sent {envelope} without being elected")
                 });
             }
             _ => return Ok(()),
@@ -259,7 +260,7 @@ impl Group {
         };
         let stored = durable.hard_state.term;
         ensure(stored > term || (stored == term && has_promise), DURABLE_BEFORE_SENT, || {
-            format!("it sends {envelope}, but only {durable:?} is durable")
+            format!("node sent {envelope}, but only {durable:?} is durable")
         })
     }
 }

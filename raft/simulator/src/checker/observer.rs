@@ -1,4 +1,4 @@
-//! Shows the checker every call to the core of a node, and records the calls in the trace.
+//! Passes every call into a node's core to the checker and records it in the trace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,17 @@ use crate::{
         names,
         shared::{Context, Shared},
     },
-    trace::What,
+    trace::RecordKind,
     violation::ensure,
 };
 
-/// What the observers of a cluster have seen.
+/// State shared by all observers in a cluster.
 #[derive(Default)]
 pub(crate) struct Checker {
     groups: BTreeMap<GroupId, Group>,
     /// The running nodes, by machine and group.
     nodes: BTreeMap<(usize, GroupId), View>,
-    /// The most that a node on each machine has applied with the present disk.
+    /// The highest applied index per machine and group since the disk was last replaced.
     applied: BTreeMap<(usize, GroupId), LogIndex>,
     corrupt: BTreeSet<usize>,
     /// The machines that have an old copy of their directory.
@@ -36,7 +36,7 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    /// Records that a machine has got another disk, about which nothing is known.
+    /// Records that a machine's disk was replaced by one with unknown contents.
     pub(crate) fn on_disk_replaced(&mut self, host: usize, is_old_copy: bool) {
         self.applied.retain(|(at, _), _| *at != host);
         self.corrupt.remove(&host);
@@ -45,7 +45,7 @@ impl Checker {
         self.groups.values_mut().for_each(|group| group.disks.retain(|(at, _), _| *at != host));
     }
 
-    /// Records that a disk was damaged. Its nodes may then start without their last writes.
+    /// Records that a disk was corrupted. Its nodes may then start without their last writes.
     pub(crate) fn on_disk_corrupt(&mut self, host: usize) {
         self.corrupt.insert(host);
     }
@@ -107,9 +107,9 @@ pub(crate) struct Observer {
     process: Process,
     host: usize,
     group: GroupId,
-    /// The leader that it knows, its role, and its term.
+    /// The node's known leader, role and term.
     leadership: Option<(Option<NodeId>, StateRole, Term)>,
-    /// The last entry of its log at the last `Ready`, and the last one that it has handed out to be applied.
+    /// The last log entry as of the latest `Ready`. `applied` is the last index passed to the state machine.
     written: EntryId,
     applied: LogIndex,
     /// For each follower, the term and the last index that the node has sent to it.
@@ -137,7 +137,7 @@ impl Observer {
         });
     }
 
-    fn record(&self, shared: &mut Shared, node: NodeId, what: What) {
+    fn record(&self, shared: &mut Shared, node: NodeId, what: RecordKind) {
         shared.trace.record_in(self.context.now(), self.group, Some(node), what);
     }
 
@@ -147,8 +147,8 @@ impl Observer {
         let group = checker.groups.entry(self.group).or_default();
         let Some(before) = before else {
             if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
-                // An old copy of a directory cannot know of later votes, and may stand for election before
-                // anybody tells it.
+                // A node restored from a stale directory has forgotten later votes, and may campaign before
+                // it learns that.
                 group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
             }
             if checker.corrupt.contains(&host) {
@@ -157,7 +157,7 @@ impl Observer {
             self.written = node.last;
             names::set_server(host, Some(self.group.server_of(node.id)));
             let started = group.on_start(host, node);
-            self.record(shared, node.id, What::Started);
+            self.record(shared, node.id, RecordKind::Started);
             return started;
         };
         if let Call::Written(number) = call {
@@ -205,16 +205,16 @@ impl Observer {
         for entry in ready.committed_entries.iter().flatten() {
             let before = std::mem::replace(&mut self.applied, entry.id.index);
             ensure(entry.id.index.0 == before.0 + 1, STATE_MACHINE_SAFETY, || {
-                format!("it applies {} after the index {before}", entry.id)
+                format!("node applied {} directly after index {before}", entry.id)
             })?;
             group.check_committed(entry.id).and_then(|()| group.on_entry(node.last, entry))?;
         }
         if let Some(snapshot) = &ready.snapshot {
             shared.counts.count(Count::SnapshotsInstalled);
-            self.record(shared, node.id, What::Snapshot(snapshot.last.index));
+            self.record(shared, node.id, RecordKind::Snapshot(snapshot.last.index));
         }
         if ready.hard_state.is_some() {
-            self.record(shared, node.id, What::Committed(node.hard_state.commit));
+            self.record(shared, node.id, RecordKind::Committed(node.hard_state.commit));
         }
         ready.messages.iter().try_for_each(|envelope| self.on_sent(shared, envelope))
     }
@@ -263,15 +263,15 @@ impl Observer {
         }
         if self.leadership.replace((leader, role, term)) != Some((leader, role, term)) {
             let leader = leader.map(|leader| self.group.server_of(leader));
-            self.record(shared, node.id, What::Role { term, role, leader });
+            self.record(shared, node.id, RecordKind::Role { term, role, leader });
         }
-        // A node that starts from a snapshot has applied that, without a further call.
+        // A node that starts from a snapshot has applied it without a `Call::Applied`.
         if matches!(call, Call::Added | Call::Applied(_)) {
             let applied = shared.checker.applied.entry((self.host, self.group)).or_default();
             *applied = raw.applied().max(*applied);
         }
         if let Call::Applied(index) = call {
-            self.record(shared, node.id, What::Applied(*index));
+            self.record(shared, node.id, RecordKind::Applied(*index));
         }
     }
 }

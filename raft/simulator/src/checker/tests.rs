@@ -1,4 +1,4 @@
-//! Breaks each invariant in a small history.
+//! Tests that the checker detects a violation of each invariant.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! One file: the contents that programs see, the contents on the disk, and the changes between them.
+//! A file's cached contents, durable contents and unsynced changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,24 +20,24 @@ const VERSIONS_MAX: usize = 8;
 /// The contents of a file.
 #[derive(Clone, Default)]
 pub(super) struct Content {
-    /// What programs see.
+    /// The contents in the page cache.
     cached: Pages,
-    /// What survives a crash.
+    /// The contents that survive a crash.
     durable: Pages,
     /// All versions of each page since the last sync, oldest first. A hole is `None`. The kernel may have
     /// written any of them to the disk.
     dirty: BTreeMap<u64, Vec<Option<Page>>>,
     /// All sizes since the last sync, oldest first.
     sizes: Vec<u64>,
-    /// The earlier value of each damaged byte that was not overwritten since, by its offset.
+    /// The original value of each corrupted byte that has not been overwritten since, keyed by offset.
     originals: BTreeMap<u64, u8>,
-    /// Those that were overwritten since the last sync.
+    /// The original values of corrupted bytes that were overwritten since the last fsync.
     overwritten: BTreeMap<u64, u8>,
     /// The pages that cannot be read until they are written as a whole.
     unreadable: BTreeSet<u64>,
 }
 
-/// What one file has lost in a crash or a failed sync.
+/// The number of pages that a file lost in a crash or a failed fsync.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Losses {
     pub(super) lost: u64,
@@ -49,7 +49,7 @@ impl Content {
         &self.cached
     }
 
-    /// Writes as many of `bytes` as there is room for, and returns how many that were.
+    /// Writes as much of `bytes` as fits, and returns the number of bytes written.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64, mut free_pages: u64) -> usize {
         let mut written = 0;
         for piece in pieces(offset, bytes.len()) {
@@ -112,8 +112,7 @@ impl Content {
         losses
     }
 
-    /// Drops the clean pages in this range from the cache. Afterwards, programs see what a failed sync has
-    /// lost there.
+    /// Evicts the clean pages in this range from the cache, which exposes any data loss from a failed fsync.
     pub(super) fn evict(&mut self, bytes: Range<u64>) {
         let end = bytes.end.min(self.durable.size()).min(self.cached.size()) / PAGE_BYTES as u64;
         for page in (bytes.start / PAGE_BYTES as u64..end).filter(|page| !self.dirty.contains_key(page)) {
@@ -128,7 +127,8 @@ impl Content {
         losses
     }
 
-    /// Lets programs see what is on the disk. Damage is back where the write that has replaced it is lost.
+    /// Resets the cache to the durable contents. Corruption reappears where the write that repaired it was
+    /// lost.
     fn drop_cache(&mut self) {
         let sector = |pages: &Pages, at: u64| {
             let mut bytes = [0; SECTOR_BYTES];
@@ -164,8 +164,8 @@ impl Content {
         losses
     }
 
-    /// Changes these bytes, both in what programs see and on the disk.
-    pub(super) fn corruption(&mut self, range: Range<u64>, corruption: impl Fn(u64, u8) -> u8) {
+    /// Corrupts these bytes, both in the cache and on disk.
+    pub(super) fn corrupt(&mut self, range: Range<u64>, corruption: impl Fn(u64, u8) -> u8) {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];
         let count = self.cached.read(&mut bytes, range.start);
         for (offset, byte) in
@@ -204,8 +204,8 @@ impl Content {
                 .all(|piece| piece.range.len() == PAGE_BYTES || !self.unreadable.contains(&piece.page))
     }
 
-    /// Forgets the damage in the part of a page that a write changes. A repair writes the rest of the page as
-    /// it was.
+    /// Stops tracking corruption in the part of a page that a write changes. A repair rewrites the rest of
+    /// the page unchanged.
     fn overwrite_corruption(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
         let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
         self.cached.read(&mut before, start);
@@ -225,7 +225,7 @@ impl Content {
     }
 }
 
-/// Chooses what remains of something that was `old` at the last sync and has had `versions` since.
+/// Chooses the surviving value: `old`, from the last fsync, or one of the later `versions`.
 fn pick<T: Clone>(old: T, versions: &[T], unsynced: Unsynced, random: &mut Pcg64Mcg) -> T {
     let newest = versions.last().cloned();
     match unsynced {

@@ -1,4 +1,4 @@
-//! The faults that can happen, and when they happen.
+//! Injectable disk faults and their triggers.
 
 use std::io;
 
@@ -16,7 +16,7 @@ pub enum Operation {
     Rename,
     /// Removing a file.
     Remove,
-    /// Making the names in a directory durable.
+    /// Fsyncing a directory to make its entries durable.
     SyncDirectory,
     /// Locking a file.
     Lock,
@@ -28,7 +28,7 @@ pub enum Operation {
     SyncData,
     /// Making a file's contents and attributes durable.
     SyncAll,
-    /// Asking for a file's size.
+    /// Querying a file's size.
     Size,
     /// Truncating or extending a file.
     SetSize,
@@ -60,26 +60,25 @@ impl Operation {
     }
 }
 
-/// The faults that can happen to an operation.
+/// A fault that can be injected into an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fault {
     /// The power fails during the operation. This operation fails, and so do all later ones until
     /// [`restart`](super::SimulatedFileSystem::restart).
     Crash,
-    /// The device fails (EIO). If it was a write, some of the first bytes may be written. If it was the sync
-    /// of a file, some pages have reached the disk and the others never will: the kernel marks them as clean,
-    /// so the next sync reports success. If it was the sync of a directory, some names are durable, and the
-    /// others become durable with the next sync.
-    Broken,
-    /// The disk is full (ENOSPC), and nothing was done.
+    /// The device fails (EIO). A failed write may still write a prefix of the data. A failed file fsync
+    /// persists some pages and permanently drops the others: the kernel marks them clean, so the next fsync
+    /// reports success. A failed directory fsync persists some entries, and the next fsync persists the rest.
+    IoError,
+    /// The disk is full (ENOSPC). The operation has no effect.
     NoSpace,
-    /// The process has no file descriptor left (EMFILE), and nothing was done. It only happens to operations
-    /// that need one, see [`Operation::takes_descriptor`].
+    /// The process is out of file descriptors (EMFILE). The operation has no effect. Only applies to
+    /// operations that need a file descriptor; see [`Operation::takes_descriptor`].
     NoDescriptors,
-    /// A signal has interrupted the operation (EINTR), and nothing was done.
+    /// A signal interrupts the operation (EINTR), which has no effect.
     Interrupted,
-    /// A read or write transfers only some of the bytes, at least one, and returns how many. Other operations
-    /// are not affected.
+    /// A short read or write, which transfers at least one byte and returns the count. Other operations are
+    /// not affected.
     Short,
 }
 
@@ -90,7 +89,7 @@ impl Fault {
             Self::Crash => {
                 io::Error::other("the simulated machine has crashed: restart it, and open the files again")
             }
-            Self::Broken => io::Error::other("simulated input/output error"),
+            Self::IoError => io::Error::other("simulated input/output error"),
             Self::NoSpace => io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"),
             Self::NoDescriptors => quorate::internals::env::out_of_descriptors_error(),
             Self::Interrupted | Self::Short => {
@@ -100,7 +99,7 @@ impl Fault {
     }
 }
 
-/// A fault, and the operations that it happens to.
+/// A fault and its trigger.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rule {
     pub(super) when: When,
@@ -112,7 +111,7 @@ pub(super) struct Rule {
 pub(super) enum When {
     /// The operation with this number, counted from 1.
     At(u64),
-    /// A random one of this many operations of a kind.
+    /// Each operation of this kind, with a probability of one in the given number.
     OneIn(Operation, u32),
     /// Only the next operation of a kind.
     Next(Operation),

@@ -31,7 +31,8 @@ pub(super) struct Machine {
     /// The number of open handles of each file. A file without a name exists as long as it is open.
     pub(super) handles: BTreeMap<FileId, u64>,
     next_file: u64,
-    /// Increases when the processes die. Files that were opened in an earlier life cannot be used any more.
+    /// Generation counter, incremented when the processes die. Invalidates files opened in earlier
+    /// generations.
     pub(super) life: u64,
     pub(super) is_down: bool,
     pub(super) capacity_bytes: Option<u64>,

@@ -1,25 +1,25 @@
 //! An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption.
 //!
-//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem), and guarantees exactly what
-//! this trait promises, and no more. For each file, it keeps the **durable** bytes and all versions of each
-//! page (4 KiB) since the last sync. For each directory, it keeps the durable names and everything that was
-//! created, renamed and removed since the last sync. After a power failure, a page that was not synced may
-//! have its old contents, any of its later versions, or a mixture of them by sectors (512 bytes). This is
-//! decided for each page, each file size and each name on its own.
+//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem) and provides only the
+//! guarantees that the trait requires. For each file, it keeps the **durable** bytes and the versions of each
+//! page (4 KiB) written since the last fsync. For each directory, it keeps the durable entries and all
+//! creations, renames and removals since the last fsync. After a power failure, an unsynced page may have its
+//! old contents, any later version, or a mix of their sectors (512 bytes). The outcome is chosen
+//! independently for each page, file size and directory entry.
 //!
-//! All of this is in the memory of one process. To test with real processes that are killed and started
-//! again, use the feature `lose-unsynced` of `maelstrom-adapter`.
+//! The file system lives in the memory of a single process. To test by killing and restarting real processes,
+//! use the `lose-unsynced` feature of `maelstrom-adapter`.
 //!
 //! | to test what happens if | use |
 //! |---|---|
 //! | the power fails at any moment | [`fail_at`](SimulatedFileSystem::fail_at) with [`Fault::Crash`], then [`restart`](SimulatedFileSystem::restart) |
 //! | only the process dies | [`restart_processes`](SimulatedFileSystem::restart_processes) |
 //! | a device fails, or a call is interrupted | [`fail_at`](SimulatedFileSystem::fail_at), [`fail_next`](SimulatedFileSystem::fail_next), [`fail_each`](SimulatedFileSystem::fail_each), [`fail_some`](SimulatedFileSystem::fail_some) |
-//! | a sync fails and the next one succeeds | [`Fault::Broken`] at a sync: the lost pages stay lost |
+//! | an fsync fails and the next one succeeds | [`Fault::IoError`] on an fsync: the dropped pages stay lost |
 //! | the disk is full | [`set_capacity`](SimulatedFileSystem::set_capacity) |
 //! | a process has no file descriptors left | [`withhold_descriptors`](SimulatedFileSystem::withhold_descriptors) |
 //! | data on the disk is corrupted | [`flip_bit`](SimulatedFileSystem::flip_bit), [`zero_page`](SimulatedFileSystem::zero_page), [`make_unreadable`](SimulatedFileSystem::make_unreadable) |
-//! | the same crash has another outcome | [`fork`](SimulatedFileSystem::fork) before the restart |
+//! | the same crash has a different outcome | [`fork`](SimulatedFileSystem::fork) before the restart |
 //!
 //! # Example: crash at every operation
 //!
@@ -31,13 +31,13 @@
 //! use quorate::log::{FileSystem, OpenMode};
 //! use quorate_simulator::disk::{Fault, SimulatedFileSystem};
 //!
-//! /// Writes a new file beside the old one and puts it in its place.
+//! /// Writes a temporary file and renames it over the old one.
 //! fn save(files: &dyn FileSystem, count: u8) -> io::Result<()> {
 //!     let (new, counter) = (Path::new("/data/counter.new"), Path::new("/data/counter"));
 //!     let _ = files.remove(new); // left behind by a crash
 //!     let file = files.open(new, OpenMode::CreateNew)?;
 //!     file.write_at(&[count], 0)?;
-//!     file.sync_data()?; // without this line, some crash leaves an empty counter
+//!     file.sync_data()?; // without this line, a crash can leave an empty counter
 //!     files.rename(new, counter)?;
 //!     files.sync_directory(Path::new("/data"))
 //! }
@@ -60,11 +60,11 @@
 //!         files.restart();
 //!         files.stop_failing();
 //!         match outcome {
-//!             Ok(()) => assert_eq!(load(&files)?, 2, "what was acknowledged is there"),
+//!             Ok(()) => assert_eq!(load(&files)?, 2, "an acknowledged write is durable"),
 //!             Err(_) => assert!(matches!(load(&files)?, 1 | 2), "the old count, or the new one"),
 //!         }
 //!         if outcome.is_ok() {
-//!             break; // every operation had its crash
+//!             break; // every crash point is covered
 //!         }
 //!     }
 //! }
@@ -102,9 +102,9 @@ use pages::PAGE_BYTES;
 /// An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption. See the
 /// [module documentation](self).
 ///
-/// Clones are handles to the same disk, for example one for the program and one for the test. They can be
-/// used from several threads. The faults depend only on the seed and on the order of the calls. All paths
-/// begin at the root directory, which always exists.
+/// Clones share the same disk, so a test and the code under test can each hold one. They are thread-safe.
+/// Faults depend only on the seed and the call order. All paths are resolved from the root directory, which
+/// always exists.
 #[derive(Clone)]
 pub struct SimulatedFileSystem {
     machine: Arc<Mutex<Machine>>,
@@ -116,27 +116,27 @@ impl fmt::Debug for SimulatedFileSystem {
     }
 }
 
-/// What happens to unsynced data in a power failure.
+/// The outcome for unsynced data in a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unsynced {
-    /// All of it is lost.
+    /// All unsynced data is lost.
     Lost,
-    /// All of it survives.
+    /// All unsynced data survives.
     Kept,
-    /// Each page, each file size and each name is randomly old, new, or in between.
+    /// Each page, file size and directory entry randomly ends up in its old, new or an intermediate state.
     Random,
 }
 
 impl SimulatedFileSystem {
-    /// Creates an empty disk without a size limit and without faults. `seed` decides all random choices.
+    /// Creates an empty disk with no size limit and no faults. `seed` determines all random choices.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { machine: Arc::new(Mutex::new(Machine::new(seed))) }
     }
 
     /// Returns an independent copy of the disk, with the same synced and unsynced contents and the same
-    /// planned faults. `seed` decides the random choices of the copy. No file is open there. If this machine
-    /// is down, the copy is down too.
+    /// scheduled faults. `seed` determines the copy's random choices. The copy has no open files, and is down
+    /// if this machine is down.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let mut machine = self.machine.lock().clone();
@@ -145,24 +145,24 @@ impl SimulatedFileSystem {
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
-    /// Makes `fault` happen to the operation with this number. Operations of all kinds are counted together,
-    /// beginning with 1, and restarts do not reset the count. [`Statistics::operations`] is the number of the
-    /// latest operation.
+    /// Injects `fault` into the operation with the given sequence number. Operations of all kinds share one
+    /// sequence, which starts at 1 and continues across restarts. [`Statistics::operations`] returns the
+    /// latest sequence number.
     pub fn fail_at(&self, number: u64, fault: Fault) {
         self.add_rule(When::At(number), fault);
     }
 
-    /// Makes `fault` happen to every operation of this kind from now on.
+    /// Injects `fault` into every future operation of this kind.
     pub fn fail_each(&self, operation: Operation, fault: Fault) {
         self.fail_some(operation, fault, 1);
     }
 
-    /// Makes `fault` happen to a random one in `one_in` operations of this kind from now on.
+    /// Injects `fault` into each future operation of this kind with probability `1 / one_in`.
     pub fn fail_some(&self, operation: Operation, fault: Fault, one_in: u32) {
         self.add_rule(When::OneIn(operation, one_in), fault);
     }
 
-    /// Makes `fault` happen to the next operation of this kind only.
+    /// Injects `fault` into the next operation of this kind only.
     pub fn fail_next(&self, operation: Operation, fault: Fault) {
         self.add_rule(When::Next(operation), fault);
     }
@@ -171,13 +171,13 @@ impl SimulatedFileSystem {
         self.machine.lock().rules.push(Rule { when, fault });
     }
 
-    /// Removes all planned faults. What earlier faults have done is not undone.
+    /// Cancels all scheduled faults. Does not undo the effects of earlier faults.
     pub fn stop_failing(&self) {
         self.machine.lock().rules.clear();
     }
 
-    /// Sets whether the process gets new file descriptors. If `are_withheld` is true,
-    /// [`Fault::NoDescriptors`] happens to every operation that needs one.
+    /// Simulates file descriptor exhaustion. While `are_withheld` is true, every operation that needs a file
+    /// descriptor fails with [`Fault::NoDescriptors`].
     pub fn withhold_descriptors(&self, are_withheld: bool) {
         let mut machine = self.machine.lock();
         machine.rules.retain(|rule| rule.fault != Fault::NoDescriptors);
@@ -189,9 +189,8 @@ impl SimulatedFileSystem {
         }
     }
 
-    /// Limits the size of the disk. `None` means no limit. Files use whole pages of 4 KiB. Names use no
-    /// space, and neither do parts of a file that were never written. The space of a removed file is free
-    /// again when nobody has it open any more.
+    /// Limits the disk size. `None` means no limit. Files are allocated in whole 4 KiB pages. Directory
+    /// entries and holes use no space. A removed file's space is freed when its last handle is closed.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.machine.lock().capacity_bytes = bytes;
     }
@@ -213,8 +212,8 @@ impl SimulatedFileSystem {
         self.machine.lock().is_down
     }
 
-    /// Restarts the machine, after a power failure if there was none yet. Each thing that was not synced is
-    /// randomly lost or not. Files that processes had open and locks that they held are released.
+    /// Restarts the machine, cutting the power first if it is still on. Each unsynced change is kept or lost
+    /// at random. All open files and locks are released.
     pub fn restart(&self) {
         self.restart_with(Unsynced::Random);
     }
@@ -224,9 +223,8 @@ impl SimulatedFileSystem {
         self.machine.lock().restart(unsynced);
     }
 
-    /// Ends all processes and starts them again, while the machine keeps running. The processes find
-    /// everything that was written. Unsynced data stays unsynced, so a later power failure can still destroy
-    /// it.
+    /// Restarts all processes while the machine keeps running. All written data remains visible, but unsynced
+    /// data stays unsynced and can still be lost in a later power failure.
     ///
     /// If the machine is [down](Self::is_down), it is restarted first.
     pub fn restart_processes(&self) {
@@ -244,41 +242,40 @@ impl SimulatedFileSystem {
     /// Returns [`io::ErrorKind::NotFound`] if there is no such file, and [`io::ErrorKind::UnexpectedEof`] if
     /// the file is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        self.corruption(path, offset, |content| {
-            content.corruption(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
+        self.corrupt(path, offset, |content| {
+            content.corrupt(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
         })
     }
 
     /// Overwrites the 4 KiB page that contains `offset` with zeros, on the disk and in memory.
     ///
     /// # Errors
-    /// The same as for [`flip_bit`](Self::flip_bit).
+    /// See [`flip_bit`](Self::flip_bit).
     pub fn zero_page(&self, path: &Path, offset: u64) -> io::Result<()> {
         let page = PAGE_BYTES as u64;
         let start = offset / page * page;
-        self.corruption(path, offset, |content| content.corruption(start..start + page, |_, _| 0))
+        self.corrupt(path, offset, |content| content.corrupt(start..start + page, |_, _| 0))
     }
 
-    /// Replaces the page that begins at `offset` with these bytes, as a write that was meant for another
-    /// place would.
+    /// Simulates a misdirected write by replacing the page at `offset` with these bytes.
     pub(crate) fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
         let new = |at: u64, old| {
             usize::try_from(at - offset).ok().and_then(|at| page.get(at).copied()).unwrap_or(old)
         };
-        self.corruption(path, offset, |content| content.corruption(offset..offset + PAGE_BYTES as u64, new))
+        self.corrupt(path, offset, |content| content.corrupt(offset..offset + PAGE_BYTES as u64, new))
     }
 
-    /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a
-    /// part of it, until the whole page is written again.
+    /// Turns the 4 KiB page that contains `offset` into a bad block. Reads and partial writes fail until the
+    /// whole page is overwritten.
     ///
     /// # Errors
-    /// The same as for [`flip_bit`](Self::flip_bit).
+    /// See [`flip_bit`](Self::flip_bit).
     pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
         self.zero_page(path, offset)?;
-        self.corruption(path, offset, |content| content.make_unreadable(offset / PAGE_BYTES as u64))
+        self.corrupt(path, offset, |content| content.make_unreadable(offset / PAGE_BYTES as u64))
     }
 
-    fn corruption(&self, path: &Path, offset: u64, corruption: impl FnOnce(&mut Content)) -> io::Result<()> {
+    fn corrupt(&self, path: &Path, offset: u64, corruption: impl FnOnce(&mut Content)) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;
         let content = machine.content(file)?;
@@ -289,14 +286,14 @@ impl SimulatedFileSystem {
         Ok(())
     }
 
-    /// Returns the files with damage that was not overwritten.
+    /// Returns the files that still contain corruption.
     pub(crate) fn corrupt_files(&self) -> Vec<PathBuf> {
         let (mut files, machine) = (self.files(), self.machine.lock());
         files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_corrupt()));
         files
     }
 
-    /// Takes back all damage that was not overwritten, as if a loose cable had caused it.
+    /// Reverts all remaining corruption, as if it had been a transient hardware fault.
     pub(crate) fn undo_corruption(&self) {
         self.machine.lock().files.values_mut().for_each(Content::undo_corruption);
     }
@@ -309,7 +306,7 @@ impl SimulatedFileSystem {
         machine.content(file).map(Content::sync)
     }
 
-    /// Returns all files that programs see, in the order of their paths. This does not count as an operation.
+    /// Returns all visible files, sorted by path. This does not count as an operation.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         let machine = self.machine.lock();
@@ -320,7 +317,7 @@ impl SimulatedFileSystem {
         all.collect()
     }
 
-    /// Returns the contents of a file, as programs see them. This does not count as an operation.
+    /// Returns a file's contents, including unsynced writes. This does not count as an operation.
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::NotFound`] if there is no such file.
@@ -330,7 +327,7 @@ impl SimulatedFileSystem {
         Ok(machine.content(file)?.cached().to_vec())
     }
 
-    /// Returns how many operations and faults there were.
+    /// Returns the operation and fault counts.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
         self.machine.lock().statistics.clone()

@@ -1,8 +1,8 @@
-//! Moves files and directories into other directories.
+//! Cross-directory renames.
 //!
-//! Such a move changes two directories, and a file system writes both changes to its journal together. So
-//! after a power failure, a file has either its old or its new place. If a move survives, all earlier ones do
-//! too.
+//! A cross-directory rename changes two directories, and file systems journal both changes atomically. After
+//! a power failure, the file is therefore at either its old or its new path. If a rename survives, all
+//! earlier ones do too.
 
 use std::{
     io,
@@ -40,7 +40,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Makes all moves durable if one of them has changed this directory, because it is being synced.
+    /// Handles an fsync of `directory`: if any pending move touches it, all pending moves become durable.
     pub(super) fn sync_moves(&mut self, directory: &Path) {
         let touches = |moved: &Move| moved.from.directory == directory || moved.to.directory == directory;
         if self.moves.iter().any(touches) {
@@ -50,8 +50,8 @@ impl Machine {
         }
     }
 
-    /// Decides after a power failure which moves have survived, and undoes the others. The names of each
-    /// directory are the durable ones already.
+    /// Chooses which moves survive a power failure and undoes the others. Each directory must already be
+    /// reset to its durable entries.
     pub(super) fn recover_moves(&mut self, unsynced: Unsynced) {
         let mut moves = std::mem::take(&mut self.moves);
         let survive = match unsynced {
@@ -68,7 +68,7 @@ impl Machine {
         self.directories.values_mut().for_each(|names| names.cached = names.durable.clone());
     }
 
-    /// Makes a move durable, together with the names of the directories that it leads to.
+    /// Makes a move durable, along with the destination's ancestor directories.
     fn keep(&mut self, moved: &Move) {
         if let Some(names) = self.directories.get_mut(&moved.from.directory) {
             names.release(&moved.from.name, moved.target);
@@ -102,7 +102,7 @@ mod tests {
     use super::{super::SimulatedFileSystem, *};
 
     #[test]
-    fn a_crash_leaves_what_was_moved_in_its_old_or_its_new_place() {
+    fn cross_directory_rename_is_atomic_across_crash() {
         let (mut moved, mut stayed) = (0, 0);
         for seed in 0..40 {
             let files = SimulatedFileSystem::new(seed);

@@ -1,4 +1,4 @@
-//! One directory: the names that programs see, the names on the disk, and the changes between them.
+//! A directory's cached entries, durable entries and unsynced changes.
 
 use std::{
     collections::BTreeMap,
@@ -24,9 +24,9 @@ pub(super) enum Target {
 /// The names in a directory.
 #[derive(Clone, Default)]
 pub(super) struct Names {
-    /// What programs see.
+    /// The entries visible to processes.
     pub(super) cached: BTreeMap<OsString, Target>,
-    /// What survives a crash.
+    /// The entries that survive a crash.
     pub(super) durable: BTreeMap<OsString, Target>,
     /// The changes since the last sync, oldest first.
     pending: Vec<Change>,
@@ -72,7 +72,7 @@ impl Names {
         self.pending.push(change);
     }
 
-    /// Removes a name from the disk, because what it refers to was moved into another directory.
+    /// Removes a durable entry whose target was moved to another directory.
     pub(super) fn release(&mut self, name: &OsStr, target: Target) {
         self.pending.retain(|change| change.target != target || change.added.as_deref() != Some(name));
         if self.durable.get(name) == Some(&target) {

@@ -26,8 +26,8 @@ fn perform<T>(
     match machine.begin(operation, life)? {
         None | Some(Fault::Short) => act(&mut machine),
         Some(Fault::Crash) => {
-            // The power has failed during the operation. Like everything that is not synced, it may have
-            // happened or not.
+            // The power fails during the operation. Like any unsynced change, its effect may or may not
+            // survive.
             let done = act(&mut machine);
             let error = machine.stop();
             // Dropping a handle locks the machine, so the lock has to be released first.
@@ -35,7 +35,7 @@ fn perform<T>(
             drop(done);
             Err(error)
         }
-        Some(fault @ (Fault::Broken | Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
+        Some(fault @ (Fault::IoError | Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
             Err(fault.error())
         }
     }
@@ -126,9 +126,9 @@ impl FileSystem for SimulatedFileSystem {
             Some(fault @ (Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
                 return Err(fault.error());
             }
-            Some(Fault::Broken) => {
+            Some(Fault::IoError) => {
                 names.fail_sync(random);
-                return Err(Fault::Broken.error());
+                return Err(Fault::IoError.error());
             }
         }
         machine.drop_nameless();
@@ -155,7 +155,7 @@ impl FileSystem for SimulatedFileSystem {
 struct OpenFile {
     machine: Arc<Mutex<Machine>>,
     file: FileId,
-    /// The life of the machine in which the process has opened it.
+    /// The value of `Machine::life` when the file was opened.
     life: u64,
     is_writable: bool,
 }
@@ -181,9 +181,9 @@ impl OpenFile {
                 Ok(())
             }
             Some(Fault::Crash) => Err(machine.stop()),
-            Some(Fault::Broken) => {
+            Some(Fault::IoError) => {
                 machine.fail_sync(self.file);
-                Err(Fault::Broken.error())
+                Err(Fault::IoError.error())
             }
             Some(fault @ (Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => Err(fault.error()),
         }
@@ -197,13 +197,13 @@ impl File for OpenFile {
             None => buffer.len(),
             Some(Fault::Short) => machine.some_of(buffer.len()),
             Some(Fault::Crash) => return Err(machine.stop()),
-            Some(fault @ (Fault::Broken | Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
+            Some(fault @ (Fault::IoError | Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
                 return Err(fault.error());
             }
         };
         let content = machine.content(self.file)?;
         if !content.can_read(offset, count) {
-            return Err(Fault::Broken.error());
+            return Err(Fault::IoError.error());
         }
         let read = content.cached().read(&mut buffer[..count], offset);
         Ok(read)
@@ -215,19 +215,19 @@ impl File for OpenFile {
         let fault = machine.begin(Operation::Write, Some(self.life))?;
         let count = match fault {
             None | Some(Fault::Crash) => bytes.len(),
-            Some(Fault::Short | Fault::Broken) => machine.some_of(bytes.len()),
+            Some(Fault::Short | Fault::IoError) => machine.some_of(bytes.len()),
             Some(fault @ (Fault::NoSpace | Fault::NoDescriptors | Fault::Interrupted)) => {
                 return Err(fault.error());
             }
         };
         if fault != Some(Fault::Crash) && !machine.content(self.file)?.can_write(offset, count) {
-            return Err(Fault::Broken.error());
+            return Err(Fault::IoError.error());
         }
         let free_pages = machine.free_pages();
         let written = machine.content(self.file)?.write(&bytes[..count], offset, free_pages);
         match fault {
             Some(Fault::Crash) => Err(machine.stop()),
-            Some(Fault::Broken) => Err(Fault::Broken.error()),
+            Some(Fault::IoError) => Err(Fault::IoError.error()),
             _ if written == 0 && !bytes.is_empty() => Err(Fault::NoSpace.error()),
             _ => Ok(written),
         }
@@ -288,7 +288,7 @@ impl Drop for OpenFile {
 struct Lock {
     machine: Arc<Mutex<Machine>>,
     path: PathBuf,
-    /// The life of the machine in which the process has taken it.
+    /// The value of `Machine::life` when the lock was acquired.
     life: u64,
 }
 

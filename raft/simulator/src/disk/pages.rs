@@ -1,4 +1,4 @@
-//! The bytes of a file, in pages.
+//! Sparse, page-based storage for file contents.
 
 use std::{collections::BTreeMap, sync::Arc};
 

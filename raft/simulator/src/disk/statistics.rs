@@ -4,37 +4,36 @@ use std::collections::BTreeMap;
 
 use super::{Fault, Operation};
 
-/// How many operations a simulated file system has executed, and how many faults there were.
+/// Operation and fault counts for a simulated file system.
 ///
-/// A test that tries many faults should check these numbers. If a fault never happened, the test has proved
-/// nothing about it.
+/// Fault injection tests should check these counts to verify that the intended faults actually occurred.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Statistics {
     operations: BTreeMap<Operation, u64>,
     faults: BTreeMap<Fault, u64>,
-    /// Pages whose latest version was lost in a crash or a failed sync.
+    /// Pages whose latest version was lost in a crash or a failed fsync.
     pub pages_lost: u64,
-    /// How many of these pages were torn: some of their sectors are newer than others.
+    /// Lost pages that were torn, meaning that some of their sectors are newer than others.
     pub pages_torn: u64,
-    /// Creations, renames and removals that a crash has undone.
+    /// Creations, renames and removals undone by a crash.
     pub names_undone: u64,
 }
 
 impl Statistics {
-    /// Returns how many operations there were, of all kinds, including failed ones. This is also the number
-    /// of the latest operation.
+    /// Returns the total number of operations, including failed ones. This is also the latest operation's
+    /// sequence number.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.operations.values().sum()
     }
 
-    /// Returns how many operations of this kind there were.
+    /// Returns the number of operations of this kind.
     #[must_use]
     pub fn count(&self, operation: Operation) -> u64 {
         self.operations.get(&operation).copied().unwrap_or_default()
     }
 
-    /// Returns to how many operations this fault has happened.
+    /// Returns how many times this fault was injected.
     #[must_use]
     pub fn injected(&self, fault: Fault) -> u64 {
         self.faults.get(&fault).copied().unwrap_or_default()

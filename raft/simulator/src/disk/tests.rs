@@ -64,7 +64,7 @@ fn unsynced_pages_and_size_survive_a_crash_independently() {
 }
 
 #[test]
-fn page_is_torn_at_its_sectors_and_nowhere_else() {
+fn page_tears_only_at_sector_boundaries() {
     let mut torn = 0;
     for seed in 0..200 {
         let disk = disk(seed);
@@ -131,7 +131,7 @@ fn rename_is_atomic_across_a_crash() {
 }
 
 #[test]
-fn crash_fails_the_operation_with_its_number_and_all_that_follow() {
+fn crash_fails_all_operations_until_restart() {
     let disk = disk(1);
     let file = durable(&disk, b"");
     disk.fail_at(disk.statistics().operations() + 2, Fault::Crash);
@@ -140,7 +140,7 @@ fn crash_fails_the_operation_with_its_number_and_all_that_follow() {
     assert!(file.size().is_err() && disk.list(Path::new("/data")).is_err());
     assert!(disk.is_down());
     disk.restart();
-    assert!(file.size().is_err(), "who had the file open is dead");
+    assert!(file.size().is_err(), "a crash invalidates open files");
     assert!(disk.list(Path::new("/data")).is_ok());
 }
 
@@ -151,7 +151,7 @@ fn failed_sync_drops_pages_and_the_next_reports_success() {
         let disk = disk(seed);
         let file = durable(&disk, b"old");
         file.write_at(b"new", 0).unwrap();
-        disk.fail_at(disk.statistics().operations() + 1, Fault::Broken);
+        disk.fail_at(disk.statistics().operations() + 1, Fault::IoError);
         assert!(file.sync_data().is_err());
         assert!(file.sync_data().is_ok(), "the pages count as clean");
         let seen = contents(&disk);
@@ -164,12 +164,12 @@ fn failed_sync_drops_pages_and_the_next_reports_success() {
 }
 
 #[test]
-fn a_page_that_a_failed_sync_has_lost_is_not_seen_after_it_was_evicted() {
+fn eviction_exposes_page_lost_by_failed_fsync() {
     for seed in 0..40 {
         let disk = disk(seed);
         let file = durable(&disk, &[1; 4096]);
         file.write_at(b"new", 0).unwrap();
-        disk.fail_at(disk.statistics().operations() + 1, Fault::Broken);
+        disk.fail_at(disk.statistics().operations() + 1, Fault::IoError);
         assert!(file.sync_data().is_err());
         file.evict(0, 4096);
         let seen = contents(&disk);
@@ -179,7 +179,7 @@ fn a_page_that_a_failed_sync_has_lost_is_not_seen_after_it_was_evicted() {
 }
 
 #[test]
-fn faults_of_a_kind_go_on_until_they_are_stopped() {
+fn fail_each_persists_until_stopped() {
     let disk = disk(1);
     let file = durable(&disk, b"");
     disk.fail_each(Operation::Write, Fault::NoSpace);
@@ -198,7 +198,7 @@ fn faults_of_a_kind_go_on_until_they_are_stopped() {
 }
 
 #[test]
-fn full_disk_takes_what_fits_and_is_free_again_after_a_removal() {
+fn full_disk_writes_partially_and_removal_frees_space() {
     let disk = disk(1);
     disk.set_capacity(Some(2 * PAGE_BYTES as u64));
     let file = durable(&disk, b"");
@@ -208,7 +208,7 @@ fn full_disk_takes_what_fits_and_is_free_again_after_a_removal() {
     assert_eq!(file.write_at(b"x", 5).unwrap(), 1, "what is allocated can be written");
     let other = create(&disk, "/data/other");
     disk.remove(Path::new(LOG)).unwrap();
-    assert!(other.write_at(b"x", 0).is_err(), "somebody has it open");
+    assert!(other.write_at(b"x", 0).is_err(), "the removed file is still open");
     drop(file);
     assert_eq!(other.write_at(b"x", 0).unwrap(), 1);
 }
@@ -224,7 +224,10 @@ fn unsynced_data_survives_a_process_restart_but_not_a_power_failure() {
     assert_eq!(contents(&disk), b"new");
     let again = disk.lock(Path::new("/data/LOCK")).unwrap();
     drop(lock);
-    assert!(disk.lock(Path::new("/data/LOCK")).is_err(), "the dead process's lock frees nobody else's");
+    assert!(
+        disk.lock(Path::new("/data/LOCK")).is_err(),
+        "dropping a stale lock must not release the new one"
+    );
     drop(again);
     disk.restart_with(Unsynced::Lost);
     assert_eq!(contents(&disk), b"old");
@@ -246,11 +249,11 @@ fn crash_outcome_depends_on_the_seed_and_forks_are_independent() {
     let disk = written(7);
     assert_ne!(after(&disk.fork(1)), after(&disk.fork(2)));
     assert_eq!(after(&disk.fork(1)), after(&disk.fork(1)));
-    assert_eq!(contents(&disk), [2; 20 * PAGE_BYTES], "what happens to a fork happens to nobody else");
+    assert_eq!(contents(&disk), [2; 20 * PAGE_BYTES], "a fork must not affect the original");
 }
 
 #[test]
-fn corruption_is_on_the_disk_and_in_memory() {
+fn corruption_affects_disk_and_cache() {
     let disk = disk(1);
     drop(durable(&disk, &[1; PAGE_BYTES + 10]));
     disk.flip_bit(Path::new(LOG), 3, 7).unwrap();
@@ -263,7 +266,7 @@ fn corruption_is_on_the_disk_and_in_memory() {
 }
 
 #[test]
-fn a_bad_block_fails_until_it_is_written_as_a_whole() {
+fn bad_block_fails_until_fully_overwritten() {
     let (disk, page) = (disk(1), PAGE_BYTES as u64);
     let file = durable(&disk, &[1; 3 * PAGE_BYTES]);
     disk.make_unreadable(Path::new(LOG), page + 5).unwrap();
@@ -280,13 +283,13 @@ fn a_bad_block_fails_until_it_is_written_as_a_whole() {
 }
 
 #[test]
-fn corruption_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
+fn corruption_reappears_if_failed_fsync_loses_overwrite() {
     let is_lost = |seed: &u64| {
         let disk = disk(*seed);
         let file = durable(&disk, &[1; PAGE_BYTES]);
         disk.zero_page(Path::new(LOG), 0).unwrap();
         file.write_all_at(&[2; PAGE_BYTES], 0).unwrap();
-        disk.fail_next(Operation::SyncData, Fault::Broken);
+        disk.fail_next(Operation::SyncData, Fault::IoError);
         assert!(file.sync_data().is_err());
         let is_lost = contents(&disk).contains(&0);
         assert_eq!(!disk.corrupt_files().is_empty(), is_lost, "seed {seed}");
@@ -296,7 +299,7 @@ fn corruption_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
 }
 
 #[test]
-fn cut_file_grows_again_with_zeros() {
+fn truncated_file_is_extended_with_zeros() {
     let disk = disk(1);
     let file = durable(&disk, &[1; 10]);
     file.set_size(4).unwrap();

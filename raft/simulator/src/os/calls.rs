@@ -1,4 +1,4 @@
-//! Implements the library's calls for clocks, threads and blocking.
+//! Implements the library's clock, thread and blocking primitives.
 
 use std::{any::Any, io, sync::Arc, time::Duration};
 
@@ -22,7 +22,8 @@ const START_UNIX_MILLIS: u64 = 1_893_456_000_000;
 /// The time that a yield takes. Threads yield in loops that wait for the clock, so a shorter time costs more
 /// switches.
 const YIELD: Duration = Duration::from_micros(30);
-/// A thread that reads the clock this often without blocking waits for a time that will never come.
+/// A thread that reads the clock this many times without blocking is livelocked, because simulated time
+/// cannot advance.
 const CLOCK_READS_MAX: u32 = 5_000_000;
 
 /// The entry points of the simulated operating system. Its state is in [`Kernel`].
@@ -116,7 +117,7 @@ impl Env for Calls {
     fn wait_for_lock(&self, is_free: &dyn Fn() -> bool) {
         block(Some(Key::Lock), None);
         while !is_free() {
-            // Waking the other waiters again would make them take turns for ever.
+            // Do not wake the other waiters again, or they would wake each other forever.
             suspend(Some(Key::Lock), None);
         }
     }

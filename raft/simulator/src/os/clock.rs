@@ -1,11 +1,11 @@
-//! A machine's clock, which has its own rate.
+//! Per-machine clocks with drift.
 
 use std::time::Duration;
 
 /// The monotonic clock of a machine. It may run too fast or too slowly, jump, and stop.
 #[derive(Clone)]
 pub(super) struct Clock {
-    /// The difference from the true rate, in millionths. With -1,000,000, the clock is stopped.
+    /// Drift in parts per million. -1,000,000 stops the clock.
     rate: i32,
     /// The true time when the rate was last set, and the time that the clock showed then.
     since: Duration,
@@ -38,11 +38,11 @@ impl Clock {
             return None;
         }
         let nanoseconds = i128::try_from(duration.as_nanos()).ok()? * MILLION;
-        // The result is rounded up, so that the clock really shows the time then.
+        // Round up, so that timers never fire early.
         Some(Duration::from_nanos(u64::try_from((nanoseconds + rate - 1) / rate + 1).ok()?))
     }
 
-    /// Returns the difference from the true rate, in millionths.
+    /// Returns the drift in parts per million.
     pub(super) fn rate(&self) -> i32 {
         self.rate
     }

@@ -1,12 +1,11 @@
-//! Stores the planned events.
+//! A priority queue of scheduled events.
 
 use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
-/// The planned events, ordered by time. Events at the same time happen in the order in which they were
-/// planned.
+/// Scheduled events, ordered by time and then by insertion order.
 pub(super) struct EventQueue<E> {
-    /// The time, the number, and the position of each event. Those of cancelled events stay until they are
-    /// the first.
+    /// Each event's time, sequence number and slot. Canceled events are removed lazily when they reach the
+    /// front.
     moments: BinaryHeap<Reverse<(Duration, u64, usize)>>,
     places: Vec<Option<E>>,
     free: Vec<usize>,

@@ -1,26 +1,26 @@
-//! Ends the threads of killed processes, so that their stacks and everything that they refer to are freed.
+//! Terminates the threads of killed processes to free their stacks and everything they own.
 //!
-//! The test's threads unwind, and drop their servers and clients. The library's threads then stop as they do
-//! in production. Unwinding them too would leak memory, because they have to break cycles of references. That
-//! is only done to those that do not stop.
+//! Test threads unwind, dropping their servers and clients. Library threads then stop as they do in
+//! production. Unwinding them would leak memory, because they have to break reference cycles, so they are
+//! only unwound if they fail to stop.
 //!
-//! These threads run before all others, and wait in a time of their own. So the rest of the world sees a
-//! process end at once.
+//! A killed process's threads run before all others and wait on a private timeline, so other processes see it
+//! exit instantly.
 
 use super::{
     kernel::{Kernel, Nanos},
     threads::{Key, MAIN, Owner, Slot},
 };
 
-/// After this time of its own, the timers of a killed process stand still. Its server is evidently kept
-/// somewhere else, and can only stop when it is dropped there.
+/// A killed process's timers stop firing after this much private time. By then, its server must be owned
+/// elsewhere, and cannot stop until that owner drops it.
 const TIME_MAX: Nanos = 3_000_000_000;
 /// After this many turns, the library's threads are unwound too.
 const TURNS_TO_STOP: u32 = 20_000;
 /// After this many turns, the threads are abandoned.
 const TURNS_MAX: u32 = 100_000;
 
-/// How far a killed process has got.
+/// The shutdown progress of a killed process.
 #[derive(Default)]
 pub(super) struct Exit {
     /// How far the time of the process is ahead of the true time.
@@ -50,7 +50,7 @@ impl Kernel {
         }
     }
 
-    /// Makes all threads unwind that are left at the end of the run.
+    /// Unwinds all threads that remain at the end of the run.
     pub(super) fn unwind_all(&mut self) {
         for slot in (0..self.threads.all.len()).filter(|slot| *slot != MAIN) {
             if self.threads.all[slot].id != 0 {

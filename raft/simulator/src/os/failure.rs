@@ -1,34 +1,34 @@
-//! The reasons for which the simulated operating system ends a run.
+//! Failures that abort a run on the simulated operating system.
 
-/// Why a [`run`](super::run) has ended before its first thread returned. Threads are named
+/// The reason a [`run`](super::run) was aborted before its main thread returned. Threads are named
 /// `machine/process/thread`.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// A thread has panicked. This counts even if the panic was caught, unless its process
-    /// [allows panics](super::Process::allow_panics).
-    #[error("the thread {thread} has panicked: {message}")]
+    /// A thread panicked. Even a caught panic fails the run, unless the process [allows
+    /// panics](super::Process::allow_panics).
+    #[error("thread {thread} panicked: {message}")]
     Panic {
-        /// The thread.
+        /// The thread's name.
         thread: String,
-        /// The message and the location of the panic.
+        /// The panic message and location.
         message: String,
     },
     /// No thread can run, and no timer is set.
-    #[error("all threads wait for ever: {}", threads.join(", "))]
+    #[error("all threads are blocked forever: {}", threads.join(", "))]
     Deadlock {
-        /// All threads.
+        /// The names of the blocked threads.
         threads: Vec<String>,
     },
     /// Threads keep running without ever waiting for time to pass.
-    #[error("the thread {thread} keeps running without waiting")]
+    #[error("thread {thread} is spinning without blocking")]
     Livelock {
         /// The thread that ran last.
         thread: String,
     },
-    /// The [time limit](super::Config::time_limit) has passed.
-    #[error("the time limit has passed, and these threads wait without a timeout: {}", threads.join(", "))]
+    /// The [time limit](super::Config::time_limit) was exceeded.
+    #[error("simulated time limit exceeded; threads blocked without a timeout: {}", threads.join(", "))]
     TimeLimit {
-        /// The threads that wait without a timeout.
+        /// The threads that are blocked without a timeout.
         threads: Vec<String>,
     },
 }

@@ -1,4 +1,5 @@
-//! A process's view of its machine's disk. Syncs take time, and nothing works after the process was killed.
+//! A process's view of its machine's disk. Fsyncs take time, and all operations fail once the process is
+//! killed.
 
 use std::{
     io,
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::disk::{SimulatedFileSystem, Unsynced};
 
-/// The interval at which a sync looks whether its disk is still stalled.
+/// How often a blocked fsync checks whether the disk is still stalled.
 const STALL_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]

@@ -1,5 +1,5 @@
-//! The handles with which a test creates machines, processes and threads, and injects faults. None of their
-//! methods blocks, except those that join a thread. They can only be used inside their simulation.
+//! Handles for creating machines, processes and threads, and for injecting faults. Only the methods that join
+//! a thread block. A handle is valid only inside its own simulation.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::disk::{SimulatedFileSystem, Unsynced};
 
-/// The simulated world: its time, its machines and the network between them.
+/// A handle to the simulation's time, machines and network.
 #[derive(Clone, Debug)]
 pub struct Os(pub(super) ());
 
@@ -26,7 +26,7 @@ pub struct Machine(usize);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Process(usize);
 
-/// A thread and its result. Dropping this detaches the thread.
+/// A handle for joining a thread. Dropping it detaches the thread.
 #[derive(Debug)]
 pub struct Task<T> {
     thread: u64,
@@ -40,8 +40,8 @@ impl Os {
         Duration::from_nanos(kernel::with(|kernel| kernel.now))
     }
 
-    /// Adds a line to the trace, with the time and the thread. `line` is called only if the trace is kept,
-    /// and not for a process that was killed.
+    /// Adds a line to the trace, prefixed with the time and thread name. `line` is called only if tracing is
+    /// enabled and the calling process is alive.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         let is_wanted =
             |kernel: &mut Kernel| kernel.config.keep_trace && !kernel.is_killed(kernel.threads.current);
@@ -54,7 +54,8 @@ impl Os {
     /// Adds a running machine with an empty disk. Its name resolves to `host`.
     ///
     /// # Panics
-    /// Panics if another machine with this address is on. The address of one that is off can be taken over.
+    /// Panics if a running machine already has this address. The address of a powered-off machine can be
+    /// reused.
     #[must_use]
     pub fn add_machine(&self, name: &str, host: IpAddr) -> Machine {
         Machine(kernel::with(|kernel| kernel.add_machine(name, host)))
@@ -65,7 +66,7 @@ impl Os {
         kernel::with(|kernel| kernel.tcp.names.insert(name.to_owned(), hosts.to_vec()));
     }
 
-    /// Sets the properties of all links that have none of their own.
+    /// Sets the properties of all links that are not configured individually.
     pub fn set_default_link(&self, link: Link) {
         kernel::with(|kernel| kernel.tcp.default_link = link);
     }
@@ -75,8 +76,8 @@ impl Os {
         kernel::with(|kernel| kernel.tcp.links.insert((from, to), link));
     }
 
-    /// Drops all packets in one direction. New connections between the two machines time out. The bytes of
-    /// existing ones arrive after [`unblock`](Self::unblock).
+    /// Drops all packets in one direction. New connections between the two machines time out. Data sent on
+    /// existing connections arrives after [`unblock`](Self::unblock).
     pub fn block(&self, from: IpAddr, to: IpAddr) {
         kernel::with(|kernel| {
             kernel.record(|_| format!("blocks {from} -> {to}"));
@@ -84,7 +85,7 @@ impl Os {
         });
     }
 
-    /// Lets packets pass again in one direction.
+    /// Resumes packet delivery in one direction.
     pub fn unblock(&self, from: IpAddr, to: IpAddr) {
         kernel::with(|kernel| {
             kernel.record(|_| format!("unblocks {from} -> {to}"));
@@ -93,7 +94,7 @@ impl Os {
         });
     }
 
-    /// Lets packets pass again everywhere.
+    /// Resumes packet delivery on all links.
     pub fn unblock_all(&self) {
         kernel::with(|kernel| {
             kernel.record(|_| "unblocks all links".to_owned());
@@ -102,7 +103,7 @@ impl Os {
         });
     }
 
-    /// Resets both ends of all connections between two machines, and returns their number.
+    /// Resets both ends of all connections between two machines, and returns how many connections were reset.
     pub fn reset_connections(&self, one: IpAddr, other: IpAddr) -> usize {
         kernel::with(|kernel| {
             kernel.record(|_| format!("resets the connections between {one} and {other}"));
@@ -110,7 +111,7 @@ impl Os {
         })
     }
 
-    /// Sets whether new connections in one direction are refused, as by a firewall.
+    /// Sets whether a simulated firewall refuses new connections in one direction.
     pub fn set_refusing(&self, from: IpAddr, to: IpAddr, refuses: bool) {
         kernel::with(|kernel| {
             let refusing = &mut kernel.tcp.refusing;
@@ -124,19 +125,19 @@ impl Machine {
         kernel::with(|kernel| body(&mut kernel.machines[self.0]))
     }
 
-    /// Returns the name.
+    /// Returns the machine's name.
     #[must_use]
     pub fn name(&self) -> String {
         self.with(|machine| machine.name.clone())
     }
 
-    /// Returns the address.
+    /// Returns the machine's IP address.
     #[must_use]
     pub fn host(&self) -> IpAddr {
         self.with(|machine| machine.host)
     }
 
-    /// Returns the disk, with which a test can inject faults and inspect files. If the disk
+    /// Returns the disk, for injecting faults and inspecting files. If the disk
     /// [crashes](crate::disk::Fault::Crash), the machine loses power.
     #[must_use]
     pub fn disk(&self) -> SimulatedFileSystem {
@@ -153,31 +154,32 @@ impl Machine {
         self.with(|machine| machine.processors = count);
     }
 
-    /// Sets how long each sync of a file or a directory takes. The default is 200 µs to 2 ms.
+    /// Sets the latency of file and directory fsyncs. The default is 200 µs to 2 ms.
     pub fn set_sync_time(&self, min: Duration, max: Duration) {
         self.with(|machine| machine.sync_time = (min, max));
     }
 
-    /// Sets how long the disk needs to read a MiB. By default, reads take no time.
+    /// Sets the disk's read time per MiB. By default, reads take no time.
     pub fn set_read_time(&self, time: Duration) {
         self.with(|machine| machine.read_time = time);
     }
 
-    /// Makes both clocks run faster, or slower if the number is negative.
+    /// Sets the drift of the monotonic and wall clocks. Positive values speed them up, and negative values
+    /// slow them down.
     pub fn set_clock_rate(&self, parts_per_million: i32) {
-        // A clock that has stopped completely could not say when its timers are due.
+        // Timer deadlines cannot be computed for a fully stopped clock.
         let rate = parts_per_million.max(-999_999);
         if self.with(|machine| machine.clock.rate() != rate) {
             kernel::with(|kernel| kernel.change_clock(self.0, |clock, now| clock.set_rate(now, rate)));
         }
     }
 
-    /// Makes both clocks jump forward.
+    /// Makes the monotonic and wall clocks jump forward.
     pub fn jump_clock(&self, by: Duration) {
         kernel::with(|kernel| kernel.change_clock(self.0, |clock, _| clock.jump(by)));
     }
 
-    /// Sets whether the disk is stalled. No sync ends meanwhile.
+    /// Sets whether the disk is stalled. Fsyncs block until the stall ends.
     pub fn stall_disk(&self, is_stalled: bool) {
         self.with(|machine| machine.is_disk_stalled = is_stalled);
     }
@@ -193,17 +195,16 @@ impl Machine {
         Process(kernel::with(|kernel| kernel.start_process(self.0, name)))
     }
 
-    /// Cuts the power. All processes are killed, but other machines are not told that their connections have
-    /// ended. `unsynced` decides what happens to data that was not synced.
+    /// Cuts the power. All processes are killed without notifying their TCP peers. `unsynced` determines what
+    /// happens to unsynced data.
     pub fn power_off(&self, unsynced: Unsynced) {
         kernel::with(|kernel| kernel.power_off(self.0, unsynced));
     }
 
-    /// Powers the machine on. It then refuses connections, and resets its old ones when it receives bytes for
-    /// them.
+    /// Powers the machine on. It then refuses new connections, and resets old ones when data arrives on them.
     ///
     /// # Panics
-    /// Panics if another machine with this address is on.
+    /// Panics if another running machine has this address.
     pub fn power_on(&self) {
         kernel::with(|kernel| kernel.power_on(self.0));
     }
@@ -236,18 +237,18 @@ impl Process {
         }
     }
 
-    /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. What it has
-    /// written to files stays, but is not synced.
+    /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. Data it wrote
+    /// stays in the page cache, but is not fsynced.
     ///
-    /// To free the memory, the threads that the test has spawned unwind when the caller blocks next. This
-    /// drops their servers and clients, which stop the library's threads. All of that takes no time, and
-    /// reaches neither the network nor the disk. But it may still write log messages, apply committed
-    /// commands and call callbacks, which can ask whether the process [is alive](Self::is_alive).
+    /// To free memory, the threads spawned by the test unwind the next time the caller blocks. This drops
+    /// their servers and clients, which stops the library's threads. The cleanup takes no simulated time and
+    /// cannot reach the network or the disk. However, it may still log messages, apply committed commands and
+    /// invoke callbacks, which can check whether the process [is alive](Self::is_alive).
     pub fn kill(&self) {
         kernel::with(|kernel| kernel.kill(self.0));
     }
 
-    /// Stops the threads, like `SIGSTOP`. The machine still accepts connections and bytes for the process.
+    /// Suspends the process, like `SIGSTOP`. The machine still accepts connections and data for it.
     pub fn pause(&self) {
         kernel::with(|kernel| {
             kernel.record(|kernel| format!("pauses {}", kernel.processes[self.0].name));
@@ -255,7 +256,7 @@ impl Process {
         });
     }
 
-    /// Lets the threads continue.
+    /// Resumes a paused process.
     pub fn resume(&self) {
         kernel::with(|kernel| {
             kernel.record(|kernel| format!("resumes {}", kernel.processes[self.0].name));
@@ -276,12 +277,12 @@ impl Process {
         kernel::with(|kernel| kernel.processes[self.0].allows_panics = true);
     }
 
-    /// Has `observer` called for each node that the process starts.
+    /// Registers `observer` to be called for each node that the process starts.
     pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
         kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));
     }
 
-    /// Returns the largest size that its [heap](super::heap) has had, in bytes.
+    /// Returns the process's peak [heap](super::heap) size in bytes.
     pub(crate) fn peak_heap_bytes(&self) -> u64 {
         kernel::with(|kernel| kernel.processes[self.0].peak_heap_bytes.unsigned_abs())
     }
@@ -293,18 +294,18 @@ impl Process {
     }
 }
 
-/// Starts a thread in the process of the running thread.
+/// Spawns a thread in the current process.
 pub fn spawn<T: Send + 'static>(name: &str, body: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     Process::current().spawn(name, body)
 }
 
 impl<T> Task<T> {
-    /// Waits for the end of the thread. Returns `None` if it has panicked, or its process was killed before.
+    /// Waits for the thread to finish. Returns `None` if it panicked or its process was killed first.
     pub fn join(self) -> Option<T> {
         self.join_timeout(Duration::MAX).ok().flatten()
     }
 
-    /// Like [`join`](Self::join), but waits for `timeout` at most.
+    /// Like [`join`](Self::join), but waits for at most `timeout`.
     ///
     /// # Errors
     /// Returns the task if it is still running.
@@ -318,7 +319,7 @@ impl<T> Task<T> {
         Ok(self.result.lock().take())
     }
 
-    /// Returns whether the thread has ended, or its process was killed.
+    /// Returns whether the thread has finished or its process was killed.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         kernel::with(|kernel| kernel.threads.find(self.thread).is_none_or(|slot| kernel.is_killed(slot)))

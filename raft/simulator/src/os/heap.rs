@@ -1,7 +1,7 @@
-//! Measures the heap of simulated processes. That needs a global allocator, which a library must not impose
-//! on its users. So without the feature `command`, nothing is counted.
+//! Measures the heap usage of simulated processes. This needs a global allocator, which a library must not
+//! impose on its users, so nothing is measured without the `command` feature.
 
-/// Runs `body`, and returns by how many bytes it has made the heap grow.
+/// Runs `body` and returns the resulting heap growth in bytes.
 pub(super) fn growth(body: impl FnOnce()) -> i64 {
     #[cfg(feature = "command")]
     return allocation_counter::measure(body).bytes_current;

@@ -1,6 +1,6 @@
 //! The state of a simulation: its time, its machines and its processes.
 //!
-//! Nothing that can block or run a program's destructor may happen while the state is borrowed.
+//! Never block or run a simulated program's destructors while this state is borrowed.
 
 use std::{
     any::Any,
@@ -39,8 +39,8 @@ pub(super) struct Kernel {
     pub(super) config: Config,
     pub(super) now: Nanos,
     pub(super) random: Random,
-    /// The numbers that programs draw. They have their own generator, so that one more draw does not reorder
-    /// threads.
+    /// Randomness for simulated programs. It is a separate stream so that an extra draw does not change the
+    /// thread schedule.
     pub(super) entropy: Random,
     pub(super) machines: Vec<MachineState>,
     pub(super) processes: Vec<ProcessState>,
@@ -83,7 +83,7 @@ pub(super) struct ProcessState {
     pub(super) is_killed: bool,
     pub(super) is_paused: bool,
     pub(super) allows_panics: bool,
-    /// The size of its heap, and the largest size when one of its threads has blocked.
+    /// The current heap size. The peak is sampled whenever one of the process's threads blocks.
     pub(super) heap_bytes: i64,
     pub(super) peak_heap_bytes: i64,
     /// The threads that could run if the process were not paused.
@@ -94,7 +94,7 @@ pub(super) struct ProcessState {
     pub(super) observer: Option<Observer>,
 }
 
-/// Is called for each node that a process starts.
+/// A callback invoked for each node that a process starts.
 pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::consensus::RawNode)>;
 
 /// Creates the state for a simulation on this real thread, with the first thread running.
@@ -104,7 +104,7 @@ pub(super) fn boot(config: Config) {
     let process = kernel.start_process(machine, "test");
     kernel.add_thread(process, "main", Owner::Test, None);
     KERNEL.with_borrow_mut(|slot| {
-        assert!(slot.is_none(), "a simulation cannot run inside another one");
+        assert!(slot.is_none(), "simulations cannot be nested");
         *slot = Some(kernel);
     });
 }
@@ -193,7 +193,7 @@ impl Kernel {
     /// Returns the true time at which a timeout of the running thread ends, or `None` if it never does.
     pub(super) fn deadline(&self, timeout: Option<Duration>) -> Option<Nanos> {
         let duration = nanos(self.current_machine().clock.until_counted(timeout?)?);
-        // Programs wait for decades when they mean "for ever". Such a timer would hide a deadlock.
+        // Treat a timeout of decades as infinite, because its timer would hide a deadlock.
         (duration < 1 << 60).then(|| self.own_time().saturating_add(duration))
     }
 
@@ -223,7 +223,7 @@ impl Kernel {
     pub(super) fn power_on(&mut self, machine: usize) {
         let host = self.machines[machine].host;
         if !self.machines[machine].is_on {
-            assert!(self.machine_at(host).is_none(), "another machine with the address {host} is running");
+            assert!(self.machine_at(host).is_none(), "address {host} is already in use by a running machine");
             self.machines[machine].is_on = true;
             self.retransmit();
         }
@@ -250,7 +250,7 @@ impl Kernel {
         self.processes.len() - 1
     }
 
-    /// Cuts a process off from the world, and lets its threads [end](super::exit).
+    /// Cuts off a process's network and disk access, and lets its threads [exit](super::exit).
     pub(super) fn kill(&mut self, process: usize) {
         if std::mem::replace(&mut self.processes[process].is_killed, true) {
             return;
@@ -260,7 +260,7 @@ impl Kernel {
         let locks = std::mem::take(&mut self.processes[process].file_locks);
         locks.iter().filter_map(Weak::upgrade).for_each(|lock| lock.release());
         self.interrupt_threads(process);
-        // Their destructors may block, so they need a thread.
+        // Destructors of process-local values may block, so they need a thread.
         let locals = std::mem::take(&mut self.processes[process].locals);
         if !locals.is_empty() {
             self.add_thread(process, "exit", Owner::Library, Some(Box::new(move || drop(locals))));
@@ -275,7 +275,7 @@ impl Kernel {
     }
 
     pub(super) fn kill_all(&mut self) {
-        // The end of the run is not worth a line for each process.
+        // Keep the final kills out of the trace.
         self.config.keep_trace = false;
         (0..self.processes.len()).for_each(|process| self.kill(process));
     }

@@ -1,9 +1,9 @@
-//! A simulated operating system, on which the real [`Server`](quorate::Server) and its clients run from a
-//! seed.
+//! A simulated operating system that runs the real [`Server`](quorate::Server) and its clients
+//! deterministically.
 //!
-//! It has [machines](Machine) with clocks and disks, [processes](Process), threads and TCP. All threads are
-//! coroutines on the real thread that calls [`run`]. One runs until it blocks, and the seed chooses the next.
-//! When all are blocked, the time jumps to the next timer. A test is ordinary blocking code:
+//! It provides [machines](Machine) with clocks and disks, [processes](Process), threads and TCP. All threads
+//! are coroutines on the OS thread that calls [`run`]. Each runs until it blocks, and the seed determines
+//! which one runs next. When all are blocked, time jumps to the next timer. A test is ordinary blocking code:
 //!
 //! ```
 //! use std::{io::Read, time::Duration};
@@ -17,16 +17,16 @@
 //!     server.kill();
 //!     stream.read(&mut [0])
 //! });
-//! assert!(matches!(outcome.result, Ok(Ok(0))), "the connection has ended with the process");
+//! assert!(matches!(outcome.result, Ok(Ok(0))), "killing the process closes the connection");
 //! ```
 //!
 //! Code in a simulation has to follow three rules:
 //!
-//! - It uses the clock, threads, channels and sockets of this module, and not those of `std`. It does not
-//!   depend on the order of a `HashMap`.
-//! - It does not block while it holds a lock, unless the lock is from [`sync`].
-//! - It uses a server or a client only on threads of the process that has created it, and does not return it
-//!   from [`run`]. Each call acts for the process of the calling thread.
+//! - Use this module's clock, threads, channels and sockets instead of the ones in `std`. Do not depend on
+//!   `HashMap` iteration order.
+//! - Do not block while holding a lock, unless the lock is from [`sync`].
+//! - Use a server or client only within the process that created it, and do not return it from [`run`]. Each
+//!   call acts on behalf of the calling thread's process.
 
 mod calls;
 mod clock;
@@ -56,7 +56,7 @@ use crate::panics;
 /// The settings of one [`run`].
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Decides the order of threads, all delays, and the random numbers that programs get.
+    /// Determines the thread schedule, all delays, and the random numbers that simulated programs get.
     pub seed: u64,
     /// The simulated time after which the run fails. The default is one hour.
     pub time_limit: Duration,
@@ -75,24 +75,24 @@ impl Config {
 /// The result of a [`run`].
 #[derive(Debug)]
 pub struct Outcome<T> {
-    /// What the first thread has returned, or why the run has ended before.
+    /// The main thread's return value, or the failure that aborted the run.
     pub result: Result<T, Failure>,
     /// The simulated time that has passed.
     pub elapsed: Duration,
-    /// A hash of which thread ran when, and of the sizes of all writes to the network. It is the same for
-    /// equal runs.
+    /// A hash of the thread schedule and the sizes of all network writes. Identical runs have the same
+    /// digest.
     pub digest: u64,
     /// The threads whose destructors never returned after their process was killed. Their memory is not
     /// freed.
     pub leaked_threads: Vec<String>,
-    /// The events of the operating system and the lines of [`Os::trace`], if [`Config::keep_trace`] is set.
+    /// Operating system events and lines added by [`Os::trace`], if [`Config::keep_trace`] is set.
     pub trace: Vec<String>,
 }
 
-/// Runs `main` as the first thread of a simulation, until it returns or the simulation fails. All processes
-/// are then killed. The first thread has a machine of its own, with the address 10.255.255.254.
+/// Runs `main` as a simulation's main thread until it returns or the simulation fails, then kills all
+/// processes. The main thread runs on its own machine, at 10.255.255.254.
 ///
-/// Several simulations can run at the same time, on different real threads.
+/// Simulations can run concurrently on different OS threads.
 ///
 /// # Panics
 /// Panics if it is called inside a simulation.

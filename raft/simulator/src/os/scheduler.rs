@@ -1,6 +1,6 @@
 //! Switches between the stacks of simulated threads, and unwinds the threads of killed processes.
 //!
-//! The first thread runs on the real stack. While it is blocked, it resumes the other threads, which are
+//! The main thread runs on the native stack. While it is blocked, it resumes the other threads, which are
 //! coroutines.
 
 use std::{
@@ -60,7 +60,7 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
         slot
     });
     if slot == MAIN {
-        assert!(run_others(), "a destructor of the test waits for ever");
+        assert!(run_others(), "a destructor in the test is blocked forever");
     } else {
         switch_to_main();
     }
@@ -68,7 +68,7 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
         let must_unwind = kernel.must_unwind(slot);
         (kernel.threads.running().id, must_unwind, kernel.threads.running().has_timed_out)
     });
-    // A destructor must not panic during unwinding. It continues instead, cut off from the world.
+    // A destructor must not panic during unwinding, so let it continue without network or disk access.
     if must_unwind && !is_unwinding {
         kernel::with(|kernel| kernel.threads.unwinding.push(id));
         resume_unwind(Box::new(Killed(id)));

@@ -1,4 +1,4 @@
-//! Implements the library's calls for sockets.
+//! Implements the library's socket API.
 
 use std::{
     collections::VecDeque,
@@ -17,14 +17,13 @@ use super::{
     threads::Key,
 };
 
-/// The time after which an unanswered request for a connection is sent again.
+/// The SYN retransmission interval.
 const SYN_INTERVAL: Nanos = 1_000_000_000;
-/// The first port that the kernel chooses by itself.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
-/// How many of a thousand writes arrive in two parts, as they can in a real network.
+/// Per-mille probability that a write arrives in two parts, as it can on a real network.
 const SPLIT_WRITES_PER_MILLE: u32 = 50;
 
-/// Repeats `attempt` whenever `key` is woken, until it has a result or the timeout has passed.
+/// Retries `attempt` whenever `key` is woken, until it returns a result or times out.
 fn retry<T>(
     key: Key,
     timeout: Option<Duration>,

@@ -1,8 +1,8 @@
-//! The network between machines: what happens to the segments of a connection after they were sent.
+//! Simulates the delivery of TCP segments between machines.
 //!
-//! As in TCP, bytes are never lost or reordered. If they cannot reach the other machine, they wait until they
-//! can. Unlike in TCP, the kernel never gives up on them, and acknowledgements take no time and pass every
-//! partition.
+//! As in real TCP, data is never lost or reordered: it is queued until the destination is reachable. Unlike
+//! in real TCP, retransmission never times out, and acknowledgments are instantaneous and unaffected by
+//! partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,34 +20,34 @@ use super::{
 /// The properties of the network from one machine to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Link {
-    /// The shortest time that a segment takes. The default is 100 µs.
+    /// The minimum one-way latency. The default is 100 µs.
     pub min_latency: Duration,
-    /// The longest time that a segment takes. The default is 300 µs.
+    /// The maximum one-way latency. The default is 300 µs.
     pub max_latency: Duration,
-    /// The bandwidth, which all connections share: their segments wait in one queue. The default is 1 GB/s.
+    /// The bandwidth, shared by all connections through a single queue. The default is 1 GB/s.
     pub bytes_per_second: u64,
     /// How many bytes can be written to a connection before the other end reads them. The default is 256 KiB.
     pub buffer_bytes: usize,
     /// Links with the same number and bandwidth share one queue, as if they crossed the same router. The
     /// default is `None`.
     pub bottleneck: Option<u8>,
-    /// If this is not zero, a foreign transfer shares the link, and fills a router's buffer that takes this
-    /// long to empty. The transfer gets half of the bandwidth. As with TCP, its queue grows until the buffer
-    /// is full, and is then halved. The default is zero.
+    /// If nonzero, cross traffic shares the link and fills a router buffer that takes this long to drain. The
+    /// cross traffic gets half of the bandwidth. As with TCP, its queue grows until the buffer is full and is
+    /// then halved. The default is zero.
     pub foreign_queue: Duration,
 }
 
 impl Link {
-    /// The time in which the queue of a foreign transfer grows from half of the buffer to all of it.
+    /// How long the cross traffic takes to fill the second half of the buffer.
     const FOREIGN_CYCLE: Duration = Duration::from_secs(8);
 
-    /// Returns the bandwidth that a foreign transfer leaves, in bytes per second.
+    /// Returns the bandwidth not used by cross traffic, in bytes per second.
     fn available_bandwidth(&self) -> u64 {
         let transfers = if self.foreign_queue.is_zero() { 1 } else { 2 };
         (self.bytes_per_second / transfers).max(1)
     }
 
-    /// Returns how long a segment waits behind a foreign transfer.
+    /// Returns the queueing delay caused by cross traffic.
     fn foreign_wait(&self, now: Nanos) -> Nanos {
         let cycle = nanos(Self::FOREIGN_CYCLE);
         let per_mille = 500 + now % cycle * 500 / cycle;
@@ -85,7 +85,7 @@ pub(super) struct Tcp {
     pub(super) names: BTreeMap<String, Vec<IpAddr>>,
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
-    /// When each queue has sent its earlier segments. With another bandwidth, it is another queue.
+    /// When each queue will have drained, keyed by queue and bandwidth.
     free_at: BTreeMap<(Queue, u64), Nanos>,
     pub(super) blocked: BTreeSet<Route>,
     pub(super) refusing: BTreeSet<Route>,

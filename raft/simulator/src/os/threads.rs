@@ -1,4 +1,4 @@
-//! The table of threads: what each one waits for, and which one runs next.
+//! The thread table, which tracks what each thread is waiting for and picks the next one to run.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,7 +20,8 @@ pub(super) type Body = Box<dyn FnOnce() + Send>;
 /// The first thread, which runs on the real stack.
 pub(super) const MAIN: Slot = 0;
 
-/// The time that each turn of a thread takes. Without it, a loop that waits for the clock could run for ever.
+/// The simulated time charged each time a thread runs. Without it, a loop that polls the clock could run
+/// forever.
 const TURN: Nanos = 1000;
 /// After this many turns without a moment in which all threads were blocked, the run counts as a livelock.
 const BUSY_TURNS_MAX: u32 = 1_000_000;
@@ -202,7 +203,7 @@ impl Kernel {
         self.make_ready(slot);
     }
 
-    /// Wakes up to `count` of the threads that wait for `key`, those first that have waited longest.
+    /// Wakes up to `count` threads waiting for `key`, in FIFO order.
     pub(super) fn wake(&mut self, key: Key, count: usize) {
         for _ in 0..count {
             match self.threads.waiting.range((key, 0)..).next() {

@@ -1,4 +1,4 @@
-//! What happens to a cluster, what operators do, and how clients behave.
+//! Fault scenarios, admin operations and client behaviors.
 
 use std::{fmt, time::Duration};
 
@@ -6,51 +6,50 @@ use serde::{Deserialize, Serialize};
 
 use super::{Congestion, Corruption, Fault, Pipeline, serde_micros};
 
-/// The machine that is affected.
+/// The machine that an action affects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     /// The machine with this number, or the next one that has a server. Machines are counted from 1: first
     /// the initial members, then the spare ones.
     Machine(u64),
-    /// That of the leader at that moment, or any if there is none.
+    /// The current leader's machine, or any machine if there is no leader.
     Leader,
-    /// That of a member that is not the leader, and is running if possible.
+    /// A non-leader's machine, preferably one whose server is running.
     Follower,
 }
 
-/// What happens to a cluster of [`Server`](quorate::Server)s.
+/// A fault, operation or scenario applied to a cluster of [`Server`](quorate::Server)s.
 ///
-/// Some actions wait until the cluster has settled, or check something before they end. All later actions are
-/// delayed by that time.
+/// Some actions wait for the cluster to settle or run checks before they complete, which delays all later
+/// actions.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
-    /// Something happens to one machine.
+    /// Injects a fault into one machine.
     Fault {
-        /// The machine.
+        /// The affected machine.
         target: Target,
-        /// What happens to it.
+        /// The fault to inject.
         fault: Fault,
         /// How long the fault lasts, or how long the server is down.
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
-    /// All faults end, and then one machine has a fault for as long as a client needs to be served by the
-    /// others.
+    /// Heals all faults, then injects a fault into one machine until the others have served a client.
     Endure {
-        /// The machine.
+        /// The affected machine.
         target: Target,
-        /// The fault.
+        /// The fault to inject.
         fault: Fault,
     },
-    /// All faults end, and then a follower needs a large snapshot over a slow link, while a client goes on
-    /// writing. The leader must keep the entries after that snapshot.
+    /// Heals all faults, then makes a follower fetch a large snapshot over a slow link while a client keeps
+    /// writing. The leader must retain the entries after that snapshot.
     CatchUp,
-    /// All faults end, and then the link from the leader is congested while a client writes large commands.
-    /// The link has room for them, so the client must go on at about one command for each round trip.
+    /// Heals all faults, then congests the leader's outbound link while a client writes large commands. The
+    /// link has enough bandwidth, so the client must sustain about one command per round trip.
     Congest(Congestion),
-    /// All faults end. Then the disks become slow and the leader crashes. The other servers must elect a
+    /// Heals all faults, then slows down the disks and crashes the leader. The other servers must elect a
     /// leader and serve a client while their disks stay slow.
     SlowDisks {
         /// The duration of every fsync.
@@ -59,212 +58,209 @@ pub enum Action {
         /// Whether one follower keeps its fast disk.
         has_fast_disk: bool,
     },
-    /// An operator begins an operation, and repeats it if it fails.
+    /// Starts an admin operation and retries it on failure.
     Admin {
         /// The operation.
         op: AdminOp,
         /// The interface that the operator uses.
         via: Via,
-        /// The process that runs the first attempt is killed after this time. Zero means that it is not
-        /// killed.
+        /// The delay before the process running the first attempt is killed. Zero disables the kill.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
-    /// All faults end, and then a minority of the voters stops, often with all read replicas. All clients
-    /// must continue without them.
+    /// Heals all faults, then stops a minority of the voters, often along with all read replicas. All clients
+    /// must keep making progress.
     Outage {
         /// The first server that stops.
         target: Target,
         /// Whether a second server stops too, if the cluster has at least five.
         two: bool,
-        /// Operations before the outage. It begins as soon as the last one is reported as done.
+        /// Operations to run first. The outage starts as soon as the last one reports completion.
         before: Vec<AdminOp>,
-        /// Operations during the outage. They begin at the same time.
+        /// Operations to start concurrently during the outage.
         during: Vec<AdminOp>,
         /// The interface that the operator uses.
         via: Via,
     },
-    /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join
-    /// must not wait for it. In the end, the operator removes it, or its join times out.
+    /// Heals all faults, then makes a new server disappear while it is catching up. This must not block
+    /// clients, timers or the next join. Eventually the operator removes the server, or its join times out.
     FailJoin {
-        /// The time from its start to its end. With zero, it ends as soon as it is a learner.
+        /// How long the new server runs. If zero, it disappears as soon as it becomes a learner.
         #[serde(with = "serde_micros")]
         after: Duration,
         /// The interface that the operator uses.
         via: Via,
     },
-    /// All faults end, and then a server that is to become a voter catches up slowly, and is lost. It must
-    /// have no vote before it has applied its groups. Until then, the others must be able to remove it, and
-    /// to serve.
+    /// Heals all faults, then fails a prospective voter while it is slowly catching up. It must not become a
+    /// voter before it has applied its groups' logs. Until then, the other servers must stay available and be
+    /// able to remove it.
     LoseJoiner {
-        /// Whether it is a read replica that is being promoted.
+        /// Whether the prospective voter is a read replica that is being promoted.
         is_promoted: bool,
-        /// A member that is down meanwhile, if there are at least three.
+        /// A member that is down during the scenario, if there are at least three members.
         down: Option<Target>,
-        /// What makes it slow.
+        /// The fault that slows down the catch-up.
         delay: Fault,
-        /// The time from its start or its promotion to its end.
+        /// The time from the server's start or promotion to its failure.
         #[serde(with = "serde_micros")]
         after: Duration,
-        /// How it is lost.
+        /// The fault that takes the server down.
         end: Fault,
     },
-    /// All faults end, and then an operator begins to replace a server, and cancels that. The old server must
-    /// stay.
+    /// Heals all faults, then starts and cancels a server replacement. The old server must remain a member.
     CancelReplace {
         /// The old server.
         target: Target,
         /// The interface that the operator uses.
         via: Via,
     },
-    /// Some or all servers start again at other addresses, in the middle of whatever else happens. They must
-    /// find each other, and store the new addresses.
+    /// Restarts some or all servers at different addresses while other faults continue. The servers must find
+    /// each other and persist the new addresses.
     Renumber {
-        /// Whether they get each other's addresses. Otherwise servers of other clusters may get the old ones.
+        /// Whether the servers swap addresses among themselves. Otherwise, servers from other clusters may
+        /// take the old addresses.
         rotates: bool,
-        /// Whether all of them are given the new list of addresses. Otherwise only one server is.
+        /// Whether all servers are given the new address list, rather than just one.
         informs_all: bool,
         /// Whether one server stays down until the others have served the clients.
         has_latecomer: bool,
-        /// The addresses change a second time after this. Zero means that they do not.
+        /// The delay before a second address change, or zero for none.
         #[serde(with = "serde_micros")]
         again: Duration,
     },
-    /// All faults end, and then the operators add new servers and remove all old ones, while the clients are
-    /// idle. The clients must find the new servers.
+    /// Heals all faults, then adds new servers and removes all old ones while the clients are idle. The
+    /// clients must discover the new servers.
     Migrate {
         /// The interface that the operators use.
         via: Via,
     },
-    /// All faults end, and then a query blocks the state machine of a server. It must run once and succeed,
-    /// and the other servers must serve the clients meanwhile.
+    /// Heals all faults, then blocks a server's state machine with a slow query. The query must run once and
+    /// succeed, and the other servers must keep serving clients.
     SlowQuery {
-        /// The server.
+        /// The server to block.
         target: Target,
     },
-    /// All faults end, and then a program sends many requests, often right before a fault of the leader. When
-    /// a leader serves again, they must end in the time that their work needs.
+    /// Heals all faults, then pipelines many requests, often right before a leader fault. Once a leader is
+    /// available, the requests must complete within their expected processing time.
     Pipeline(Pipeline),
-    /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests
-    /// with large replies than the group can serve. There must be no election, and a modest client must be
-    /// served promptly.
+    /// Heals all faults, then overloads the group with slow requests that have large replies. The clients
+    /// that send them are greedy, never read, or disappear. There must be no election, and a well-behaved
+    /// client must be served promptly.
     Overload {
-        /// The server to which they send them.
+        /// The server to overload.
         target: Target,
     },
-    /// All faults end, and the status must find nothing wrong. Then it must find the impairment. If it still
-    /// says that the cluster can take failures, that many voters are killed, and all groups must continue.
+    /// Heals all faults and checks that the cluster status is healthy, then checks that it reports the
+    /// impairment. If the status still claims that the cluster can tolerate failures, that many voters are
+    /// killed, and all groups must stay available.
     CheckHealth {
-        /// What is wrong with the cluster, if anything is.
+        /// The impairment to inject, if any.
         impairment: Option<Impairment>,
         /// The server that is impaired.
         target: Target,
         /// The server that is killed first.
         victim: Target,
     },
-    /// All faults end, and then a large command makes the state large. The command and a backup must pass
-    /// slow links, and a new server must get the state.
+    /// Heals all faults, then grows the state with a large command. The command and a backup must succeed
+    /// over slow links, and a new server must receive the state.
     LargeCommand,
-    /// All faults end, and then one client opens many sessions, which must be closed when it exits. Another
-    /// one, whose connection broke before its reply arrived, must still get that reply, unless its session
+    /// Heals all faults, then has one client open many sessions, which must be closed when it exits. Another
+    /// client, whose connection broke before its reply arrived, must still get that reply unless its session
     /// was evicted.
     GreedyClient,
-    /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must
-    /// keep up with the true time.
+    /// Heals all faults, then keeps all clients idle. A lease must expire on time, and log time must keep up
+    /// with true time.
     Quiet {
-        /// For how long.
+        /// The length of the idle period.
         #[serde(with = "serde_micros")]
         lasts: Duration,
-        /// How the main group loses its leader after that.
+        /// How the main group loses its leader after the idle period.
         then: LeaderLoss,
     },
-    /// All faults end, and then all servers are killed while further clients send one command after another.
-    /// These give up before the servers are back, and must not be told that a command had no effect if it
-    /// had.
+    /// Heals all faults, then kills all servers while extra clients send commands back to back. These clients
+    /// give up before the servers return, and must never be told that an applied command had no effect.
     KillAllUnderLoad {
         /// How long the servers are down.
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
-    /// Files are damaged, and the servers must repair them.
+    /// Corrupts files, which the servers must repair.
     Corrupt(Corruption),
-    /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the
-    /// others.
+    /// Stops all servers and destroys several disks. The operators recover a new cluster from the surviving
+    /// disks.
     Disaster {
         /// The machine of the new cluster's first server.
         target: Target,
         /// The machines whose disks are lost.
         lost: Vec<u64>,
-        /// A random number that chooses one of the other disks, and damage to a file there.
+        /// A random number that selects a surviving disk and how to corrupt a file on it.
         #[serde(rename = "damage")]
         corruption: Option<u64>,
-        /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new
-        /// one. Its disk is not lost.
+        /// Whether the leader is first isolated with uncommitted commands until a new leader is elected. The
+        /// old leader's disk survives.
         #[serde(default)]
         after_election: bool,
     },
-    /// All servers stop, and the operators restore one of the [backups](AdminOp::Backup) as a new cluster.
+    /// Stops all servers and restores one of the [backups](AdminOp::Backup) as a new cluster.
     RestoreBackup {
         /// The machine of the new cluster's first server.
         target: Target,
-        /// Whether the backup is taken just before. Then many clients open their sessions after it, and
-        /// outlive their cluster. As many connect to the new one.
+        /// Whether the backup is taken just before the restore. If so, many clients open sessions after the
+        /// backup and outlive the old cluster, and the same number connect to the new one.
         is_fresh: bool,
     },
-    /// All faults end, and then a command has another effect on one server than on the others. The servers
-    /// must find that, and a rebuild must repair it for good.
+    /// Heals all faults, then sends a command that makes one replica diverge. The servers must detect the
+    /// divergence, and a rebuild must repair it permanently.
     Diverge {
-        /// The server.
+        /// The server that diverges.
         target: Target,
-        /// Whether an operator compares the replicas at once. Otherwise the servers must do so by themselves.
+        /// Whether an operator compares the replicas immediately. Otherwise, the servers must detect the
+        /// divergence on their own.
         verifies: bool,
-        /// The power of the server fails this long after the first rebuild has begun. Zero means that it does
-        /// not.
+        /// How long after the first rebuild starts the server loses power. Zero disables the power failure.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
-    /// An operator rebuilds a replica that is right, while the other faults continue. No client may notice
-    /// it.
+    /// Rebuilds a healthy replica while other faults continue. The rebuild must be invisible to clients.
     Rebuild {
-        /// The server of the replica.
+        /// The server that hosts the replica.
         target: Target,
     },
-    /// A client sends a command at which the state fails, and an operator skips it while the other faults
-    /// continue. If a server has applied it, the operator restarts the others with a corrected program
+    /// Sends a command that crashes the state machine, and has an operator skip it while other faults
+    /// continue. If a server has already applied it, the operator restarts the others with a fixed binary
     /// instead.
     Panic {
-        /// How the state fails.
+        /// How the state machine fails.
         bug: Bug,
-        /// A server that gets a corrected program early, and loses its power during the skip.
+        /// A server that gets the fixed binary early and loses power during the skip.
         corrected: Option<Target>,
-        /// How long after the beginning of the skip that happens. Zero means that the server has the
-        /// corrected program from the beginning, and then stays down for longer than an attempt to skip
-        /// waits.
+        /// How long after the skip starts the `corrected` server loses power. If zero, it has the fixed
+        /// binary from the start, and then stays down until after a skip attempt times out.
         #[serde(with = "serde_micros")]
         after: Duration,
     },
-    /// The machine of the remote clients loses its power, so their connections are not closed. They start
-    /// again.
+    /// Cuts power to the remote clients' machine, leaving their connections half-open, then restarts the
+    /// clients.
     RestartClients,
-    /// No client sends anything.
+    /// Keeps all clients idle.
     Idle {
-        /// For how long.
+        /// The length of the idle period.
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
 }
 
-/// A lasting fault that the [status](Action::CheckHealth) must take into account.
+/// A persistent fault that the [cluster status](Action::CheckHealth) must account for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Impairment {
     /// The server is killed.
     Down,
-    /// Its disk finishes no sync.
+    /// The server's fsyncs hang.
     StalledDisk,
-    /// The packets of one follower do not reach another one.
+    /// Packets from one follower to another are dropped.
     LinkBetweenFollowers,
-    /// A query blocks its state machine.
+    /// A query blocks the server's state machine.
     StuckQuery,
 }
 
@@ -274,48 +270,48 @@ pub enum Impairment {
 pub enum LeaderLoss {
     /// The leader crashes, and another server takes over.
     Crash,
-    /// All machines lose their power for a while.
+    /// All machines temporarily lose power.
     PowerFailure,
-    /// All servers are cut off from each other for a while.
+    /// All servers are temporarily partitioned from each other.
     NetworkFailure,
 }
 
-/// An administrative operation. Those that concern a group apply to the [group of the
-/// action](super::Planned::group).
+/// An admin operation. Group operations apply to the [action's group](super::Planned::group).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminOp {
     /// Starts a server on a spare machine, with `join`.
     Join,
-    /// Like [`Join`](Self::Join), and waits with `promote` until the server has joined.
+    /// Like [`Join`](Self::Join), but calls `promote` to wait until the server has joined.
     Add,
     /// Like [`Join`](Self::Join), for a read replica.
     JoinLearner,
-    /// Promotes this server, or else another read replica.
+    /// Promotes the target, or another read replica if the target is not one.
     Promote(Target),
     /// Demotes a voter.
     Demote(Target),
-    /// Removes a server, and then empties its machine.
+    /// Removes a server, then wipes its machine.
     Remove(Target),
-    /// Replaces a server by a read replica that joins on a spare machine.
+    /// Replaces a server with a read replica that joins on a spare machine.
     Replace(Target),
-    /// Transfers the leadership of the group.
+    /// Transfers the group's leadership.
     Transfer(Target),
-    /// Lets all programs start the group. If this is the first operation on a group, it does not exist
-    /// before.
+    /// Starts the group on all servers. If this is the group's first operation, the group does not exist
+    /// until then.
     CreateGroup,
     /// Removes the group.
     RemoveGroup,
     /// Moves the group's replica from this server to one that has none.
     MoveReplica(Target),
-    /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its
-    /// effect is checked.
+    /// Spreads group leaders evenly across servers. Unless the operation is interrupted, all faults are
+    /// healed first and the result is checked.
     BalanceLeaders,
-    /// Asks for the reports on all servers and groups.
+    /// Requests status reports for all servers and groups.
     Inspect,
     /// Takes a backup of the cluster.
     Backup,
-    /// Names a server of another cluster in an operation, which must fail. The number chooses the operation.
+    /// Runs an operation that refers to a server from another cluster, which must fail. The number selects
+    /// the operation.
     Misdirected(u8),
 }
 
@@ -323,19 +319,19 @@ pub enum AdminOp {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Via {
-    /// The methods of any running server.
+    /// Direct method calls on any running server.
     Server,
-    /// An `Admin` in a process of its own.
+    /// An `Admin` in a separate process.
     Admin,
 }
 
-/// The program of a client.
+/// A simulated client's behavior and route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientProgram {
-    /// How it uses the cluster.
+    /// How the client uses the cluster.
     pub behavior: ClientBehavior,
-    /// How it reaches the cluster.
+    /// How the client reaches the cluster.
     pub route: ClientRoute,
 }
 
@@ -343,20 +339,20 @@ pub struct ClientProgram {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientBehavior {
-    /// It sends one request after another.
+    /// Sends requests sequentially.
     #[default]
     Steady,
-    /// Several threads use it at the same time.
+    /// Several threads use the client concurrently.
     Shared,
-    /// A second thread reads five times a second, like a health check. It does not wait for late replies.
+    /// A second thread reads five times per second, like a health check, without waiting for late replies.
     Polling,
-    /// It connects again for each request.
+    /// Reconnects for each request.
     Brief,
-    /// It sends nothing for many seconds between its requests.
+    /// Stays idle for many seconds between requests.
     Idle,
-    /// It often gives up before the reply can arrive.
+    /// Often times out before the reply can arrive.
     Impatient,
-    /// It never collects the replies to many of its commands.
+    /// Sends many of its commands without collecting the replies.
     Forgetful,
 }
 
@@ -364,31 +360,31 @@ pub enum ClientBehavior {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientRoute {
-    /// It is given the addresses of all servers.
+    /// The client is given the addresses of all servers.
     #[default]
     AllAddresses,
-    /// It is given the address of one server.
+    /// The client is given the address of one server.
     OneAddress,
-    /// It is given a port of a proxy for one server or for each, and cannot reach the addresses that the
-    /// servers advertise.
+    /// The client is given a proxy port for one or all servers, and cannot reach their advertised addresses.
     Proxy,
-    /// It runs in the process of each server, and uses the server's own handles.
+    /// The client runs inside each server process and uses the server's local handles.
     Local,
 }
 
-/// How a [planted command](Action::Panic) makes the state fail.
+/// How a [planted command](Action::Panic) crashes the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Bug {
     /// `apply` panics.
     Apply,
-    /// `apply` ends the process.
+    /// `apply` aborts the process.
     Abort,
-    /// `advance_time` panics from then on. That cannot be skipped, so the operator corrects the program.
+    /// Every later `advance_time` call panics. These calls cannot be skipped, so the operator deploys a fixed
+    /// binary.
     Timer,
 }
 
 impl Action {
-    /// Returns the name of the variant, followed by that of its fault, operation or corruption.
+    /// Returns the variant name, followed by the name of its fault, operation or corruption, if any.
     #[must_use]
     pub fn kind(&self) -> String {
         let name = |value: &dyn fmt::Debug| {
@@ -442,7 +438,7 @@ impl Action {
 }
 
 impl Fault {
-    /// Returns the action in which this fault happens.
+    /// Returns an action that injects this fault into `target` for the given duration.
     #[must_use]
     pub const fn on(self, target: Target, lasts: Duration) -> Action {
         Action::Fault { target, fault: self, lasts }
@@ -452,7 +448,7 @@ impl Fault {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // An initial member has the number of its machine as its id.
+            // An initial member's ID is its machine number.
             Self::Machine(number) => write!(f, "n{number}"),
             Self::Leader => f.write_str("the leader"),
             Self::Follower => f.write_str("a follower"),
@@ -476,27 +472,31 @@ impl fmt::Display for Action {
             }
             Self::SlowDisks { fsync, .. } => write!(f, "the leader crashes while fsyncs take {fsync:?}"),
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),
-            Self::Congest(congestion) => write!(f, "the leader's busy link is delayed: {congestion:?}"),
+            Self::Congest(congestion) => {
+                write!(f, "the leader's link is congested under load: {congestion:?}")
+            }
             Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),
             Self::Admin { op, via, interrupt } => write!(f, "{op} via {via:?}, killed after {interrupt:?}"),
             Self::Outage { target, two, before, during, via } => {
                 before.iter().try_for_each(|op| write!(f, "{op} via {via:?}, then "))?;
-                write!(f, "an outage of {target}{}", if *two { " and another" } else { "" })?;
+                write!(f, "an outage of {target}{}", if *two { " and another server" } else { "" })?;
                 during.iter().try_for_each(|op| write!(f, ", and meanwhile {op} via {via:?}"))
             }
             Self::FailJoin { after, .. } if after.is_zero() => {
-                f.write_str("a new server vanishes as a learner")
+                f.write_str("a new server disappears after becoming a learner")
             }
-            Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
-            Self::LoseJoiner { after, end, .. } => write!(f, "a slow new voter after {after:?}: {end:?}"),
-            Self::CancelReplace { target, .. } => write!(f, "the replacement of {target} is cancelled"),
+            Self::FailJoin { after, .. } => write!(f, "a new server disappears {after:?} after starting"),
+            Self::LoseJoiner { after, end, .. } => {
+                write!(f, "a slowly joining voter fails after {after:?}: {end:?}")
+            }
+            Self::CancelReplace { target, .. } => write!(f, "the replacement of {target} is canceled"),
             Self::Renumber { rotates, informs_all, has_latecomer, again } => {
                 f.write_str(if *rotates {
                     "servers rotate their addresses"
                 } else {
                     "servers get new addresses"
                 })?;
-                f.write_str(if *informs_all { "" } else { ", and only one has the list" })?;
+                f.write_str(if *informs_all { "" } else { ", and only one gets the new list" })?;
                 f.write_str(if *has_latecomer { ", and one returns late" } else { "" })?;
                 if again.is_zero() { Ok(()) } else { write!(f, ", and again after {again:?}") }
             }
@@ -505,29 +505,29 @@ impl fmt::Display for Action {
             Self::Overload { target } => write!(f, "clients overload {target}"),
             Self::CheckHealth { impairment, target, victim } => {
                 impairment.iter().try_for_each(|impairment| write!(f, "{target}: {impairment:?}, then "))?;
-                write!(f, "{victim} is killed if the status allows it")
+                write!(f, "{victim} is killed if the status reports that this is safe")
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::Corrupt(corruption) => corruption.fmt(f),
-            Self::Pipeline(pipeline) => write!(f, "a program sends {pipeline}"),
+            Self::Pipeline(pipeline) => write!(f, "a client pipelines {pipeline}"),
             Self::GreedyClient => f.write_str("a greedy client opens many sessions"),
-            Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
-            Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
+            Self::LargeCommand => f.write_str("a large command and a backup are sent over slow links"),
+            Self::Quiet { lasts, then } => write!(f, "clients are idle for {lasts:?}, followed by {then:?}"),
             Self::Disaster { target, lost, corruption, after_election } => {
                 f.write_str(if *after_election { "right after an election, " } else { "" })?;
-                let corruption = if corruption.is_some() { ", and another one is damaged" } else { "" };
-                write!(f, "the disks {lost:?} are lost{corruption}; recovery on {target}")
+                let corruption = if corruption.is_some() { ", and another one is corrupted" } else { "" };
+                write!(f, "disks {lost:?} are lost{corruption}; recovery on {target}")
             }
             Self::RestoreBackup { target, is_fresh } => {
                 write!(f, "a {}backup is restored on {}", if *is_fresh { "fresh " } else { "" }, target)
             }
-            Self::Diverge { target, .. } => write!(f, "a command has another effect on {target}"),
+            Self::Diverge { target, .. } => write!(f, "a command makes {target} diverge"),
             Self::Rebuild { target } => write!(f, "rebuild the replica on {target}"),
             Self::Panic { bug, corrected, .. } => {
-                write!(f, "a command has a bug: {bug:?}")?;
-                corrected.map_or(Ok(()), |target| write!(f, "; {target} is corrected early"))
+                write!(f, "a command triggers a bug: {bug:?}")?;
+                corrected.map_or(Ok(()), |target| write!(f, "; {target} gets the fix early"))
             }
-            Self::RestartClients => f.write_str("the machine of the clients loses its power"),
+            Self::RestartClients => f.write_str("the client machine loses power"),
             Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
         }
     }
@@ -536,9 +536,9 @@ impl fmt::Display for Action {
 impl fmt::Display for AdminOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Join => f.write_str("let a server join"),
-            Self::Add => f.write_str("let a server join, and wait for it"),
-            Self::JoinLearner => f.write_str("let a read replica join"),
+            Self::Join => f.write_str("add a server"),
+            Self::Add => f.write_str("add a server and wait for it to join"),
+            Self::JoinLearner => f.write_str("add a read replica"),
             Self::Promote(target) => write!(f, "promote {target}"),
             Self::Demote(target) => write!(f, "demote {target}"),
             Self::Remove(target) => write!(f, "remove {target}"),
@@ -548,9 +548,9 @@ impl fmt::Display for AdminOp {
             Self::RemoveGroup => f.write_str("remove the group"),
             Self::MoveReplica(target) => write!(f, "move the replica away from {target}"),
             Self::BalanceLeaders => f.write_str("balance the leaders"),
-            Self::Inspect => f.write_str("ask for reports"),
+            Self::Inspect => f.write_str("request status reports"),
             Self::Backup => f.write_str("take a backup"),
-            Self::Misdirected(_) => f.write_str("name a server of another cluster"),
+            Self::Misdirected(_) => f.write_str("target a server from another cluster"),
         }
     }
 }

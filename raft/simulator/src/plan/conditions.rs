@@ -1,4 +1,4 @@
-//! The conditions in which a cluster runs: networks, disks and clients.
+//! Network, disk and client settings.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use super::serde_micros;
 
-/// The conditions of a network. TCP hides duplicates and reordering, so only [bare
-/// nodes](super::Plan::bare_nodes) see them.
+/// Network conditions. TCP hides duplication and reordering, so only [bare nodes](super::Plan::bare_nodes)
+/// see them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkConditions {
-    /// The shortest delay of a message.
+    /// The minimum message delay.
     #[serde(with = "serde_micros")]
     pub delay_min: Duration,
-    /// The longest delay, except for messages that are overtaken.
+    /// The maximum message delay, except for reordered messages.
     #[serde(with = "serde_micros")]
     pub delay_max: Duration,
-    /// How many of a thousand messages are lost. With TCP, it is the chance that a connection breaks within
-    /// 20 ms.
+    /// The message loss rate, per mille. With TCP, this is the probability that a connection breaks in each
+    /// 20 ms interval.
     pub lost: u32,
-    /// How many of a thousand messages arrive twice.
+    /// The message duplication rate, per mille.
     pub doubled: u32,
-    /// How many of a thousand messages are overtaken by later ones. All others on a link arrive in order.
+    /// The message reordering rate, per mille. All other messages on a link arrive in order.
     pub overtaken: u32,
     /// The bandwidth of each TCP link in each direction, in bytes per second. `None` means that there is no
     /// limit.
@@ -33,39 +33,39 @@ pub struct NetworkConditions {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskSettings {
-    /// The shortest time until a write is durable.
+    /// The minimum fsync latency.
     #[serde(with = "serde_micros")]
     pub sync_min: Duration,
-    /// The longest time until a write is durable.
+    /// The maximum fsync latency.
     #[serde(with = "serde_micros")]
     pub sync_max: Duration,
 }
 
-/// The clients of a cluster.
+/// Settings for the simulated clients.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientSettings {
-    /// How many there are. Each sends one request at a time.
+    /// The number of clients. Each sends one request at a time.
     pub count: usize,
-    /// The longest pause of a client between two requests.
+    /// The maximum think time between a client's requests.
     #[serde(with = "serde_micros")]
     pub pause: Duration,
-    /// How long a client waits for an answer before it gives up.
+    /// The request timeout.
     #[serde(with = "serde_micros")]
     pub timeout: Duration,
-    /// The chance in a thousand that a connection of a client breaks within 20 ms.
+    /// The per-mille probability that a client connection breaks in each 20 ms interval.
     pub lost: u32,
-    /// The maximum number of requests of all clients in the fault phase.
+    /// The maximum number of requests across all clients during the fault phase.
     pub requests: u64,
-    /// Whether a [typed](crate::typed) workload expects that backups are restored. Otherwise such actions are
-    /// left out.
+    /// Whether a [typed](crate::typed) workload expects backups to be restored. If not, restore actions are
+    /// omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expect_restores: bool,
     /// See [`Simulation::extreme_arguments`](crate::Simulation::extreme_arguments).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub extreme_arguments: bool,
-    /// The only tasks that the clients of a [typed](crate::typed) workload run. Shrinking sets this list. With
-    /// `None`, they draw one task after another from the plan's seed.
+    /// The exact tasks that a [typed](crate::typed) workload's clients run. Shrinking sets this list. If
+    /// `None`, tasks are generated from the plan's seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tasks: Option<Vec<Task>>,
 }
@@ -74,7 +74,7 @@ pub struct ClientSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Task {
-    /// The number of the client that runs the task.
+    /// The index of the client that runs the task.
     pub client: usize,
     /// The earliest start, measured from when the clients may start their first tasks.
     #[serde(with = "serde_micros")]
@@ -84,7 +84,7 @@ pub struct Task {
 }
 
 impl NetworkConditions {
-    /// Returns a network without faults, where messages only have a delay.
+    /// Returns a fault-free network that only delays messages.
     #[must_use]
     pub fn fair() -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The damage that servers must repair by themselves.
+//! Disk corruption that servers must repair automatically.
 
 use std::{fmt, time::Duration};
 
@@ -6,48 +6,48 @@ use serde::{Deserialize, Serialize};
 
 use super::{PowerLoss, Target, serde_micros};
 
-/// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides
-/// which of these happens, and where.
+/// Bit flips, zeroed pages and unreadable pages. Each `choice` is a random number that selects the kind and
+/// location of the corruption.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Corruption {
-    /// Any places in the files of some servers are damaged, while the other faults continue. An intact copy
-    /// of each entry that may be committed remains on some server.
+    /// Corrupts random file locations on some servers while other faults continue. Every possibly committed
+    /// entry stays intact on at least one server.
     Scattered {
-        /// The servers.
+        /// The affected servers.
         targets: Vec<Target>,
-        /// The number of places on each server.
+        /// The number of locations to corrupt per server.
         places: u32,
-        /// Decides the damage.
+        /// Selects the kind and location of the corruption.
         choice: u64,
-        /// How the servers end just before. With `None`, they keep running.
+        /// How the servers crash just before the corruption. If `None`, they keep running.
         crash: Option<PowerLoss>,
-        /// How long they are down after that.
+        /// How long the servers stay down after the crash.
         #[serde(with = "serde_micros")]
         down: Duration,
     },
-    /// All faults end, and then every copy of a committed entry is damaged.
+    /// Heals all faults, then corrupts every copy of a committed entry.
     AllCopies {
-        /// Decides the damage.
+        /// Selects the kind and location of the corruption.
         choice: u64,
-        /// Whether the servers keep running. Then they must replace the entry with snapshots. Otherwise the
-        /// group must wait and say what is missing, until one copy can be read again.
+        /// Whether the servers keep running, in which case they must replace the entry with snapshots.
+        /// Otherwise, the group must report what is missing and wait until a copy is readable again.
         are_running: bool,
     },
-    /// All faults end, and then a running server loses both copies of the last records in its log. It must
-    /// write them again.
+    /// Heals all faults, then corrupts both copies of the last records in a running server's log. The server
+    /// must rewrite them.
     BothZones {
-        /// The server.
+        /// The affected server.
         target: Target,
-        /// Decides the damage.
+        /// Selects the kind and location of the corruption.
         choice: u64,
     },
-    /// All faults end, and then a bare majority acknowledges a command, is idle, and is killed. The entry is
-    /// damaged on all of these servers but one, which stays down. The others must wait for it.
+    /// Heals all faults, lets a bare majority acknowledge a command, and kills those servers after an idle
+    /// period. The entry is corrupted on all of them but one, which stays down. The others must wait for it.
     LastWrite {
         /// The server that keeps its copy.
         target: Target,
-        /// Decides the damage.
+        /// Selects the kind and location of the corruption.
         choice: u64,
         /// How long the majority is idle. A log confirms its last write within half a second.
         #[serde(with = "serde_micros")]
@@ -70,12 +70,12 @@ impl fmt::Display for Corruption {
         match self {
             Self::Scattered { targets, places, crash, down, .. } => {
                 let targets: Vec<_> = targets.iter().map(Target::to_string).collect();
-                write!(f, "damage in {places} places on {}", targets.join(", "))?;
+                write!(f, "corruption at {places} locations on {}", targets.join(", "))?;
                 crash.map_or(Ok(()), |power| write!(f, ", after a crash ({power:?}), back after {down:?}"))
             }
             Self::AllCopies { are_running, .. } => {
                 let state = if *are_running { "running" } else { "stopped" };
-                write!(f, "all copies of an entry are damaged on {state} servers")
+                write!(f, "all copies of an entry are corrupted on {state} servers")
             }
             Self::BothZones { target, .. } => {
                 write!(f, "{target} loses both copies of its last records")

@@ -1,4 +1,4 @@
-//! Large data and a slow server.
+//! Load settings for simulations with large commands and one slow server.
 
 use std::time::Duration;
 
@@ -6,31 +6,31 @@ use serde::{Deserialize, Serialize};
 
 use super::serde_micros;
 
-/// The load of the profile [`Heavy`](super::Profile::Heavy).
+/// Load settings for the [`Heavy`](super::Profile::Heavy) profile.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
     /// The size of the largest commands, in bytes.
     pub command_bytes: usize,
-    /// How many commands the state of each group keeps.
+    /// How many commands each group's state machine retains.
     pub keys: u64,
-    /// What is slow on the last machine.
+    /// The operation that is slow on the last machine.
     pub slow_part: SlowPart,
-    /// How long that takes.
+    /// How long the slow operation takes.
     #[serde(with = "serde_micros")]
     pub slow_time: Duration,
 }
 
-/// Work in which one server is slower than the others.
+/// An operation that is slower on one server than on the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SlowPart {
     /// Reading a MiB from the disk.
     Read,
-    /// A sync of the disk.
+    /// An fsync.
     Sync,
     /// Applying a command.
     Apply,
-    /// One command, after a few seconds. The later ones take a moment too.
+    /// Applying one command a few seconds into the run. Later commands are also slightly delayed.
     Stall,
     /// Decoding a snapshot, to restore or to verify it.
     Restore,

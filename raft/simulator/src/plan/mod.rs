@@ -1,7 +1,7 @@
 //! Describes everything that happens in one simulation, as data.
 //!
-//! A [`Plan`] is drawn from a seed and a profile before the simulation starts, and then executed. It can be
-//! stored, read again, and made smaller, because a plan without one of its actions is a valid plan too.
+//! A [`Plan`] is generated from a seed and a profile before the simulation starts. It can be saved and
+//! loaded. It can also be shrunk, because removing any action leaves a valid plan.
 
 mod action;
 mod conditions;
@@ -37,60 +37,61 @@ pub use validate::PlanError;
 
 use crate::random::Random;
 
-/// One simulation: a cluster, the conditions in which it runs, and the faults that happen to it.
+/// A simulation's cluster configuration, environment and fault schedule.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed for all other random choices: delays, lost messages, and what clients do.
     pub seed: u64,
-    /// The profile that it was drawn for.
+    /// The name of the profile that generated this plan.
     pub profile: String,
-    /// How many servers create the cluster.
+    /// The number of servers that bootstrap the cluster.
     pub voters: u64,
-    /// On how many further machines a server may be started later.
+    /// The number of spare machines on which servers can be started later.
     pub spares: u64,
     /// The number of CPUs of each server's machine. Above four, a server runs several main loops.
     #[serde(default = "default_processors")]
     pub processors: usize,
     /// The settings of all nodes.
     pub nodes: NodeSettings,
-    /// The conditions of the network without faults.
+    /// The baseline network conditions.
     pub network: NetworkConditions,
-    /// The disks without faults.
+    /// The baseline disk settings.
     pub disks: DiskSettings,
-    /// Whether the state is on disk. A user's workload decides this itself.
+    /// Whether to use an on-disk state machine. A user's workload overrides this.
     pub on_disk: bool,
-    /// The clients of the cluster.
+    /// The client settings.
     pub clients: ClientSettings,
-    /// The length of the fault phase, in which faults happen.
+    /// The length of the phase in which faults are injected.
     #[serde(with = "serde_micros")]
     pub fault_phase: Duration,
-    /// The time after the fault phase in which the cluster must recover.
+    /// How long the cluster has to recover after the fault phase.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
-    /// Each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server), with a
-    /// transport that loses, repeats and reorders messages. A user's workload runs on servers in any case.
+    /// Whether each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server),
+    /// with a transport that drops, duplicates and reorders messages. A user's workload always runs on
+    /// servers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bare_nodes: bool,
-    /// Clients send large commands, and the only actions are orderly restarts. A user's workload replaces
-    /// this.
+    /// If set, clients send large commands, and the only actions are graceful restarts. A user's workload
+    /// overrides this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
-    /// Whether a thread waits for the leadership of the main group on each server. It always does with a
+    /// Whether each server has a thread that waits for leadership of the main group. Always enabled with a
     /// user's workload.
     pub keeps_guard: bool,
-    /// Servers, their admins and their clients each have the secret of their role, and a hostile client sends
-    /// requests that its role forbids.
+    /// Whether servers, admins and clients authenticate with per-role secrets. If so, a hostile client also
+    /// sends requests that its role forbids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secrets: bool,
     /// Whether an additional client watches the main group in a loop, which must survive failovers.
     #[serde(default)]
     pub watch_loop: bool,
-    /// The programs of the clients, in their order. Further clients are steady.
+    /// Each client's behavior and route, by index. Any remaining clients use [`ClientBehavior::Steady`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_programs: Vec<ClientProgram>,
-    /// The named groups. A user's workload gets only those for which it has
-    /// [something to do](crate::typed::TypedWorkload::for_another_group).
+    /// The named groups. With a user's workload, a group is only created if it [has a
+    /// workload](crate::typed::TypedWorkload::for_another_group).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupSettings>,
     /// The actions, ordered by time.
@@ -105,8 +106,8 @@ impl Plan {
         !self.actions.iter().any(|planned| is_of_clock(&planned.action))
     }
 
-    /// Gives the plan exactly `count` named groups, on the machines of all initial members. A workload needs
-    /// them.
+    /// Sets exactly `count` named groups, placed on all initial members and marked as required by the
+    /// workload.
     pub(crate) fn set_groups(&mut self, count: usize) {
         let mut random = Random::new(self.seed, "needed groups");
         let group = |_| GroupSettings {
@@ -139,12 +140,12 @@ impl Plan {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupSettings {
-    /// The numbers of the machines on which it is created. The servers choose them if this is empty.
+    /// The machines on which the group is created, by number. If empty, the servers choose the placement.
     pub voters: Vec<u64>,
     /// Whether a thread waits for leadership on each of its nodes. Such a group never quiesces.
     #[serde(default)]
     pub keeps_guard: bool,
-    /// The workload needs this group, so it is never removed when a plan is made smaller.
+    /// Whether the workload requires this group, so that shrinking never removes it.
     #[serde(default)]
     pub is_needed: bool,
 }
@@ -162,20 +163,20 @@ pub(crate) const fn default_processors() -> usize {
     2
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 const fn is_first(group: &usize) -> bool {
     *group == 0
 }
 
-/// An action and its time.
+/// A scheduled action.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Planned {
-    /// The time since the beginning.
+    /// The time since the start of the simulation.
     #[serde(with = "serde_micros")]
     pub at: Duration,
-    /// The group in which it happens, counted from 0. It decides which node is the leader, and which
-    /// membership changes. What happens to a machine happens to all groups.
+    /// The zero-based index of the group whose leader and membership the action refers to. Machine faults
+    /// affect all groups.
     #[serde(default, skip_serializing_if = "is_first")]
     pub group: usize,
     /// The action.

@@ -1,4 +1,4 @@
-//! A program that sends many requests before it waits for the first one.
+//! A client that pipelines many requests before waiting for any reply.
 
 use std::{fmt, time::Duration};
 
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, serde_micros};
 
-/// What the program of an [`Action::Pipeline`](super::Action::Pipeline) sends, and how it waits.
+/// The parameters of an [`Action::Pipeline`](super::Action::Pipeline).
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pipeline {
-    /// The kind of its requests.
+    /// The kind of requests to send.
     pub requests: PipelineRequests,
-    /// Their number.
+    /// The number of requests.
     pub count: usize,
-    /// How it waits for them.
+    /// How the client waits for the replies.
     pub waiting: Waiting,
-    /// The delay of all messages meanwhile, unless it is zero. With a short one, a round trip for each
-    /// request would go unnoticed.
+    /// The network latency during the action, or zero to leave it unchanged. Low latency would hide an extra
+    /// round trip per request.
     #[serde(with = "serde_micros")]
     pub latency: Duration,
-    /// What happens to the leader right after they were sent.
+    /// The fault to inject into the leader right after the requests are sent.
     pub fault: Option<Fault>,
-    /// An earlier read of the program that hangs on the leader, instead of the fault. That needs three
+    /// An earlier read from the same client that hangs on the leader. Replaces `fault`, and requires three
     /// voters.
     pub hung_read: Option<HungRead>,
 }
 
-/// The kind of the requests in a [`Pipeline`].
+/// The kind of requests in a [`Pipeline`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PipelineRequests {
@@ -41,31 +41,31 @@ pub enum PipelineRequests {
     SequentialQueries,
     /// Watches, which all wait for one change.
     Watches,
-    /// All of these in turn.
+    /// All other kinds, interleaved.
     Mixed,
 }
 
-/// How a program waits for the requests that it has sent.
+/// How a client waits for its pipelined requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Waiting {
-    /// For one after the other.
+    /// Waits for each request in order.
     InTurn,
-    /// It polls all of them as futures.
+    /// Polls all requests concurrently as futures.
     Together,
-    /// Several threads wait for some of them each.
+    /// Splits the requests among several waiting threads.
     Threads,
-    /// For one after the other, but only when the fault has ended.
+    /// Waits for each request in order, but only after the fault is healed.
     Late,
 }
 
-/// A read that never ends.
+/// A read that never completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HungRead {
     /// A query in a batch.
     Query,
-    /// A watch, when it is checked after a change.
+    /// A watch that hangs when it is reevaluated after a change.
     Watch,
 }
 

@@ -1,41 +1,41 @@
-//! The kinds of plans that can be drawn from a seed.
+//! Profiles, which select the kind of plan to generate.
 
 use std::{fmt, str::FromStr};
 
 use super::{Plan, drawing};
 use crate::counts::Count;
 
-/// The kind of plan that is drawn from a seed. In most profiles, the seed also draws the settings, and turns
-/// on a random subset of the faults of networks, processes, disks and clocks.
+/// The kind of plan to generate from a seed. In most profiles, the seed also randomizes the settings and
+/// enables a random subset of the network, process, disk and clock faults.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum Profile {
-    /// Many faults of networks, processes, disks and clocks, and transfers of leadership, on three servers.
+    /// Frequent network, process, disk and clock faults, plus leadership transfers, on three servers.
     Mixed,
-    /// Servers create a cluster while they crash, lose their data, and are given lists that differ.
+    /// Cluster bootstrap with crashes, data loss and inconsistent member lists.
     Bootstrap,
-    /// Servers join, leave, replace each other, and get other addresses.
+    /// Servers join, leave, replace each other, and change addresses.
     Membership,
-    /// Clients in other processes follow the leader over connections that break.
+    /// Remote clients follow the leader over unreliable connections.
     Clients,
-    /// Any number of disks is lost at once, and a new cluster continues with the rest.
+    /// Any number of disks are lost at once, and a new cluster is recovered from the rest.
     Disasters,
     /// Groups are created, removed and moved while servers come and go.
     Sharded,
-    /// The state machine has bugs, which are noticed and repaired.
+    /// State machine bugs, which must be detected and repaired.
     Bugs,
     /// Bits flip and pages are lost on all servers, which repair each other.
     Damage,
-    /// Bare nodes, with a transport that loses, repeats and reorders messages.
+    /// Bare nodes, with a transport that drops, duplicates and reorders messages.
     Nodes,
-    /// Large commands and states, slow links, one slow server and orderly restarts. It has no other faults,
-    /// and the default settings, with all limits in bytes divided by one number.
+    /// Large commands and states, slow links, one slow server and graceful restarts, with no other faults.
+    /// Uses the default settings, with all byte limits scaled down by a common factor.
     Heavy,
 }
 
-/// The error for a name that no profile has.
+/// The error returned when parsing an unknown profile name.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no profile {name:?}: take one of {}", names())]
+#[error("unknown profile {name:?}; expected one of {}", names())]
 pub struct UnknownProfile {
     name: String,
 }
@@ -61,7 +61,7 @@ impl Profile {
         Self::Heavy,
     ];
 
-    /// Returns its name, as on a command line.
+    /// Returns the profile's command-line name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -78,15 +78,14 @@ impl Profile {
         }
     }
 
-    /// Returns the events that must have happened at least once over enough seeds. A profile that exercises
-    /// nothing proves nothing.
+    /// Returns the profile's expected coverage: the events that must occur at least once, given enough seeds.
     #[must_use]
     pub fn expected(self) -> Vec<Count> {
         drawing::expected(self)
     }
 
-    /// Returns the plan for this seed. If the number of voters is not given, the seed decides it too: from 1
-    /// to 5.
+    /// Generates the plan for this seed. If `voters` is `None`, the profile and the seed determine the voter
+    /// count (1 to 5).
     #[must_use]
     pub fn draw(self, seed: u64, voters: Option<u64>) -> Plan {
         drawing::draw(self, seed, voters)

@@ -1,4 +1,4 @@
-//! Writes durations in whole microseconds, so that a plan is readable.
+//! Serializes durations as whole microseconds to keep plans readable.
 
 use std::time::Duration;
 

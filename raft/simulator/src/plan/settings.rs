@@ -1,4 +1,4 @@
-//! The configuration of the nodes.
+//! Node configuration.
 
 use std::time::Duration;
 
@@ -26,11 +26,10 @@ macro_rules! settings {
         ConfigOverrides { $($core:ident: $core_type:ty = $core_default:expr,)* }
         Overrides { $($(#[$runtime_meta:meta])* $runtime:ident: $runtime_type:ty = $runtime_default:expr,)* }
     ) => {
-        /// The configuration of all nodes of a cluster: everything that a user can set, and some limits that
-        /// are fixed for users.
+        /// The configuration shared by all nodes: every user-facing setting, plus some internal limits.
         ///
-        /// A setting that is missing in a stored plan has its default value. So old plans still work after
-        /// new settings were added.
+        /// Settings missing from a saved plan take their default values, so old plans keep working when
+        /// settings are added.
         #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct NodeSettings {
@@ -45,22 +44,21 @@ macro_rules! settings {
                 pub $option: $option_type,
             )*
             $(
-                /// Overrides a limit of the core.
+                /// Overrides an internal limit in the core.
                 pub $core: $core_type,
             )*
             $(
-                /// Overrides a limit of the runtime.
+                /// Overrides an internal limit in the runtime.
                 $(#[$runtime_meta])*
                 pub $runtime: $runtime_type,
             )*
-            /// [`Config::election_priority`] on each machine. It is 0 on all further machines.
+            /// [`Config::election_priority`] for each machine. Machines beyond the end of the list use 0.
             pub priorities: Vec<i64>,
             /// [`DiskOptions::segment_bytes`].
             pub segment_bytes: u64,
         }
 
-        /// The default settings of the library. Only the files of the log are smaller, because the disks are
-        /// in memory.
+        /// The library's defaults, except for smaller log segments, because simulated disks are in memory.
         impl Default for NodeSettings {
             fn default() -> Self {
                 let (config, options) = (Config::new(NodeId(1), 0), Options::default());
@@ -76,7 +74,7 @@ macro_rules! settings {
         }
 
         impl NodeSettings {
-            /// Returns the core's configuration of one node.
+            /// Returns the core configuration for one node.
             #[must_use]
             pub fn config(&self, id: NodeId, seed: u64) -> Config {
                 let position = usize::try_from(id.0.saturating_sub(1)).unwrap_or(usize::MAX);
@@ -109,7 +107,7 @@ settings! {
         heartbeat_ticks: u32,
         pre_vote: bool,
         check_quorum: bool,
-        // If this is true, the clocks keep the bound that leases require.
+        // If enabled, clock drift stays within the bound that leases require.
         lease_reads: bool,
         forward_proposals: bool,
         max_message_bytes: usize,

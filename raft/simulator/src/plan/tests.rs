@@ -1,4 +1,4 @@
-//! Tests that plans can be stored, and contain what their profile says.
+//! Tests plan generation and serialization.
 
 use super::{Plan, Profile};
 

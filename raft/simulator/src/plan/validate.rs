@@ -1,11 +1,11 @@
-//! Checks whether a plan can be executed, because it may have been written by hand.
+//! Validates plans, which may be written by hand.
 
 use std::time::Duration;
 
 use super::{Action, Fault, NetworkConditions, Plan, Planned};
 use quorate::{NodeId, consensus::ConfigError, log::DiskOptions, node::OptionsError};
 
-/// The maximum of all durations in a plan. So their sums cannot overflow a [`Duration`].
+/// Upper bound for every duration in a plan, so that sums cannot overflow a [`Duration`].
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two ticks, and between two requests of a client. With less, a simulation would
 /// hardly make progress.
@@ -14,9 +14,9 @@ const SHORTEST: Duration = Duration::from_millis(1);
 const RATES: (i32, i32) = (-1_000_000, 10_000_000);
 /// The maximum is small because disks are in memory.
 const SEGMENT_BYTES: (u64, u64) = (DiskOptions::SEGMENT_BYTES_MIN, 64 << 20);
-/// With as many spare ones, each machine has a bit in a [`Fault::Partition`].
+/// Limits both voters and spares, so that every machine fits in the [`Fault::Partition`] bitmask.
 const NODES_MAX: u64 = 32;
-/// With less, heartbeats would never arrive.
+/// Below the minimum bandwidth, heartbeats would never arrive.
 const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
 const PROCESSORS_MAX: u64 = 256;
 const GROUPS_MAX: u64 = 1000;
@@ -24,53 +24,50 @@ const GROUPS_MAX: u64 = 1000;
 const MESSAGE_BYTES: (u64, u64) = (0, 8 << 20);
 const CLIENTS_MAX: u64 = 1000;
 
-/// Why a plan cannot be executed.
+/// The error returned for an invalid plan.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
-    /// A number is too small or too large.
-    #[error("{what} is {value}: make it {least} to {most}")]
+    /// A number is out of range.
+    #[error("{what} is {value}, but must be between {least} and {most}")]
     Number {
         /// The name of the setting.
         what: String,
-        /// Its value.
+        /// The invalid value.
         value: i128,
         /// The minimum.
         least: i128,
         /// The maximum.
         most: i128,
     },
-    /// Something would be repeated without a pause, so simulated time would not pass.
-    #[error("{what} is {time:?}: make it at least {SHORTEST:?}")]
+    /// An interval is so short that simulated time would barely advance.
+    #[error("{what} is {time:?}, but must be at least {SHORTEST:?}")]
     TooShort {
         /// The name of the setting.
         what: String,
-        /// Its value.
+        /// The invalid value.
         time: Duration,
     },
-    /// The simulator does not support such a long duration.
-    #[error("{what} is {time:?}: make it at most {LONGEST:?}")]
+    /// A duration exceeds the supported maximum.
+    #[error("{what} is {time:?}, but must be at most {LONGEST:?}")]
     TooLong {
         /// The name of the setting.
         what: String,
-        /// Its value.
+        /// The invalid value.
         time: Duration,
     },
-    /// An action would begin after the fault phase, when all faults have ended.
-    #[error(
-        "actions[{number}] begins at {at:?}, after the fault phase: leave it out, or have the fault phase \
-         last longer"
-    )]
+    /// An action is scheduled after the end of the fault phase.
+    #[error("actions[{number}] starts at {at:?}, after the fault phase ends; increase fault_phase")]
     AfterFaultPhase {
-        /// Its position in the list of actions, counted from 0.
+        /// The action's zero-based index.
         number: usize,
-        /// When it would begin.
+        /// The action's start time.
         at: Duration,
     },
-    /// The configuration of the nodes is invalid.
+    /// The node configuration is invalid.
     #[error("nodes: {0}")]
     Config(ConfigError),
-    /// The options of the runtime are invalid.
+    /// The runtime options are invalid.
     #[error("nodes: {0}")]
     Options(OptionsError),
 }
@@ -170,7 +167,7 @@ fn within<T: Into<i128>>(what: &str, value: T, (least, most): (T, T)) -> Result<
     Err(PlanError::Number { what: what.to_owned(), value, least, most })
 }
 
-/// Checks the pause before something is repeated. It must not be too short.
+/// Checks a duration that must be at least [`SHORTEST`].
 fn lasting(what: &str, time: Duration) -> Result<(), PlanError> {
     if time < SHORTEST {
         return Err(PlanError::TooShort { what: what.to_owned(), time });
@@ -212,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelled_setting_is_rejected() {
+    fn misspelled_setting_is_rejected() {
         let json = serde_json::to_string(&Profile::Mixed.draw(1, None)).unwrap();
         let error = json.replace("lease_reads", "lease_read").parse::<Plan>().unwrap_err();
         assert!(error.to_string().contains("unknown field `lease_read`"), "{error}");
@@ -239,7 +236,7 @@ mod tests {
             ("check_quorum", |plan| (plan.nodes.lease_reads, plan.nodes.check_quorum) = (true, false)),
             ("fault_phase", |plan| plan.fault_phase = Duration::MAX),
             ("actions[0].group is 1", |plan| plan.actions[0].group = 1),
-            ("actions[0] begins at 7s", |plan| plan.fault_phase = SECOND),
+            ("actions[0] starts at 7s", |plan| plan.fault_phase = SECOND),
             ("actions[0] is 1000000s", |plan| {
                 plan.actions[0].action = Fault::Pause.on(Target::Leader, SECOND * 1_000_000);
             }),

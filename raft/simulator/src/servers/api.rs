@@ -1,4 +1,4 @@
-//! Calls the public API of the library, and hides the type of the state from the rest of the simulation.
+//! Wraps the library's public API and hides the state machine type from the rest of the simulation.
 
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -34,16 +34,16 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
-/// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
+/// The seed picks one of these. With the longer interval, a node often hits corruption before the scrubber
+/// does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
-/// Returns the maximum number of commands of clients that a server passes to a group at a time.
+/// Returns the maximum number of client commands that a server has in flight per group.
 pub(super) fn client_window(plan: &Plan) -> usize {
     [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
 }
 
-/// Returns the priority of a host's server as a leader. They differ in a third of the plans without a heavy
-/// load.
+/// Returns a host's leader priority. Priorities vary in a third of the plans without a heavy load.
 pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     let mut random = Random::new(plan.seed, "leader priorities");
     if plan.load.is_some() || !random.per_mille(333) {
@@ -52,26 +52,26 @@ pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     std::iter::repeat_with(|| [0, 0, 1, 2][random.index(4)]).nth(host).unwrap_or_default()
 }
 
-/// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds,
-/// unless the checks of a user's workload would have to expect that.
+/// Returns small limits on the session count and cached reply bytes for half of the seeds. Returns `None`
+/// with a user workload, whose checks do not expect evictions.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
     (!workload::exists() && Random::new(plan.seed, "sessions").per_mille(500)).then_some((25, 128 << 10))
 }
 
-/// The seed chooses one of these budgets for the memory of clients. The last is the default.
+/// The seed picks one of these client memory budgets. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
 
 fn client_bytes(plan: &Plan) -> usize {
     CLIENT_BYTES[Random::new(plan.seed, "budgets").index(3)]
 }
 
-/// Returns how many small requests of one connection a server holds at a time, at least.
+/// Returns a lower bound on the number of small requests that a server buffers per connection.
 pub(super) fn requests_in_budget(plan: &Plan) -> usize {
-    // Each needs a little more than 2 KiB. A connection has 16 KiB, and half of the budget.
+    // Each request needs just over 2 KiB. A connection gets 16 KiB plus half of the budget.
     ((16 << 10) + client_bytes(plan) / 2) / (3 << 10)
 }
 
-/// Returns how many small reads of one connection a server begins together, at least.
+/// Returns a lower bound on the number of small reads that a server runs concurrently per connection.
 pub(super) fn reads_at_a_time(plan: &Plan) -> usize {
     // One connection gets four fifths of the window, which begins with 64.
     let in_window = (plan.nodes.max_pending_requests / 4).min(64) * 4 / 5;
@@ -86,7 +86,7 @@ pub(super) struct ServerOptions {
     pub(super) address: String,
     pub(super) bootstrap: Bootstrap,
     pub(super) takes_over: bool,
-    /// Whether the operators want it to be a read replica.
+    /// Whether the server should be a read replica.
     pub(super) is_learner: bool,
     /// Whether the program supports the latest version of the state.
     pub(super) is_latest: bool,
@@ -104,7 +104,7 @@ pub(super) enum Bootstrap {
 pub(super) struct Placement {
     pub(super) name: String,
     pub(super) id: GroupId,
-    /// The addresses of its voters, and of its learners.
+    /// The addresses of the group's voters.
     pub(super) servers: Vec<String>,
     pub(super) learners: Vec<String>,
     /// The servers with a replica of any kind.
@@ -160,14 +160,14 @@ pub(super) enum AdminRequest {
 
 /// A local or remote handle of a group.
 pub(super) trait Handle: Send + Sync {
-    /// Sends a request, unless it is one of a later version than the program's. Does not wait.
+    /// Sends a request without waiting. Fails if the request is too new for this application version.
     fn begin(&self, request: Request) -> Result<Pending<View>, CallError>;
 
     fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
         self.begin(request)?.wait(timeout)
     }
 
-    /// Sends a command, and returns what the caller would wait for.
+    /// Sends a command and returns its type-erased pending result.
     fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
 
     fn id(&self) -> Option<GroupId>;
@@ -360,7 +360,7 @@ pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), Ad
 fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
     let failed = || AdminError::Rejected {
         cause: quorate::admin::RejectionCause::Unhealthy,
-        message: format!("{answered} of {servers} servers have answered"),
+        message: format!("only {answered} of {servers} servers responded"),
     };
     if answered == servers { Ok(()) } else { Err(failed()) }
 }
@@ -450,7 +450,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 }
 
-/// Converts a command or a query. A program cannot send one of a later version.
+/// Converts a command or query. Fails if it is too new for this application version.
 fn known<T>(request: impl TryInto<T>) -> Result<T, CallError> {
     request.try_into().map_err(|_| CallError::TypeMismatch)
 }
@@ -461,7 +461,7 @@ fn view(ledger: &impl AsRef<Contents>) -> View {
 
 struct TypedHandle<S> {
     group: Group<S>,
-    /// The same handle, if it belongs to a server.
+    /// `group` as a local handle, or `None` for a remote client.
     local: Option<LocalGroup<S>>,
 }
 

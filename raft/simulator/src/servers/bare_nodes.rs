@@ -1,8 +1,6 @@
-//! A second program for the same machines: a [`Node`] with a transport that loses, repeats and reorders
-//! messages.
+//! Simulates standalone [`Node`]s over a transport that drops, duplicates and reorders messages.
 //!
-//! TCP hides these faults from servers, but other transports have them. Each node runs a client in its own
-//! process.
+//! TCP hides these faults from servers, but other transports may not. Each node runs an in-process client.
 
 use std::{collections::BTreeMap, io::Read, path::Path, sync::Arc, time::Duration};
 
@@ -41,16 +39,16 @@ use crate::{
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
-/// The longest time by which a message is late if others overtake it. It is several election timeouts.
+/// The maximum delay of a reordered message, which spans several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
 /// The [ledger](super::ledger) as a state machine that works with bytes: see [`command`].
 #[derive(Default)]
 struct Ledger {
     contents: Contents,
-    /// The last command or snapshot in it.
+    /// The ID of the last applied command or restored snapshot.
     last: EntryId,
-    /// For a state on disk. It is in the root directory.
+    /// The database of an on-disk state machine, stored in the root directory.
     database: Option<Database<1>>,
 }
 
@@ -72,10 +70,11 @@ impl StateMachine for Ledger {
         let [number, after, before] = [(); 3].map(|()| command.get_u64());
         if after != 0 && !self.contents.positions.contains_key(&after) {
             self.contents.view.broken_rule =
-                Some(format!("command {number} was applied without {after} of its batch"));
+                Some(format!("command {number} was applied without command {after} from the same batch"));
         }
         if self.contents.positions.contains_key(&before) {
-            self.contents.view.broken_rule = Some(format!("command {before} has overtaken {number}"));
+            self.contents.view.broken_rule =
+                Some(format!("command {before} was applied before command {number}"));
         }
         Ok(Contents::of_view(self.contents.apply(&Command::Append(number))))
     }
@@ -112,12 +111,12 @@ impl StateMachine for Ledger {
     }
 
     fn sync(&mut self) -> Result<(), BoxError> {
-        self.database.as_mut().ok_or("a state in memory was told to sync")?.sync()?;
+        self.database.as_mut().ok_or("`sync` was called on an in-memory state machine")?.sync()?;
         Ok(os::file_system().sync_directory(Path::new("/"))?)
     }
 
     fn begin_sync(&mut self) -> Result<Option<state::SyncFn>, BoxError> {
-        self.database.as_mut().ok_or("a state in memory was told to sync")?.begin_sync()
+        self.database.as_mut().ok_or("`begin_sync` was called on an in-memory state machine")?.begin_sync()
     }
 }
 
@@ -138,7 +137,8 @@ impl StorageWriter for FallibleStorage {
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         let is_intact =
             !Process::current().is_alive() || !self.program.with_host(|host| host.has_failed_compaction);
-        let message = || format!("{} writes after its compaction has failed", names::server(self.program.at));
+        let message =
+            || format!("{} wrote to its log after a failed compaction", names::server(self.program.at));
         self.program.context.report(0, ensure(is_intact, "no write after a fatal error", message));
         self.log.stage(ready)
     }
@@ -185,36 +185,36 @@ struct Host {
     machine: Machine,
     process: Option<Process>,
     start_at: Duration,
-    /// How many operations its disk had failed before the start, whether it has lacked room or descriptors
-    /// since, and whether the node has started.
+    /// The number of failed disk operations before the node last started.
     failures: u64,
     was_exhausted: bool,
     has_started: bool,
-    /// Whether the next compaction fails, and whether one has since the start.
+    /// Whether the next compaction will fail.
     fails_compaction: bool,
     has_failed_compaction: bool,
-    /// The number of its threads that are changing the membership.
+    /// The number of threads on this host that are running a membership change.
     operators: u32,
-    /// What the main thread wants the node to do.
+    /// Operations that the main thread has queued for the node.
     orders: Vec<(AdminOp, NodeId)>,
     is_leader: bool,
-    /// Whether it has found everything in its state that clients were told, after the last fault.
+    /// Whether the node's state was checked against the client history after the last fault.
     has_converged: bool,
-    /// The messages on their way to it, by the time of their arrival and a unique number.
+    /// In-flight messages to this node, keyed by arrival time and a unique number.
     inbox: BTreeMap<(Duration, u64), Bytes>,
     wake: Option<os::channel::Sender<()>>,
     exit: Option<String>,
 }
 
-/// What the threads of all machines share. Like [`Shared`](super::shared::Shared), it is never locked while a
-/// thread blocks.
+/// State shared by all machines. Like [`Shared`](super::shared::Shared), it is never locked while a thread
+/// blocks.
 struct World {
     hosts: Vec<Host>,
     faults: Injector,
     random: Random,
     messages: u64,
     is_healed: bool,
-    /// The number of changes of membership that have begun, and the result of the last one if it ran alone.
+    /// The number of membership changes started. `confirmed` is the result of the last one, unless it
+    /// overlapped another.
     changes: u64,
     confirmed: Option<Membership>,
 }
@@ -259,9 +259,9 @@ impl World {
         {
             return None;
         }
-        let copies = 1 + usize::from(happens(network.doubled, Count::MessagesDoubled));
+        let copies = 1 + usize::from(happens(network.doubled, Count::MessagesDuplicated));
         let are_late: Vec<_> =
-            (0..copies).map(|_| happens(network.overtaken, Count::MessagesOvertaken)).collect();
+            (0..copies).map(|_| happens(network.overtaken, Count::MessagesReordered)).collect();
         for is_late in are_late {
             let delay =
                 random.duration(network.delay_min, if is_late { LATE_MAX } else { network.delay_max });
@@ -321,7 +321,7 @@ impl Program {
         }
     }
 
-    /// Gives a node its role. Often the operator first asks for the other role, and gives that up at once.
+    /// Makes a node a voter or learner. Often requests the opposite change first and abandons it immediately.
     fn change_role(&self, handle: &Handle<Ledger>, node: NodeId, is_voter: bool) {
         let request = |is_voter, timeout| {
             if is_voter { handle.add_voter(node, timeout) } else { handle.add_learner(node, timeout) }
@@ -392,7 +392,11 @@ impl Program {
                 let actual = handle.status().core.membership;
                 let is_latest = confirmed == self.world.lock().confirmed;
                 if is_latest && let Some(confirmed) = confirmed {
-                    let message = || format!("{confirmed} was confirmed last, but the members are {actual}");
+                    let message = || {
+                        format!(
+                            "the last confirmed membership is {confirmed}, but the actual one is {actual}"
+                        )
+                    };
                     context.report(0, ensure(confirmed == actual, "effect of a confirmed change", message));
                 }
                 context.report(0, history.check_end(&contents));
@@ -497,7 +501,8 @@ pub(super) fn run(context: &Context) -> Step {
     world.lock().heal();
     run_until(context, &world, plan.fault_phase + plan.liveness_phase)?;
     let late = world.lock().hosts.iter().position(|host| !host.has_converged);
-    let message = || format!("the client on {} is not served", names::server(late.unwrap_or_default()));
+    let message =
+        || format!("the client on {} is making no progress", names::server(late.unwrap_or_default()));
     context.report(0, ensure(late.is_none(), Violation::RECOVERY, message));
     Ok(())
 }
@@ -525,9 +530,9 @@ impl World {
         let (context, at) = (program.context.clone(), program.at);
         let is_exhausted = self.faults.has(at, Fault::FullDisk) || self.faults.has(at, Fault::NoDescriptors);
         let host = &mut self.hosts[at];
-        let failures = host.machine.disk().statistics().injected(disk::Fault::Broken);
+        let failures = host.machine.disk().statistics().injected(disk::Fault::IoError);
         match (&host.process, host.exit.take()) {
-            // A node need not start without room or descriptors.
+            // A node is not required to start without disk space or file descriptors.
             (None, _) if context.now() >= host.start_at && !is_exhausted => {
                 let process = host.machine.start_process(&format!("node on {}", names::server(at)));
                 Observer::attach(&context, &process, at);
@@ -546,7 +551,7 @@ impl World {
             }
             (Some(process), exit) if exit.is_some() || !process.is_alive() => {
                 let has_failed = failures > host.failures || host.has_failed_compaction;
-                // A state on disk returns an error if it lacks room or descriptors.
+                // An on-disk state machine fails if it runs out of disk space or file descriptors.
                 let is_excused = |exit: &str| {
                     host.was_exhausted
                         && (!host.has_started || exit.contains("the state machine cannot read"))
@@ -556,7 +561,7 @@ impl World {
                     && !is_excused(&exit)
                 {
                     let message = format!("{}: {exit}", names::server(at));
-                    context.report(0, Err(BrokenGuarantee::new("servers stop only for a reason", message)));
+                    context.report(0, Err(BrokenGuarantee::new("no unexpected server exits", message)));
                 }
                 host.machine.disk().stop_failing();
                 self.crash(&context, at, PowerLoss::None, RESTART_AFTER);
@@ -612,7 +617,7 @@ impl World {
                 disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
             }
             Fault::FailSync if self.random.per_mille(500) => self.hosts[at].fails_compaction = true,
-            Fault::FailSync => disk.fail_next(disk::Operation::SyncData, disk::Fault::Broken),
+            Fault::FailSync => disk.fail_next(disk::Operation::SyncData, disk::Fault::IoError),
             lasting => self.faults.begin(at, lasting, lasts),
         }
         self.hosts[at].was_exhausted |= matches!(fault, Fault::FullDisk | Fault::NoDescriptors);

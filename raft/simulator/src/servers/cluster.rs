@@ -1,4 +1,4 @@
-//! The main thread of a simulation. It lets time pass, during which the operators work and the checks run.
+//! The simulation's main thread, which advances time while driving the operators and running the checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ const PROBE_MAX: Duration = Duration::from_secs(60);
 /// How long an action waits for the cluster to settle before it is skipped.
 const SETTLE_WAIT: Duration = Duration::from_secs(8);
 
-/// Executes a plan, and plays the operators.
+/// Executes a plan and simulates the operators.
 pub(super) struct ServerCluster {
     pub(super) context: Context,
     pub(super) random: Random,
@@ -176,8 +176,8 @@ impl ServerCluster {
         result
     }
 
-    /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster
-    /// must settle, and repair all damage.
+    /// Ends all faults and completes any partial upgrade. The cluster must then settle and repair all
+    /// corruption.
     pub(super) fn heal(&mut self) -> Step {
         self.hosts.end_network_faults();
         let is_latest = workload::programs::has_earlier()
@@ -240,10 +240,10 @@ impl ServerCluster {
             } else if status.is_full {
                 "a full disk".to_owned()
             } else if status.is_changing {
-                "a change of the membership that has not ended".to_owned()
+                "an unfinished membership change".to_owned()
             } else if status.addresses != members || status.voters != voters || status.learners != learners {
                 format!(
-                    "the servers {:?} and the voters {:?} instead of {members:?} and {voters:?}",
+                    "servers {:?} and voters {:?} instead of {members:?} and {voters:?}",
                     status.addresses, status.voters
                 )
             } else if status.has_vote && learners.contains(&status.node) {
@@ -252,7 +252,7 @@ impl ServerCluster {
                 (1..=self.context.plan.groups.len())
                     .find_map(|group| why_group_unsettled(&self.hosts, group, status))?
             };
-            Some(format!("{} knows {trouble}", names::server(*at)))
+            Some(format!("{} reports {trouble}", names::server(*at)))
         })
     }
 
@@ -304,10 +304,10 @@ impl ServerCluster {
     /// Waits for the end of a client's program. It is a violation if it fails.
     pub(super) fn await_one_shot(&mut self, program: OneShot, what: &str) -> Step<TimeSample> {
         let OneShot { process, task, group } = program;
-        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
+        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not completed")))?;
         let result = task.join().unwrap_or(Err(CallError::TimedOut));
         process.kill();
-        result.map_err(|error| self.context.violate(group, PROGRESS, format!("{what} has failed: {error}")))
+        result.map_err(|error| self.context.violate(group, PROGRESS, format!("{what} failed: {error}")))
     }
 
     /// Runs a client's program with the addresses of all servers.
@@ -331,7 +331,7 @@ impl ServerCluster {
         (process, task): AdminTask<T>,
         what: &str,
     ) -> Step<Result<T, AdminError>> {
-        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
+        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not completed")))?;
         let result = task.join().unwrap_or(Err(AdminError::Aborted));
         process.kill();
         self.context.note(format!(

@@ -1,12 +1,13 @@
-//! The [ledger](super::ledger) as a state on disk, in a small database with a write-ahead log.
+//! The [ledger](super::ledger) as an on-disk state machine, backed by a small database with a write-ahead
+//! log.
 //!
-//! A commit appends a record to the file, and does not sync it. A power failure may lose or damage any of
-//! these records, and the database then continues from the commit before the first one that is missing. A
-//! sync that blocks replaces the file with one record that has everything. Most others run on another thread,
-//! take a while, and then sync the file.
+//! A commit appends a record to the file without an fsync. A power failure may lose or corrupt any unsynced
+//! record, and the database then recovers to the last commit before the first missing one. A blocking sync
+//! replaces the file with a single record of the full state. Most other syncs run on a background thread,
+//! which fsyncs the file after a delay.
 //!
-//! The program for version 1 commits batches, except for some commands. The latest program commits each
-//! command. Both reject some commits.
+//! Version 1 of the application commits in batches, except for some commands. The latest version commits each
+//! command separately. Both reject some commits.
 
 use std::{
     collections::BTreeMap,
@@ -39,15 +40,15 @@ use crate::{
 
 const FILE_NAME: &str = "ledger";
 
-/// The state on disk of a program that supports the versions up to `VERSION`.
+/// The on-disk state machine of an application that supports versions up to `VERSION`.
 pub(super) struct Database<const VERSION: u32> {
     contents: Contents,
     metadata: BTreeMap<u32, Bytes>,
     /// The changes since the last commit, if there are any.
     transaction: Option<Transaction>,
     is_synced: bool,
-    /// Whether this process has written the whole file. After a failed sync, the pages of an earlier one may
-    /// never reach the disk.
+    /// Whether this process wrote the whole file. After a failed fsync, pages written by a previous process
+    /// may never reach the disk.
     has_written_file: bool,
     /// A sync on another thread holds a clone.
     sync_token: Arc<()>,
@@ -72,7 +73,7 @@ struct Record {
     metadata: BTreeMap<u32, Bytes>,
 }
 
-/// A file of records, each after its length and its checksum.
+/// A file of records, each prefixed with its length and checksum.
 struct Log {
     file: Box<dyn File>,
     end: u64,
@@ -82,7 +83,7 @@ struct Log {
 }
 
 impl Log {
-    /// Opens or creates the file, and returns the records before the first damaged one.
+    /// Opens or creates the file, and returns the records before the first corrupt one.
     fn open(path: &Path) -> Result<(Self, Vec<Record>), DatabaseError> {
         let file = match os::file_system().open(path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -159,11 +160,11 @@ impl<const VERSION: u32> Database<VERSION> {
     /// Fails the simulation if `call` has come during a sync on another thread.
     fn require_no_sync(&self, call: &str) {
         if Arc::strong_count(&self.sync_token) > 1 && Process::current().is_alive() {
-            fail(&format!("`{call}` was called while a sync runs on another thread"));
+            fail(&format!("`{call}` was called during a background sync"));
         }
     }
 
-    /// Returns a copy of the contents. It shows a broken rule if `call` has come before the commit.
+    /// Returns a copy of the contents, with a broken rule recorded if `call` occurred in an open transaction.
     fn committed(&self, call: &str) -> Contents {
         let mut contents = self.contents.clone();
         if self.transaction.is_some() {
@@ -186,7 +187,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
         let has_own_commit = Self::has_own_commit(&command);
         if has_own_commit && self.transaction.is_some() {
-            self.contents.view.broken_rule = Some(format!("{command:?} has no transaction of its own"));
+            self.contents.view.broken_rule =
+                Some(format!("{command:?} was not applied in its own transaction"));
         }
         let (mut reply, transaction) =
             (self.contents.apply(&command), self.transaction.get_or_insert_default());
@@ -200,7 +202,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             // stay for the next commit. The library cannot tell the difference.
             transaction.rejection = Some(reply.clone());
             reply.broken_rule =
-                Some("a client has got the reply that a rejected commit has replaced".to_owned());
+                Some("a client received the original reply although the commit was rejected".to_owned());
         }
         Ok(reply)
     }

@@ -1,4 +1,4 @@
-//! Checks the replies of one group against each other, and against the state in the end.
+//! Checks a group's replies against each other and against the final state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use crate::violation::{BrokenGuarantee, Violation, ensure};
 
 pub(super) const LINEARIZABILITY: &str = "linearizability";
 pub(super) const MONOTONIC_READS: &str = "monotonic reads";
-pub(super) const LOG_TIME: &str = "accuracy of the log's time";
+pub(super) const LOG_TIME: &str = "log time accuracy";
 const EXACTLY_ONCE: &str = "exactly-once execution";
 const DURABILITY: &str = "durability of acknowledged commands";
 
@@ -25,7 +25,7 @@ pub(super) struct TimeSample {
     pub(super) answered: Duration,
 }
 
-/// What clients have seen of one group.
+/// The client-observed history of one group.
 #[derive(Clone, Default)]
 pub(super) struct History {
     /// The group's [first command](View::origin), once a linearizable request has shown it.
@@ -42,7 +42,7 @@ pub(super) struct History {
     pub(super) rejected: BTreeSet<u64>,
 }
 
-/// Checks what the state itself has noticed.
+/// Reports any broken rule that the state machine detected.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
     view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
 }
@@ -51,11 +51,11 @@ impl History {
     /// Checks the reply to a linearizable request, which must contain at least `least` commands.
     pub(super) fn on_linearizable(&mut self, view: &View, least: u64) -> Result<(), BrokenGuarantee> {
         ensure(view.position >= least, LINEARIZABILITY, || {
-            format!("the reply contains {} commands, but it must contain {least}", view.position)
+            format!("the reply reflects {} commands, expected at least {least}", view.position)
         })?;
         self.origin = self.origin.or(view.origin);
         ensure(view.origin.is_none() || view.origin == self.origin, LINEARIZABILITY, || {
-            format!("the first command is {:?} in this reply, and {:?} in another", view.origin, self.origin)
+            format!("the first command is {:?} in this reply but {:?} in another", view.origin, self.origin)
         })?;
         self.on_view(view)
     }
@@ -85,7 +85,9 @@ impl History {
             let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
             let is_ahead = later.time > earlier.time
                 && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION;
-            ensure(!is_ahead, LOG_TIME, || format!("it has run ahead between {earlier:?} and {later:?}"))?;
+            ensure(!is_ahead, LOG_TIME, || {
+                format!("log time ran faster than real time between {earlier:?} and {later:?}")
+            })?;
         }
         self.time_samples.push(new);
         Ok(())
@@ -115,7 +117,7 @@ impl History {
         }
         self.rejected.iter().try_for_each(|number| {
             ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
-                format!("command {number} was applied, although it was refused, or sent to another cluster")
+                format!("command {number} was applied although it was rejected or sent to another cluster")
             })
         })
     }

@@ -1,4 +1,4 @@
-//! Starts and stops the programs of servers, and checks that each server keeps its identity.
+//! Starts and stops server processes, and checks that each server keeps its identity.
 
 use std::{
     collections::BTreeSet,
@@ -33,7 +33,7 @@ use crate::{
 /// The first port of each server. It gets the next one whenever it moves.
 const FIRST_PORT: u16 = 7000;
 
-/// The time after which a server is started again that has stopped by itself.
+/// The restart delay for a server that exited on its own.
 pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
 
 /// All hosts, by their indexes, with their faults and what is known about their cluster.
@@ -51,7 +51,7 @@ pub(super) struct Hosts {
     pub(super) was_settled: bool,
     /// Whether servers or replicas may have come or gone since the cluster was last settled.
     pub(super) is_reconfiguring: bool,
-    /// When a server has lost data, if one has since then.
+    /// When a server last lost data, if that happened since the cluster last settled.
     pub(super) lost_data_at: Option<Duration>,
     /// How many initial members have lost their data before the cluster was settled for the first time.
     pub(super) emptied_initial_members: usize,
@@ -66,7 +66,7 @@ pub(super) struct Host {
     pub(super) options: ServerOptions,
     /// Whether the operators want a server here.
     pub(super) is_wanted: bool,
-    /// Whether a server has started here since the operators want one, perhaps with an earlier directory.
+    /// Whether a server has started here since the host became wanted, possibly with a previous directory.
     pub(super) was_member: bool,
     /// Whether the server with the current directory has been a voter, or has joined as a read replica.
     pub(super) is_established: bool,
@@ -76,13 +76,12 @@ pub(super) struct Host {
     pub(super) running: Option<Running>,
     /// When the program is started, unless it is running. `None` keeps it down.
     pub(super) start_at: Option<Duration>,
-    /// How long it is down after its program has ended by itself.
+    /// The downtime after the process exits on its own.
     pub(super) downtime: Option<Duration>,
     pub(super) disk_history: DiskHistory,
 }
 
-/// What has happened to the disk of a host since its program was last started. Nothing earlier is a reason to
-/// exit.
+/// The disk faults on a host since its process last started. Earlier faults do not justify an exit.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DiskHistory {
     /// Whether the disk was full, or the process got no file descriptors.
@@ -97,16 +96,16 @@ pub(super) struct DiskHistory {
     failures_before: u64,
 }
 
-/// What has happened to the directory of a server.
+/// The state of a server's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Directory {
-    /// No server has started with it yet.
+    /// No server has used the directory yet.
     New,
-    /// It belongs to this node.
+    /// The directory belongs to this node.
     Of(NodeId),
-    /// It belonged to this node, and was damaged. The server may notice that only much later.
+    /// This node's directory was corrupted. The server may not notice until much later.
     Corrupt(NodeId),
-    /// It was replaced by an earlier copy, which may belong to any node or to none.
+    /// The directory was replaced by an older copy, which may belong to any node or to none.
     Restored,
 }
 
@@ -171,7 +170,7 @@ impl Host {
     }
 
     fn disk_failures(&self) -> u64 {
-        self.machine.disk().statistics().injected(disk::Fault::Broken)
+        self.machine.disk().statistics().injected(disk::Fault::IoError)
     }
 
     /// Returns the latest status of the server, if it is running.
@@ -228,8 +227,7 @@ impl Hosts {
         self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
 
-    /// Returns the addresses of the members of the cluster, as far as the operators know, without that of one
-    /// host.
+    /// Returns the addresses of the members known to the operators, excluding host `at`.
     pub(super) fn members_except(&self, at: usize) -> Vec<String> {
         let members = self.wanted().into_iter().filter(|other| *other != at && self.all[*other].was_member);
         members.map(|member| self.all[member].address()).collect()
@@ -240,7 +238,7 @@ impl Hosts {
         self.all.iter().filter_map(Host::status)
     }
 
-    /// Returns the address of a group's leader, if a server believes that it leads.
+    /// Returns the index of a host whose server considers itself the group's leader.
     pub(super) fn leader_of(&self, group: usize) -> Option<usize> {
         self.all.iter().position(|host| {
             host.status().is_some_and(|status| match status.group(group) {
@@ -316,7 +314,7 @@ impl Hosts {
             self.crash(at, PowerLoss::None, downtime);
         }
         if !is_alive {
-            self.context.note(format!("{} has lost its power", names::server(at)));
+            self.context.note(format!("{} lost power", names::server(at)));
             self.all[at].machine.disk().stop_failing();
             self.disturb();
         }
@@ -342,7 +340,7 @@ impl Hosts {
         };
         let since = context.now();
         if host.was_member {
-            context.tell(|story, now| story.add_fault(now, format!("{} starts again", names::server(at))));
+            context.tell(|story, now| story.add_fault(now, format!("{} restarts", names::server(at))));
         }
         let process = host.machine.start_process(&names::server(at));
         Observer::attach(&context, &process, at);
@@ -445,10 +443,10 @@ impl Hosts {
         host.running.iter_mut().for_each(|running| running.is_checked = true);
         if !is_correct {
             let message = format!(
-                "the directory of {} was {before:?}, and its server is {node} now",
+                "the directory of {} was {before:?}, but its server started as {node}",
                 names::server(at)
             );
-            self.context.violate(0, "one node id for each directory", message);
+            self.context.violate(0, "one node ID per directory", message);
         }
     }
 
@@ -457,8 +455,8 @@ impl Hosts {
         let (initial_members, started) = &self.bootstrap;
         if self.was_settled || started.len() > initial_members / 2 {
             let message =
-                format!("{} belongs to another cluster than the servers {:?}", names::server(at), self.nodes);
-            self.context.violate(0, "one cluster", message);
+                format!("{} is in a different cluster than servers {:?}", names::server(at), self.nodes);
+            self.context.violate(0, "cluster uniqueness", message);
         }
         if self.context.lock().cluster.is_some() {
             self.begin_cluster();
@@ -519,8 +517,8 @@ impl Hosts {
         self.publish_addresses();
     }
 
-    /// Returns the groups that must work without these servers. That is true of all for which the library has
-    /// chosen.
+    /// Returns the groups that must stay available without these servers, including all automatically placed
+    /// groups.
     pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
         let mut groups = self.context.wanted_groups();
         groups.retain(|group| {

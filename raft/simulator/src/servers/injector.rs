@@ -1,4 +1,4 @@
-//! Begins and ends the faults that last for a while: those of networks, processes, disks and clocks.
+//! Starts and ends long-lasting network, process, disk and clock faults.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     os::{Link, Machine, Process},
     plan::{Congestion, Direction, Fault, NetworkConditions},
-    trace::What,
+    trace::RecordKind,
 };
 
 /// Longer than any action takes.
@@ -33,8 +33,7 @@ const CONGESTED_BANDWIDTH: u64 = 100_000_000 / 8;
 /// The socket buffers of a congested link are large enough not to limit a transfer.
 const CONGESTED_BUFFER_BYTES: usize = 4 << 20;
 
-/// The faults that have begun and not ended. A machine works normally again after the last of several equal
-/// ones.
+/// Tracks active faults. If identical faults overlap, the machine recovers when the last one ends.
 pub(super) struct Injector {
     context: Context,
     /// The machines for servers, each with the last process that was started there.
@@ -102,10 +101,10 @@ impl Injector {
     }
 
     pub(super) fn has_firewall(&self, one: usize, other: usize) -> bool {
-        let rejects = |at, peer: usize| {
+        let refuses = |at, peer: usize| {
             self.has(at, Fault::Firewall(None)) || self.has(at, Fault::Firewall(Some(peer as u64 + 1)))
         };
-        rejects(one, other) || rejects(other, one)
+        refuses(one, other) || refuses(other, one)
     }
 
     pub(super) fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
@@ -134,7 +133,7 @@ impl Injector {
             Fault::Pause => {
                 let change = if is_active { Process::pause } else { Process::resume };
                 process.iter().filter(|process| process.is_alive()).for_each(change);
-                self.context.record_on(at, &What::Paused(is_active));
+                self.context.record_on(at, &RecordKind::Paused(is_active));
             }
             Fault::StallDisk | Fault::SlowDisk(_) | Fault::SlowStateMachine(_) | Fault::ClockRate(_) => {
                 self.update_machine(at);

@@ -1,7 +1,8 @@
-//! The state that the simulated servers replicate: a list of the commands that were applied.
+//! The state machine that the simulated servers replicate: a list of applied commands.
 //!
-//! Each reply says how many commands the state contains, and has a digest of them. So the order of all
-//! requests is known, and the [history](super::history) can check each reply at once, without a search.
+//! Each reply contains the number of applied commands and their digest. This reveals the order of all
+//! requests, so the [history](super::history) can check each reply immediately, without searching for a
+//! linearization.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +38,8 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
-    /// Whether a command that [is not deterministic](divergence) has had its other effect here. No reply
-    /// shows this.
+    /// Whether a [nondeterministic](divergence) command made this replica diverge. Replies do not reveal
+    /// this.
     pub(super) is_marked: bool,
     /// The numbers of the [planted](panics) commands that were applied. No reply shows them.
     pub(super) poisons: BTreeSet<u64>,
@@ -46,13 +47,13 @@ pub(super) struct Contents {
     broken_timer: Option<u64>,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
-    /// Instead of `user`, in a view of a user's state on disk.
+    /// Replaces `user` in a view of a user's on-disk state machine.
     #[serde(skip)]
     pub(super) user_view: Option<UserView>,
     pub(super) blob: Blob,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "decode_slowly")]
     values: BTreeMap<u64, Blob>,
-    /// Only a state in memory stores this.
+    /// Only stored by in-memory state machines.
     pub(super) epoch: u64,
     pub(super) clock: Duration,
     lease_end: Duration,
@@ -109,7 +110,7 @@ pub(super) enum Command {
     Nop,
     /// Changes nothing, but adds this number of bytes to the reply, and takes this time.
     Costly(usize, Duration),
-    /// Has this bug. It is not counted as a command.
+    /// Triggers the given bug. Not counted as a command.
     Poison(u64, Bug),
 }
 
@@ -168,7 +169,7 @@ impl Command {
     }
 }
 
-/// A command as a program for the versions up to `VERSION` knows it. It cannot decode later ones.
+/// A command that an application supporting versions up to `VERSION` can decode.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Command", into = "Command")]
 pub(super) struct Known<const VERSION: u32>(pub(super) Command);
@@ -223,7 +224,7 @@ impl Contents {
             Command::Costly(bytes, time) => return self.costly_view(bytes, time),
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
-                let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());
+                let before = self.view.broken_rule.replace("a partially updated state was used".to_owned());
                 failures::fail_in_apply(number, bug);
                 self.view.broken_rule = before;
             }
@@ -235,7 +236,7 @@ impl Contents {
         workload::delay();
         let view = &mut self.view;
         if introduced_in(command) > view.upgrades + 1 {
-            view.broken_rule = Some(format!("{command:?} was applied before its version began"));
+            view.broken_rule = Some(format!("{command:?} was applied before its version was activated"));
         }
         self.is_marked |= divergence::is_planted(number);
         view.origin.get_or_insert(number);
@@ -293,7 +294,7 @@ impl Contents {
     fn begin_epoch(&mut self, epoch: u64) {
         self.user.iter_mut().for_each(|user| user.begin_epoch(epoch));
         if epoch <= std::mem::replace(&mut self.epoch, epoch) {
-            self.view.broken_rule = Some(format!("the epoch {epoch} is not greater than the one before"));
+            self.view.broken_rule = Some(format!("epoch {epoch} is not greater than the previous epoch"));
         }
     }
 
@@ -303,7 +304,7 @@ impl Contents {
         self.compare_user(Cause::Version);
         if version != self.view.upgrades + 1 || version > supported {
             self.view.broken_rule = Some(format!(
-                "version {version} follows {}, in a program for {supported}",
+                "version {version} follows version {} in an application that supports up to {supported}",
                 self.view.upgrades
             ));
         }

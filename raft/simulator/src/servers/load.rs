@@ -19,7 +19,7 @@ use crate::os;
 /// Longer than clients and servers wait for a peer that is silent.
 pub(super) const SLOW: Duration = Duration::from_secs(4);
 
-/// A state on disk exports this many bytes at once. It is more than the library reads ahead.
+/// The chunk size in which an on-disk state machine exports a snapshot. Exceeds the library's read-ahead.
 const EXPORT_BYTES: usize = 3 << 19;
 
 thread_local! {
@@ -69,7 +69,7 @@ impl DatabaseLock {
     }
 }
 
-/// Writes a snapshot like a database that has to read most of a large one from a slow disk.
+/// Writes a snapshot with delays, like a database that reads from a slow disk.
 pub(super) fn write_slowly(bytes: &[u8], output: &mut dyn Write) -> io::Result<()> {
     for (number, piece) in bytes.chunks(EXPORT_BYTES).enumerate() {
         if number > 0 {
@@ -80,7 +80,7 @@ pub(super) fn write_slowly(bytes: &[u8], output: &mut dyn Write) -> io::Result<(
     Ok(())
 }
 
-/// Bytes that only take room.
+/// Filler bytes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Blob(Bytes);
 
@@ -93,8 +93,8 @@ impl Blob {
         self.0.is_empty()
     }
 
-    /// Returns what a state on disk adds to its snapshot while it contains this blob. So the snapshot is
-    /// large, and the simulation need not write as much with each commit.
+    /// Returns the padding that an on-disk state machine adds to its snapshot while it holds this blob.
+    /// Padding makes snapshots large without enlarging every commit.
     pub(super) fn padding(&self) -> Self {
         Self::new(if self.0.is_empty() { 0 } else { EXPORT_BYTES })
     }

@@ -1,25 +1,25 @@
 //! Simulates the real [`Server`](quorate::Server), `Client` and `Admin`, through their public API.
 //!
-//! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). One
-//! further thread, the [`ServerCluster`], executes the plan. It also plays the operators, who do what the
-//! guide and the error messages say. So the simulation tests this advice too.
+//! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). An
+//! additional thread, the [`ServerCluster`], executes the plan. It also simulates operators who follow the
+//! guide and the error messages, so that advice is tested too.
 //!
 //! | file | |
 //! |---|---|
 //! | `cluster` | the main thread |
-//! | `hosts` | starts and stops the programs of servers, and checks their identities |
-//! | `injector`, `network` | the faults that last for a while, connections that break, and servers of other clusters |
-//! | `operators` | administrative operations, and what an operator does after an error |
-//! | `program`, `clients` | the programs of servers and of clients |
-//! | `checks` | progress, repairs, and the size of the logs |
+//! | `hosts` | starts and stops server processes, and checks their identities |
+//! | `injector`, `network` | long-lasting faults, connection resets, and servers of other clusters |
+//! | `operators` | administrative operations, and operator responses to errors |
+//! | `program`, `clients` | the server and client applications |
+//! | `checks` | liveness, repairs and log size |
 //! | `scenarios` | the actions of a plan |
-//! | `api` | all calls of the library's servers and clients |
-//! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
-//! | `workload` | a user's own state, in memory or on disk, its earlier program, and the work that it does on the leader |
-//! | `bare_nodes` | a second program for the same machines: a `Node` with a lossy transport |
-//! | `heavy` | a third one: servers with large data, and the bounds that they must keep |
-//! | `names` | what servers and groups are called in traces and violations |
-//! | `shared` | what all threads know together |
+//! | `api` | wrappers for the library's server and client API |
+//! | `ledger`, `load`, `history` | the state machine, its artificial delays and padding, and reply checks |
+//! | `workload` | a user's in-memory or on-disk state machine, its previous version, and its leader-only code |
+//! | `bare_nodes` | an alternative mode: standalone `Node`s with a lossy transport |
+//! | `heavy` | an alternative mode: servers with large data, and their resource and latency bounds |
+//! | `names` | server and group names for traces and violations |
+//! | `shared` | state shared by all threads |
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -61,7 +61,7 @@ use crate::{
     os,
     plan::{Action, AdminOp, Plan, Planned},
     simulation::Report,
-    trace::{Story, Trace, What},
+    trace::{RecordKind, Story, Trace},
     typed::AnyTypedWorkload,
     violation::{BrokenGuarantee, Violation},
 };
@@ -115,7 +115,7 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
     });
     trace.fold(outcome.digest);
     if let Some(violation) = &violation {
-        trace.record(violation.at, None, What::Violation(violation.to_string()));
+        trace.record(violation.at, None, RecordKind::Violation(violation.to_string()));
         if let Some(story) = &mut trace.story {
             story.end(violation.at, steps.explain(violation));
         }
@@ -126,7 +126,8 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
 
 fn describe_failure(failure: &os::Failure, has_workload: bool) -> BrokenGuarantee {
     match failure {
-        // A user does not know the threads. The name of the process is that of the server or the client.
+        // Thread names mean nothing to users, so report the process, which is named after the server or
+        // client.
         os::Failure::Panic { thread, message } if has_workload => {
             let process = thread.split('/').nth(1).unwrap_or(thread);
             BrokenGuarantee::new(Violation::NO_PANIC, format!("{process} has panicked: {message}"))
@@ -168,7 +169,7 @@ fn execute_counted(
     Ok(())
 }
 
-/// Executes an action, and tells the story of it.
+/// Executes an action and records it in the story.
 fn tell_action(context: &Context, text: String, action: impl FnOnce() -> Step) -> Step {
     let told = context.tell(|story, now| story.add_fault(now, text));
     let result = action();

@@ -1,6 +1,6 @@
-//! The names of servers and groups in traces and violations. They are those that real servers use.
+//! Server and group names for traces and violations. They match the names that real servers use.
 //!
-//! They are kept apart from [`Shared`](super::shared::Shared), because texts are also made while that is
+//! They are stored outside [`Shared`](super::shared::Shared) because messages are also formatted while it is
 //! locked.
 
 use std::{cell::RefCell, collections::BTreeMap, net::IpAddr};
@@ -19,7 +19,7 @@ thread_local! {
     static GROUPS: RefCell<BTreeMap<GroupId, String>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Begins with the initial members of a plan, and with the groups that always exist.
+/// Resets the names to the plan's initial members and the built-in groups.
 pub(super) fn reset(plan: &Plan) {
     SERVERS.set((1..=plan.voters).zip(1..).map(|(id, number)| (ip(0, number), NodeId(id))).collect());
     GROUPS.take();

@@ -1,5 +1,4 @@
-//! The network between the machines: connections that break, the proxy of some clients, and servers of other
-//! clusters.
+//! Simulates connection resets, a client proxy, and servers of other clusters.
 
 use std::{io, net::Shutdown, sync::Arc, time::Duration};
 
@@ -14,7 +13,7 @@ use crate::{
     random::Random,
 };
 
-/// The machines without servers, by their numbers in their own network. Number 1 is that of the operators.
+/// Host numbers in the network for non-server machines. Number 1 is the operators' machine.
 pub(super) const CLIENTS: usize = 2;
 pub(super) const CLIENTS_BEHIND_PROXY: usize = 3;
 pub(super) const PROXY: usize = 4;
@@ -23,9 +22,9 @@ const FOREIGN: usize = 5;
 pub(super) struct Network {
     /// The number of machines for servers.
     hosts: usize,
-    /// The servers that do not belong to the cluster, each with its address and its end.
+    /// Servers of other clusters, each with its address and stop time.
     foreign: Vec<(Process, String, Duration)>,
-    /// Whether the server runs that operators name by mistake.
+    /// Whether the foreign server targeted by misdirected operations is running.
     has_wrong_server: bool,
     /// Whether connections break, as often as the plan says.
     pub(super) is_unreliable: bool,

@@ -1,5 +1,5 @@
-//! The program that runs a server. It starts the server and its groups, runs the local clients, and publishes
-//! what the public API shows of the server.
+//! The simulated server application. It starts the server and its groups, runs the local clients, and
+//! publishes the status reported by the public API.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -52,7 +52,7 @@ pub(super) struct Program {
     replicas: Mutex<BTreeMap<GroupId, ReplicaIds>>,
 }
 
-/// What a program tells the main thread.
+/// State shared between a server process and the main thread.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) program: Weak<Program>,
@@ -68,7 +68,7 @@ pub(super) struct Output {
     pub(super) wants_positions: bool,
 }
 
-/// What a server knows at one moment.
+/// A server's view of the cluster at one point in time.
 pub(super) struct Status {
     pub(super) at: Duration,
     pub(super) cluster: u64,
@@ -82,13 +82,13 @@ pub(super) struct Status {
     pub(super) learners: BTreeSet<NodeId>,
     /// Whether a replica on this server has a vote.
     pub(super) has_vote: bool,
-    /// Whether a replica on this server takes its disk for full. It looks for room only from time to time.
+    /// Whether a replica on this server considers its disk full. Free space is only rechecked periodically.
     pub(super) is_full: bool,
-    /// Whether the main group has other learners than these, or two sets of voters.
+    /// Whether the main group has a joint configuration, or learners that differ from the read replicas.
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<Placement>,
-    /// What the sessions of the main group use.
+    /// The main group's session usage.
     pub(super) sessions: Option<SessionUsage>,
     pub(super) differences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
@@ -173,12 +173,7 @@ impl Program {
                     let is_new = ensure(
                         handle.id().is_none_or(|id| !removed.contains(&id)),
                         "finality of a group's removal",
-                        || {
-                            format!(
-                                "`start` returns {:?}, whose removal was reported as done before",
-                                handle.id()
-                            )
-                        },
+                        || format!("`start` returned group {:?}, which was already removed", handle.id()),
                     );
                     context.report(group, is_new);
                     self.add_group(context, group, (incarnation, handle), output);
@@ -238,8 +233,8 @@ impl Program {
             let (current, deleted) = replicas.entry(id).or_default();
             deleted.extend(std::mem::replace(current, node).filter(|before| Some(*before) != node));
             let is_new = node.is_none_or(|node| !deleted.contains(&node));
-            let message = || format!("the replica {node:?} was deleted, and has come back under the same id");
-            context.report(group, ensure(is_new, "one node id for each replica", message));
+            let message = || format!("deleted replica {node:?} reappeared with the same ID");
+            context.report(group, ensure(is_new, "one node ID per replica", message));
         }
     }
 
@@ -337,7 +332,7 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         });
     };
     repeat("groups", STATUS_INTERVAL, |program, context, host, output| {
-        // The main thread has not accepted the server's cluster before this.
+        // Wait until the main thread has accepted this server's cluster.
         let cluster = Some(program.server.cluster_id());
         if context.lock().cluster != cluster {
             return;

@@ -1,4 +1,4 @@
-//! What the main thread, the programs of the servers and the clients know together.
+//! State shared by the main thread, the servers and the clients.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::{
     counts::{Count, Counts},
     os::{self, Os, Process},
     plan::Plan,
-    trace::{Story, Trace, What},
+    trace::{RecordKind, Story, Trace},
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -73,20 +73,20 @@ pub(crate) struct Shared {
     pub(super) without_groups: Option<usize>,
     /// How long the state takes for each command, by the address of its machine.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
-    /// The same for decoding a large state.
+    /// The time needed to decode a large state, by machine address.
     pub(super) restore_times: BTreeMap<IpAddr, Duration>,
     /// The first reply of a user's state to each command, by the group and the digest of all commands up to
     /// it. It comes with the name of its server.
     pub(super) first_replies: BTreeMap<(usize, u64), (String, bytes::Bytes)>,
-    /// The advice of a leader to update the program of a new server, from its name on.
+    /// A leader's advice to upgrade a new server, starting at the server's name.
     pub(super) update_advice: Option<String>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
     /// The greatest token with which a guard was held, by the ids of its cluster and its group.
     pub(super) latest_guards: BTreeMap<(u64, Option<GroupId>), quorate::FencingToken>,
     pub(super) first_states: FirstStates,
-    /// The moments that a replica of a user's state has reached: its group, the digest of its commands, and its
-    /// time.
+    /// The points that any replica of a user's state machine has reached, as (group, command digest, log
+    /// time).
     pub(super) reached: BTreeSet<(usize, u64, Duration)>,
     pub(super) steps: Steps,
     /// The clients of a user's workload that are in a task, and whether they may begin another.
@@ -103,12 +103,12 @@ pub(crate) struct Shared {
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,
 }
 
-/// What is known about the group with one name.
+/// The simulation's record of a group, which persists when the group is recreated under the same name.
 #[derive(Clone, Default)]
 pub(super) struct GroupState {
-    /// Whether the programs start it.
+    /// Whether servers should start the group.
     pub(super) is_wanted: bool,
-    /// The servers on which the programs create it. They leave the choice to the library if this is empty.
+    /// The servers on which to create the group. If empty, the library chooses.
     pub(super) placement: Vec<String>,
     /// Increases when the group is created, when its removal begins, and when another cluster begins. The
     /// reply to a request is only compared with the history if this has not changed since its handle was
@@ -183,13 +183,13 @@ impl Context {
         self.lock().counts.count(what);
     }
 
-    pub(super) fn record(&self, node: Option<NodeId>, what: What) {
+    pub(super) fn record(&self, node: Option<NodeId>, what: RecordKind) {
         let now = self.now();
         self.lock().trace.record(now, node, what);
     }
 
     /// Records something about all nodes on a machine.
-    pub(super) fn record_on(&self, host: usize, what: &What) {
+    pub(super) fn record_on(&self, host: usize, what: &RecordKind) {
         let (now, mut shared) = (self.now(), self.lock());
         for (group, node) in shared.checker.nodes_on(host) {
             shared.trace.record_in(now, group, Some(node), what.clone());
@@ -198,12 +198,12 @@ impl Context {
 
     /// Records that the process on a machine has ended.
     pub(super) fn on_exit(&self, host: usize) {
-        self.record_on(host, &What::Stopped(format!("the process on {} has ended", names::server(host))));
+        self.record_on(host, &RecordKind::Stopped(format!("the process on {} exited", names::server(host))));
         self.lock().checker.on_exit(host);
     }
 
     pub(super) fn note(&self, text: impl Into<String>) {
-        self.record(None, What::Action(text.into()));
+        self.record(None, RecordKind::Action(text.into()));
     }
 
     /// Adds to the story, if one is kept. `tell` gets the time, and must not use the context's lock.
@@ -220,8 +220,8 @@ impl Context {
         }
     }
 
-    /// Returns a logger that writes the messages of the running thread's server into the trace. It takes the same messages whether or
-    /// not the trace is kept, because they start threads of the server, and so affect the run.
+    /// Returns a logger that writes the current server's messages to the trace. It accepts the same messages
+    /// whether or not the trace is kept, because logging spawns server threads and so affects the run.
     pub(super) fn logger(&self) -> Logger {
         let (process, context) = (AssertUnwindSafe(Process::current()), AssertUnwindSafe(self.clone()));
         Logger::root(TraceDrain { context, process }, o!())
@@ -242,7 +242,7 @@ impl Drain for TraceDrain {
         if self.process.is_alive() && self.context.lock().trace.keeps_records() {
             let (now, text) =
                 (self.context.now(), format!("{} logs: {}", names::current_server(), record.msg()));
-            self.context.lock().trace.annotate(now, What::Action(text));
+            self.context.lock().trace.annotate(now, RecordKind::Action(text));
         }
         let host = self.process.machine().host();
         let warning = if record.level() == Level::Warning { record.msg().to_string() } else { String::new() };
@@ -252,10 +252,10 @@ impl Drain for TraceDrain {
         if let Some((_, advice)) = warning.split_once(", but the application on") {
             self.context.lock().update_advice = Some(advice.to_owned());
         }
-        // The type is only named if the state is the problem. Without snapshots, a simulation would test much
-        // less.
+        // The warning names the type only if the state machine is at fault. Without snapshots, the simulation
+        // would lose much of its coverage.
         if warning.starts_with("cannot create a snapshot") && warning.contains("Ledger") {
-            self.context.report(0, Err(BrokenGuarantee::new("snapshots of the state", warning)));
+            self.context.report(0, Err(BrokenGuarantee::new("snapshot creation", warning)));
         }
         while self.process.is_alive() && self.context.lock().blocked_logs.contains(&host) {
             os::sleep(Duration::from_secs(1));

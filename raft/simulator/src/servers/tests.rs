@@ -1,4 +1,5 @@
-//! Cuts the power at every operation of a disk, and damages it, in places that random plans seldom reach.
+//! Injects power failures at every disk operation, and corruption, on code paths that random plans rarely
+//! reach.
 
 use std::{path::Path, time::Duration};
 
@@ -61,7 +62,7 @@ fn at_every_operation(scenario: fn(&Machine, u64) -> bool) {
 }
 
 #[test]
-fn a_server_starts_after_any_power_failure_and_keeps_its_identity() {
+fn server_keeps_identity_after_any_power_failure() {
     at_every_operation(|machine, operation| {
         machine.disk().fail_at(operation, Fault::Crash);
         let first = run_server(machine, "/data/server", false).map(Result::unwrap);
@@ -72,7 +73,7 @@ fn a_server_starts_after_any_power_failure_and_keeps_its_identity() {
 }
 
 #[test]
-fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
+fn recovery_is_atomic_across_power_failure() {
     at_every_operation(|machine, operation| {
         run_server(machine, "/old", false).unwrap().unwrap();
         let disk = machine.disk();
@@ -95,7 +96,7 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
 }
 
 #[test]
-fn a_server_starts_with_a_bad_block_in_each_of_its_small_files() {
+fn server_starts_with_bad_blocks_in_small_files() {
     let outcome = os::run(os::Config::new(1), |os| {
         let machine = os.add_machine("m1", ip(0, 1));
         let (cluster, _) = run_server(&machine, "/data", false).unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Reduces the size of the cluster, the number of requests, and the length of the fault phase.
+//! Reduces the cluster size, request count and fault phase length.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn drop_groups(plan: &mut Plan) {
     plan.actions.iter_mut().for_each(|planned| planned.group = 0);
 }
 
-/// Removes one of the further groups, with the actions that happen in it.
+/// Removes a named group and its actions.
 fn drop_group(plan: &mut Plan, number: usize) {
     plan.groups.remove(number);
     plan.actions.retain(|planned| planned.group != number + 1);

@@ -1,4 +1,4 @@
-//! Simplifies the conditions: a good network, constant disks, and default settings.
+//! Simplifies the environment toward a reliable network, constant disk latency and default settings.
 
 use serde_json::{Map, Value};
 
@@ -6,8 +6,8 @@ use super::Search;
 use crate::plan::{NetworkConditions, NodeSettings, Plan};
 
 impl Search<'_> {
-    /// Tries a plan without any fault, and with the usual conditions. Most bugs of a state need no more, and all
-    /// further runs are short then.
+    /// Tries a fault-free plan with default settings. That is enough for most state machine bugs, and makes
+    /// all later runs short.
     pub(super) fn drop_all_faults(&mut self) {
         self.keeps(|plan| {
             plan.actions.clear();
@@ -18,7 +18,7 @@ impl Search<'_> {
         });
     }
 
-    /// Gives everything its usual value where that is possible.
+    /// Resets every setting that the violation does not depend on.
     pub(super) fn simplify_conditions(&mut self) {
         self.simplify_network();
         self.keeps(|plan| plan.secrets = false);

@@ -1,14 +1,14 @@
-//! Makes a plan that causes a violation as small as possible, so that a person can understand it.
+//! Shrinks a failing plan to make the failure easier to understand.
 //!
-//! The search removes or simplifies a part of the plan, and carries the plan out again. If the same guarantee
-//! is still violated, the change is kept. This is repeated until no change works any more:
+//! The search removes or simplifies part of the plan and reruns it. If the same guarantee is still violated,
+//! the change is kept. This repeats until no further change succeeds:
 //!
 //! | file | what it simplifies |
 //! |---|---|
 //! | `actions` | the actions: fewer of them, with shorter pauses and round durations |
 //! | `cluster` | the size: a shorter fault phase, fewer nodes, fewer clients with fewer requests |
 //! | `tasks` | the tasks of a user's workload: fewer and shorter ones |
-//! | `conditions` | the conditions: a good network, constant disks, default settings |
+//! | `conditions` | the environment: a reliable network, constant disk latency, default settings |
 
 mod actions;
 mod cluster;
@@ -35,10 +35,9 @@ impl FailedRun {
     }
 }
 
-/// A plan that was made smaller.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub(crate) struct Shrunk {
-    /// The plan.
     pub(crate) plan: Plan,
     /// The violation that it causes.
     pub(crate) violation: Violation,
@@ -66,7 +65,7 @@ pub(crate) fn shrink(
         search.drop_actions();
         search.shrink_cluster();
         search.shrink_tasks();
-        // Time may run out, so the steps that do least for the story come last.
+        // Shrinking may time out, so the steps that simplify the report least come last.
         search.close_gaps();
         search.shorten_run();
         search.simplify_conditions();
@@ -89,8 +88,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Tries a change. Keeps it and returns true if the same guarantee is still violated, and the change does
-    /// not undo the removal of requests.
+    /// Tries a change. Keeps it and returns true if the same guarantee is still violated and, once tasks are
+    /// listed, the request count does not grow.
     fn keeps(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
         // Until the tasks are listed, a simpler cluster is worth a longer run: its requests are removed later.
         let has_task_list = self.plan.clients.tasks.is_some();
@@ -132,8 +131,7 @@ impl Search<'_> {
         }
     }
 
-    /// Makes a number as small as possible while the violation stays. Tries the minimum first, and then a
-    /// binary search.
+    /// Minimizes a number while preserving the violation. Tries the minimum first, then uses binary search.
     fn lower(&mut self, present: u64, least: u64, change: impl Fn(&mut Plan, u64)) {
         if present <= least || self.keeps(|plan| change(plan, least)) {
             return;

@@ -1,4 +1,4 @@
-//! Removes the requests of a user's workload that the violation does not need.
+//! Removes workload requests that are not needed to reproduce the violation.
 //!
 //! Client code expects a reply to each request, so the unit of removal is the task. Each task has its own seed
 //! and start time, and therefore behaves the same when other tasks are removed.

@@ -1,4 +1,4 @@
-//! Tests the search for a smaller plan, with violations that depend on certain parts of the plan.
+//! Tests shrinking with synthetic violations that depend on specific parts of the plan.
 
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ fn broken(guarantee: &'static str, at: Duration) -> FailedRun {
     FailedRun { violation, activity: ClientActivity::default() }
 }
 
-/// Makes a plan smaller that causes a violation whenever `breaks` returns true.
+/// Shrinks a plan that fails whenever `breaks` returns true.
 fn shrink_while(plan: &Plan, runs: u64, mut breaks: impl FnMut(&Plan) -> bool) -> Shrunk {
-    assert!(breaks(plan), "the plan does not break it in the first place");
+    assert!(breaks(plan), "the original plan must fail");
     let failed = broken("artificial", SECOND * 3000);
     shrink(plan.clone(), failed.clone(), runs, |plan| breaks(plan).then(|| failed.clone()))
 }
@@ -62,7 +62,7 @@ fn irrelevant_actions_and_settings_are_removed() {
     assert_eq!((shrunk.clients.count, shrunk.clients.requests, shrunk.clients.lost), (0, 0, 0));
     assert_eq!(shrunk.fault_phase, Duration::ZERO);
     assert_eq!(shrunk.network, NetworkConditions::fair());
-    assert!(shrunk.nodes.max_message_bytes > plan(0).nodes.max_message_bytes, "as it is by default");
+    assert!(shrunk.nodes.max_message_bytes > plan(0).nodes.max_message_bytes, "the default is restored");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn relevant_actions_and_settings_are_kept_and_minimized() {
 }
 
 #[test]
-fn times_become_round() {
+fn durations_are_rounded() {
     let shrunk = shrink_while(&plan(20), 10_000, |plan| {
         let Some(Planned { at, action: Action::Fault { fault: Fault::Crash(_), lasts: down, .. }, .. }) =
             plan.actions.first()
@@ -102,7 +102,7 @@ fn times_become_round() {
 }
 
 #[test]
-fn the_fault_phase_ends_with_the_violation() {
+fn fault_phase_is_truncated_at_violation() {
     let at = Duration::from_millis(10_500);
     let mut plans = Vec::new();
     shrink(plan(400), broken("artificial", at), 2, |plan| {
@@ -149,7 +149,7 @@ fn larger_budget_never_gives_a_larger_plan() {
 }
 
 #[test]
-fn the_same_plan_is_shrunk_in_the_same_steps() {
+fn shrinking_is_deterministic() {
     let steps = || {
         let mut steps = Vec::new();
         let breaks = |plan: &Plan| {

@@ -1,7 +1,7 @@
-//! Records what has happened in a simulation.
+//! Records the events of a simulation.
 //!
-//! All records go into a hash, which shows whether two runs were identical. The records themselves are only
-//! kept on request, because that takes longer than the simulation.
+//! Events are hashed to check whether two runs were identical. The records themselves are only kept on
+//! request, because recording takes longer than the simulation itself.
 
 mod html;
 mod record;
@@ -10,7 +10,7 @@ mod story;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use html::html;
-pub use record::{Fate, Record, What};
+pub use record::{Fate, Record, RecordKind};
 pub(crate) use story::StateStep;
 pub use story::Story;
 
@@ -31,12 +31,12 @@ pub(crate) struct ClientActivity {
     pub(crate) requests: usize,
 }
 
-/// What has happened, in order.
+/// The events of a simulation, in chronological order.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
     records: Option<Vec<Record>>,
-    /// The numbers of the messages that have not arrived, by their groups and their texts.
+    /// The numbers of in-flight messages, keyed by group and message text.
     in_flight: BTreeMap<(GroupId, String), Vec<u64>>,
     durable: BTreeMap<(GroupId, NodeId), LogIndex>,
     /// The names of the groups that have records.
@@ -46,18 +46,18 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Creates an empty trace. `keeps_records` says whether records are kept.
+    /// Creates an empty trace. If `keeps_records` is false, events are hashed but not stored.
     #[must_use]
     pub fn new(keeps_records: bool) -> Self {
         Self { records: keeps_records.then(Vec::new), ..Self::default() }
     }
 
     /// Adds a record about group 0, or about all groups.
-    pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: What) {
+    pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: RecordKind) {
         self.record_in(at, GroupId::DEFAULT, node, what);
     }
 
-    pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
+    pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: RecordKind) {
         let nanoseconds = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
         self.fold(
             nanoseconds ^ u64::from(group.0).rotate_left(40) ^ node.map_or(0, |node| node.0).rotate_left(48),
@@ -67,11 +67,11 @@ impl Trace {
     }
 
     /// Adds a record that is not part of the hash, because it is only created if records are kept.
-    pub(crate) fn annotate(&mut self, at: Duration, what: What) {
+    pub(crate) fn annotate(&mut self, at: Duration, what: RecordKind) {
         self.push(at, GroupId::DEFAULT, None, what);
     }
 
-    fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
+    fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: RecordKind) {
         if let Some(records) = &mut self.records {
             records.push(Record { at, group, node, what });
         }
@@ -82,44 +82,47 @@ impl Trace {
         if self.keeps_records() {
             let (number, text) = (self.records().len() as u64, envelope.to_string());
             self.in_flight.entry((group, text.clone())).or_default().push(number);
-            self.push(at, group, Some(envelope.from), What::Sent { number, to: envelope.to, text });
+            self.push(at, group, Some(envelope.from), RecordKind::Sent { number, to: envelope.to, text });
         }
     }
 
-    /// Records that a node has received a message. Of several equal ones, it is taken for the latest.
+    /// Records that a node received a message. If identical messages are in flight, assumes it was the latest
+    /// one.
     pub(crate) fn on_received(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
         if self.keeps_records()
             && let Some(number) = self.in_flight.get_mut(&(group, envelope.to_string())).and_then(Vec::pop)
         {
-            self.push(at, group, Some(envelope.to), What::Ended { number, fate: Fate::Arrived });
+            self.push(at, group, Some(envelope.to), RecordKind::Ended { number, fate: Fate::Arrived });
         }
     }
 
     pub(crate) fn on_durable(&mut self, at: Duration, group: GroupId, node: NodeId, index: LogIndex) {
         if self.durable.insert((group, node), index) != Some(index) {
-            self.push(at, group, Some(node), What::Durable(index));
+            self.push(at, group, Some(node), RecordKind::Durable(index));
         }
     }
 
-    /// Looks up the names of the groups, and records the messages that are lost, at the time when they were
-    /// sent. The other messages that have not arrived are still on their way.
+    /// Resolves group names, and records each lost message's loss at its send time. Other undelivered
+    /// messages count as still in flight.
     pub(crate) fn finish(&mut self, name_of: impl Fn(GroupId) -> String) {
         let Some(records) = &mut self.records else { return };
-        // The number of a message is the position of its record. Those before these numbers are over.
+        // A message's number is its record's position. Undelivered messages sent before these positions are
+        // lost.
         let mut last_arrivals = BTreeMap::new();
         let mut last_stops = BTreeMap::new();
         for (position, record) in (0..).zip(records.iter()) {
             self.groups.entry(record.group).or_insert_with(|| name_of(record.group));
-            if let What::Stopped(_) = record.what {
+            if let RecordKind::Stopped(_) = record.what {
                 last_stops.insert((record.group, record.node), position);
-            } else if let What::Ended { number, .. } = record.what
+            } else if let RecordKind::Ended { number, .. } = record.what
                 && let Some(sent) = at_position(records, number)
             {
                 last_arrivals.insert((record.group, sent.node, record.node), number);
             }
         }
         for number in std::mem::take(&mut self.in_flight).into_values().flatten() {
-            let Some(&Record { at, group, node, what: What::Sent { to, .. } }) = at_position(records, number)
+            let Some(&Record { at, group, node, what: RecordKind::Sent { to, .. } }) =
+                at_position(records, number)
             else {
                 continue;
             };
@@ -129,27 +132,27 @@ impl Trace {
                     at,
                     group,
                     node: Some(to),
-                    what: What::Ended { number, fate: Fate::Lost },
+                    what: RecordKind::Ended { number, fate: Fate::Lost },
                 });
             }
         }
         records.sort_by_key(|record| record.at);
     }
 
-    /// Returns the name of a node: that of its server, followed by that of its group unless this is the main
+    /// Returns a node's display name: the server name, followed by the group name unless it is the main
     /// group.
     #[must_use]
     pub fn place(&self, group: GroupId, node: NodeId) -> String {
         place(group.server_of(node), self.groups.get(&group).map_or(MAIN_GROUP, String::as_str))
     }
 
-    /// Returns the story of a user's workload, if there was one and records are kept.
+    /// Returns the workload's history, if the run used a user's workload and kept records.
     #[must_use]
     pub fn story(&self) -> Option<&Story> {
         self.story.as_ref()
     }
 
-    /// Returns whether records are kept. If not, there is no need to create their texts.
+    /// Returns whether records are kept. If not, callers can skip formatting them.
     #[must_use]
     pub fn keeps_records(&self) -> bool {
         self.records.is_some()
@@ -160,7 +163,7 @@ impl Trace {
         self.hash = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 
-    /// Returns a hash. It is equal for two runs if and only if the same has happened in both.
+    /// Returns a hash of the events, for checking whether two runs were identical.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_lost_only_if_a_later_one_has_arrived_or_its_receiver_has_stopped() {
+    fn message_is_lost_only_if_overtaken_or_receiver_stopped() {
         let message = |to, term| Envelope {
             from: NodeId(1),
             to: NodeId(to),
@@ -210,7 +213,7 @@ mod tests {
             trace.on_sent(at, group, &message(to, term));
         }
         trace.on_received(at, group, &message(2, 2));
-        trace.record(at, Some(NodeId(3)), What::Stopped(String::new()));
+        trace.record(at, Some(NodeId(3)), RecordKind::Stopped(String::new()));
         trace.finish(|_| MAIN_GROUP.to_owned());
         let text = trace.to_string();
         let lost: Vec<_> = text.lines().filter_map(|line| Some(line.split_once("lose ")?.1)).collect();

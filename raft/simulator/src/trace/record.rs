@@ -1,4 +1,4 @@
-//! One record of a trace.
+//! Trace records.
 
 use std::{fmt, time::Duration};
 
@@ -7,87 +7,88 @@ use quorate::{
     consensus::{LogIndex, StateRole, Term},
 };
 
-/// One thing that has happened.
+/// One event in a trace.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// The time since the beginning.
+    /// The time since the start of the simulation.
     pub at: Duration,
-    /// The id of the node's group. [`Trace::place`](super::Trace::place) has its name.
+    /// The ID of the node's group. Use [`Trace::place`](super::Trace::place) for a display name.
     pub group: GroupId,
-    /// The node, or `None` if this concerns the whole cluster.
+    /// The node, or `None` for a cluster-wide event.
     pub node: Option<NodeId>,
-    /// What has happened.
-    pub what: What,
+    /// The event.
+    pub what: RecordKind,
 }
 
-/// What can happen.
+/// A trace event.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum What {
-    /// The node has sent a message.
+pub enum RecordKind {
+    /// The node sent a message.
     Sent {
-        /// The number of the message. Its arrival or loss is recorded with the same number.
+        /// The message number, which also identifies its arrival or loss record.
         number: u64,
         /// The receiver.
         to: NodeId,
         /// The message as text.
         text: String,
     },
-    /// A message has arrived, or was lost.
+    /// A message arrived or was lost.
     Ended {
-        /// The number of the message.
+        /// The message number.
         number: u64,
-        /// What has happened to it.
+        /// Whether the message arrived.
         fate: Fate,
     },
-    /// The node's role, term or leader has changed.
+    /// The node's role, term or leader changed.
     Role {
         /// The term.
         term: Term,
         /// The role.
         role: StateRole,
-        /// The node that it considers the leader.
+        /// The leader known to the node, if any.
         leader: Option<NodeId>,
     },
-    /// The node's commit index has increased.
+    /// The node's commit index advanced.
     Committed(LogIndex),
-    /// The node's state machine has applied entries.
+    /// The node's state machine applied entries up to this index.
     Applied(LogIndex),
-    /// Entries have become durable.
+    /// Entries up to this index became durable.
     Durable(LogIndex),
-    /// It has received a snapshot from its leader.
+    /// The node received a snapshot from its leader.
     Snapshot(LogIndex),
-    /// Its process was started.
+    /// The node's process started.
     Started,
-    /// Its process has ended, for this reason.
+    /// The node's process exited for the given reason.
     Stopped(String),
-    /// It was paused, or continues.
+    /// The node was paused (`true`) or resumed (`false`).
     Paused(bool),
-    /// A client has sent a request, or has learned its outcome.
+    /// A client sent a request or learned its outcome.
     Client {
         /// The client.
         client: usize,
         /// The request or outcome as text, or an empty string if records are not kept.
         text: String,
     },
-    /// A fault or an operation has begun, or ended.
+    /// A fault or operation started or ended.
     Action(String),
     /// A guarantee was violated.
     Violation(String),
 }
 
-/// What has happened to a message.
+/// A message's delivery outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Fate {
-    /// It has arrived.
+    /// The message was delivered.
     Arrived,
-    /// The receiver's core has not got it, and will not: it has got a later one, or has stopped.
+    /// The message will never reach the receiver's core, which has stopped or already received a later
+    /// message.
     Lost,
 }
 
-impl What {
-    /// Returns a hash that differs if something else has happened.
+impl RecordKind {
+    /// Returns a hash of the event.
     pub(super) fn fingerprint(&self) -> u64 {
         let text = |text: &str| u64::from(crc32fast::hash(text.as_bytes()));
         let (kind, value) = match self {
@@ -112,7 +113,7 @@ impl What {
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for RecordKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sent { number, text, .. } => write!(f, "send #{number} {text}"),
@@ -126,8 +127,8 @@ impl fmt::Display for What {
             Self::Snapshot(index) => write!(f, "snapshot {index}"),
             Self::Started => f.write_str("started"),
             Self::Stopped(why) => write!(f, "stopped: {why}"),
-            Self::Paused(true) => f.write_str("stands still"),
-            Self::Paused(false) => f.write_str("goes on"),
+            Self::Paused(true) => f.write_str("paused"),
+            Self::Paused(false) => f.write_str("resumed"),
             Self::Client { client, text } => write!(f, "client {client}: {text}"),
             Self::Action(words) => f.write_str(words),
             Self::Violation(words) => write!(f, "VIOLATION: {words}"),

@@ -1,15 +1,15 @@
-//! What has happened in a simulation, in the terms of the user's program.
+//! A simulation's history from the application's point of view.
 
 use std::{fmt, time::Duration};
 
 use serde::Serialize;
 
-/// The text of a story has only this many of the latest events, and this many characters of a state.
+/// Limits for the text output: the number of recent events, and the characters per state.
 const EVENTS_MAX: usize = 20;
 const STATE_MAX: usize = 400;
 
-/// The requests of a workload's clients, their replies and the faults, and the step of the state at which a
-/// violation was seen. Its text is shortened, and [the page](super::html()) has all of it.
+/// A workload's history: client requests, replies, faults, and the state machine step at which a violation
+/// was detected. The `Display` output is abridged; [the HTML page](super::html()) shows everything.
 #[derive(Debug, Default, Serialize)]
 pub struct Story {
     events: Vec<Event>,
@@ -23,19 +23,19 @@ struct Event {
     at: f64,
     text: String,
     is_request: bool,
-    /// When the client got its reply, and the text of that.
+    /// The reply's arrival time and text.
     reply: Option<(f64, String)>,
 }
 
-/// One call of the user's state in one replica.
+/// One call into the user's state machine on one replica.
 #[derive(Debug, Serialize)]
 pub(crate) struct StateStep {
-    /// Whether it has caused the violation. Otherwise it is the last command before that.
+    /// Whether this step caused the violation. If not, it is the last command before the violation.
     pub(crate) has_failed: bool,
     pub(crate) server: String,
     pub(crate) input: String,
     pub(crate) reply: Option<String>,
-    /// The state before and after it, unless that is on disk.
+    /// The state before and after the step. `None` for on-disk state machines.
     pub(crate) before: Option<String>,
     pub(crate) after: Option<String>,
     pub(crate) changes: Vec<String>,
@@ -63,7 +63,7 @@ impl Story {
         self.events[request].reply = Some((at.as_secs_f64(), text));
     }
 
-    /// Ends the story at the time of a violation. The simulation has gone on for a moment.
+    /// Truncates the story at the violation, because the simulation runs slightly past it.
     pub(crate) fn end(&mut self, at: Duration, step: Option<StateStep>) {
         let end = at.as_secs_f64();
         self.events.retain(|event| event.at <= end);
@@ -83,14 +83,14 @@ impl Story {
 impl fmt::Display for Story {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (earlier, latest) = self.events.split_at(self.events.len().saturating_sub(EVENTS_MAX));
-        // A fault matters long after it has happened.
+        // Show earlier faults too, because their effects can appear much later.
         let faults: Vec<_> = earlier.iter().filter(|event| !event.is_request).collect();
         let faults = &faults[faults.len().saturating_sub(EVENTS_MAX)..];
         for fault in faults {
             writeln!(f, "{fault}")?;
         }
         if earlier.len() > faults.len() {
-            writeln!(f, "{:>11}  ({} earlier lines are left out)", "…", earlier.len() - faults.len())?;
+            writeln!(f, "{:>11}  ({} earlier lines omitted)", "…", earlier.len() - faults.len())?;
         }
         for event in latest {
             writeln!(f, "{event}")?;

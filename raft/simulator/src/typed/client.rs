@@ -1,4 +1,4 @@
-//! The handle through which the code of a workload uses the cluster.
+//! The client handle that workloads use to access the cluster.
 
 use std::{
     any::{TypeId, type_name},
@@ -17,10 +17,10 @@ use super::erased::{decoded, encoded};
 use crate::simulation::fail;
 
 /// A real [`Client`](quorate::Client) on a simulated thread, with a simulated clock. It implements
-/// [`GroupApi`], so a function of your program can take it in place of a [`Group`](quorate::Group).
+/// [`GroupApi`], so application code can accept it in place of a [`Group`](quorate::Group).
 ///
-/// Its methods block, and the other clients and the servers run meanwhile. Two requests are a few
-/// milliseconds apart, and sometimes much more, as on a busy machine.
+/// Its methods block while the other clients and the servers run. Consecutive requests are a few milliseconds
+/// apart, and sometimes much more, as on a busy machine.
 pub struct SimulatedClient<S> {
     thread: Rc<dyn ClientThread>,
     group: usize,
@@ -56,7 +56,8 @@ impl<S: State> SimulatedClient<S> {
     /// Sends a command, like [`Group::call`](quorate::Group::call).
     ///
     /// # Errors
-    /// [`CallError`]. Some timeouts are very short. The command may still take effect later, as in production.
+    /// Returns a [`CallError`] if the call fails. Some simulated timeouts are very short. As in production, a
+    /// command that timed out may still take effect later.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         self.send(UserRequest::Call(encoded(command.borrow())))
     }
@@ -64,7 +65,7 @@ impl<S: State> SimulatedClient<S> {
     /// Sends a query, like [`Group::query`](quorate::Group::query).
     ///
     /// # Errors
-    /// [`CallError`].
+    /// Returns a [`CallError`] if the query fails.
     pub fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
         self.send(UserRequest::Query { query: encoded(query.borrow()), consistency: self.consistency })
     }
@@ -72,7 +73,8 @@ impl<S: State> SimulatedClient<S> {
     /// Waits until the answer differs from `seen`, like [`Group::watch`](quorate::Group::watch).
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if the answer has not changed. Otherwise the same as [`query`](Self::query).
+    /// Returns [`CallError::WaitTimedOut`] if the answer does not change in time. Otherwise fails like
+    /// [`query`](Self::query).
     pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
         let query = encoded(query.borrow());
         self.send(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
@@ -91,16 +93,18 @@ impl<S: State> SimulatedClient<S> {
         Self { consistency, ..self.clone() }
     }
 
-    /// Returns a handle of the [group with this number](super::TypedWorkload::for_another_group).
+    /// Returns a handle to the [group with this number](super::TypedWorkload::for_another_group).
     ///
     /// # Panics
-    /// Panics if there is no such group, or if its state has another type.
+    /// Panics if the group does not exist or has a different state machine type.
     #[must_use]
     #[track_caller]
     pub fn group<T: State>(&self, number: usize) -> SimulatedClient<T> {
         if self.thread.state_type(number) != Some(TypeId::of::<T>()) {
             let state = type_name::<T>();
-            fail(&format!("there is no group {number} with the state `{state}`: see `Simulation::groups`"));
+            fail(&format!(
+                "there is no group {number} with state machine type `{state}`; see `Simulation::groups`"
+            ));
         }
         SimulatedClient {
             timeout: self.timeout,
@@ -109,20 +113,20 @@ impl<S: State> SimulatedClient<S> {
         }
     }
 
-    /// Returns the number of this client. They are counted from 0, beginning with those of the first group.
-    /// The clients of [leader-only code](super::TypedWorkload::run_leader) have higher numbers, one per server.
+    /// Returns this client's number. Clients are numbered from 0, starting with the first group's. Clients
+    /// for [leader-only code](super::TypedWorkload::run_leader) have higher numbers, one per server.
     #[must_use]
     pub fn number(&self) -> usize {
         self.thread.number()
     }
 
-    /// Returns the simulated time since the beginning.
+    /// Returns the simulated time since the start of the run.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.thread.now()
     }
 
-    /// Lets at least this much simulated time pass.
+    /// Sleeps for at least this much simulated time.
     pub fn sleep(&self, time: Duration) {
         self.thread.sleep(time);
     }

@@ -1,4 +1,4 @@
-//! Wraps states on disk of all types in a single type, with encoded commands and replies.
+//! Type erasure for on-disk state machines, using encoded commands and replies.
 
 use std::{any::Any, io::Read, path::Path, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, On
 
 use super::erased::{decoded, encoded};
 
-/// Opens a state in a real directory.
+/// Opens an on-disk state machine in a real directory.
 pub(crate) type OpenDatabase =
     Arc<dyn Fn(&Path) -> Result<Box<dyn AnyDatabase>, DatabaseError> + Send + Sync>;
 
@@ -22,7 +22,7 @@ pub(crate) trait AnyDatabase: Send {
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
     fn sync(&mut self) -> Result<(), DatabaseError>;
-    /// Calls `begin_sync`, and at once the function that it returns.
+    /// Calls `begin_sync`, then immediately runs the function it returns.
     fn sync_in_two_steps(&mut self) -> Result<(), DatabaseError>;
     fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError>;
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
@@ -73,7 +73,9 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
         match self.state.commit(key, metadata)? {
             Commit::Done => Ok(None),
             Commit::Rejected(_) if !self.may_reject => {
-                Err("a state with `BATCH_COMMITS` may reject a commit only if it `needs_own_commit`".into())
+                Err("a state machine with `BATCH_COMMITS` may only reject a commit if `needs_own_commit` \
+                     returned true"
+                    .into())
             }
             Commit::Rejected(reply) => Ok(Some(encoded(&reply))),
         }

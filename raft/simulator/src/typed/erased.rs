@@ -1,5 +1,4 @@
-//! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of
-//! them.
+//! Type erasure for workloads, so that the simulator is not monomorphized for each one.
 
 use std::{
     any::{Any, TypeId},
@@ -25,35 +24,34 @@ use crate::{Leadership, Random, simulation::fail};
 /// The maximum number of characters of a command or a reply in a trace.
 const TEXT_MAX: usize = 200;
 
-/// Prepares a [`TypedWorkload`] whose state is in memory for a simulation.
+/// Wraps a [`TypedWorkload`] with an in-memory state machine for use in a simulation.
 pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
     Typed(Box::new(ErasedWorkload { workload, erase: Initial::in_memory, earlier: None }))
 }
 
-/// Prepares a [`TypedWorkload`] whose state is on disk for a simulation. The states of all groups must be on
-/// disk then.
+/// Wraps a [`TypedWorkload`] with an on-disk state machine for use in a simulation. All groups must then use
+/// on-disk state machines.
 ///
-/// The database runs unchanged, with real files in a temporary directory. Their contents follow the simulated
-/// machine:
+/// The database runs unmodified, with real files in a temporary directory. Simulated faults affect those
+/// files as follows:
 ///
-/// | on the machine | what the database finds when it is opened again |
+/// | fault | what the database finds when it is reopened |
 /// |---|---|
-/// | the process is killed | its files as they were at that moment. It was not closed |
-/// | the power fails | the same, or its files as they were after its last [`sync`](OnDiskStateMachine::sync) |
-/// | the disk is emptied, or restored from a copy | nothing, or its files as they were at the time of that copy |
+/// | the process is killed | its files as of the kill, without a clean shutdown |
+/// | the power fails | its files as of the power failure or its last [`sync`](OnDiskStateMachine::sync) |
+/// | the disk is wiped, or restored from a copy | nothing, or its files as of that copy |
 ///
-/// While the disk is full or broken, the simulator fails commits and syncs in the database's place. Replicas
-/// are compared by their [`digest`](OnDiskStateMachine::digest)s.
+/// While the disk is full or failing, the simulator fails commits and syncs on the database's behalf.
+/// Replicas are compared by their [`digest`](OnDiskStateMachine::digest)s.
 ///
-/// The simulator does not see the database's own calls of the operating system. So these are **not
-/// simulated**:
+/// The simulator does not intercept the database's system calls, so the following are **not simulated**:
 ///
-/// - Torn writes, errors and crashes inside a method, and a `sync` that syncs too little. Test with real
-///   processes too.
-/// - Threads of the database. Turn them off, or a seed may not repeat its run.
+/// - Torn writes, errors and crashes inside a method, and a `sync` that does not persist everything. Test
+///   with real processes too.
+/// - The database's background threads. Disable them, or runs may not be reproducible.
 /// - [Batches](OnDiskStateMachine::BATCH_COMMITS) of more than one command.
-/// - [Extreme arguments](crate::Simulation::extreme_arguments), which are tried on a copy of a state in
-///   memory.
+/// - [Extreme arguments](crate::Simulation::extreme_arguments), which require copying an in-memory state
+///   machine.
 ///
 /// Each sync copies all files, so keep the state small.
 pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workload: W) -> Typed {
@@ -64,7 +62,7 @@ pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workl
     }))
 }
 
-/// A [`TypedWorkload`] that can be simulated. [`typed()`] and [`on_disk()`] create it.
+/// A type-erased [`TypedWorkload`], created by [`typed()`] or [`on_disk()`].
 pub struct Typed(Box<dyn AnyTypedWorkload>);
 
 impl fmt::Debug for Typed {
@@ -74,23 +72,23 @@ impl fmt::Debug for Typed {
 }
 
 impl Typed {
-    /// Simulates a rolling update from an earlier program, whose initial state is `earlier`.
+    /// Simulates a rolling upgrade from an older release, whose initial state is `earlier`.
     ///
-    /// All servers begin with the earlier program, in its latest version. They get the workload's program one
-    /// after another during the faults, and some plans roll them back. So each program must read the
-    /// snapshots of the other. The clients have the new program from the beginning, so their new commands
-    /// wait or fail until the update is complete.
+    /// All servers start on the old release, at its latest state machine version. They are upgraded one by
+    /// one during the fault phase, and some plans roll them back, so each release must be able to read the
+    /// other's snapshots. Clients run the new release from the start, so their new commands wait or fail
+    /// until the upgrade completes.
     ///
-    /// It is a violation if the earlier program cannot decode a command that does not [wait for a new
-    /// version](Replicated::introduced_in), if the programs give different replies to a command, or if the
-    /// replicas differ after the update.
+    /// The simulation fails if the old release cannot decode a command that is not [gated on a new
+    /// version](Replicated::introduced_in), if the releases reply differently to a command, or if the
+    /// replicas have diverged after the upgrade.
     #[must_use]
     pub fn upgraded_from<R: Replicated>(self, earlier: R) -> Self {
         self.with_earlier::<R>(Initial::in_memory(earlier))
     }
 
-    /// Like [`upgraded_from`](Self::upgraded_from), for a state on disk. Each program also opens the files of
-    /// the other.
+    /// Like [`upgraded_from`](Self::upgraded_from), for an on-disk state machine. Each release also opens the
+    /// other's files.
     #[must_use]
     pub fn upgraded_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
         self.with_earlier::<OnDisk<D>>(Initial::OnDisk(database::erase(earlier)))
@@ -99,7 +97,8 @@ impl Typed {
     fn with_earlier<S: State>(mut self, state: Initial) -> Self {
         if state.is_on_disk() != self.0.state().is_on_disk() || S::VERSION > self.0.version() {
             fail(
-                "the earlier program must keep its state in the same place, and must not have a later version",
+                "the old state machine must be of the same kind (in-memory or on-disk) as the new one, and \
+                 must not have a higher version",
             );
         }
         let decode = |command: &[u8]| state::decode_command::<S::Command>(command).map(drop);
@@ -134,7 +133,7 @@ impl Clone for Initial {
     }
 }
 
-/// The program from which the servers are updated.
+/// The release that the servers are upgraded from.
 pub(crate) struct Earlier {
     pub(crate) state: Initial,
     pub(crate) version: u32,
@@ -357,13 +356,10 @@ fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
 
 pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
     let encoded = state::encode(value);
-    encoded
-        .unwrap_or_else(|error| fail(&format!("a command, a reply or the state cannot be encoded: {error}")))
+    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a command, reply or state: {error}")))
 }
 
 pub(super) fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
     let decoded = state::decode(bytes);
-    decoded.unwrap_or_else(|error| {
-        fail(&format!("a command, a reply or the state does not come back from its bytes: {error}"))
-    })
+    decoded.unwrap_or_else(|error| fail(&format!("cannot decode a command, reply or state: {error}")))
 }

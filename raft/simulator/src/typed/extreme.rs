@@ -1,4 +1,4 @@
-//! Variants of a command with extreme arguments, such as a lease that never ends.
+//! Mutates commands to have extreme arguments, such as a lease that never expires.
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -21,8 +21,8 @@ const NUMBERS: [i128; 9] = [
 /// How many changes are tried for one variant. Many have no effect, or give a value that the type does not allow.
 const ATTEMPTS: usize = 32;
 
-/// The chance in a thousand that another change follows. It is low because a command usually needs its other
-/// fields, such as ids, to reach a bug.
+/// The per-mille probability of another mutation. It is low because a command usually needs its other fields,
+/// such as IDs, intact to reach a bug.
 const ANOTHER_CHANGE: u32 = 200;
 
 /// Returns `command` with one extreme field, or occasionally several: a number at the limit of its type, or an
@@ -52,11 +52,11 @@ fn change_one(value: &mut Value, random: &mut Random) {
             fields.values_mut().nth(at)
         }
         Value::Number(_) | Value::Null => {
-            // The greatest number is the one that breaks most often.
+            // Bias toward the largest number, which triggers the most bugs.
             let number = NUMBERS[random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1)];
             return *value = serde_json::to_value(number).unwrap_or_default();
         }
-        // Texts are often keys. Change them rarely, so that the command still finds its data.
+        // Strings are often keys. Change them rarely, so that the command still finds its data.
         Value::String(text) if random.per_mille(200) => {
             return *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
         }

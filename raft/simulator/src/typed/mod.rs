@@ -1,5 +1,5 @@
-//! Simulates a [`Replicated`](quorate::Replicated) type or a state on disk, with commands and replies of its
-//! own types.
+//! Simulates a [`Replicated`](quorate::Replicated) type or an on-disk state machine, with typed commands and
+//! replies.
 //!
 //! ```
 //! use quorate::Replicated;
@@ -37,7 +37,7 @@
 //!     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
 //!         let before = client.query(())?;
 //!         let after = client.call(2 * random.below(100))?;
-//!         assert!(after >= before, "the sum has fallen from {before} to {after}");
+//!         assert!(after >= before, "the sum decreased from {before} to {after}");
 //!         Ok(())
 //!     }
 //!     fn check(&self, counter: &Counter) -> Result<(), String> {
@@ -49,22 +49,22 @@
 //! println!("{checked}");
 //! ```
 //!
-//! The state runs on real [`Server`](quorate::Server)s, with every profile, and each client is a real
-//! [`Client`](quorate::Client). It repeats a command until it is answered or its timeout has passed, and the
-//! command takes effect only once. Some timeouts are very short. Such commands may still take effect later,
-//! as in production.
+//! In every profile, the state machine runs on real [`Server`](quorate::Server)s, and each client is a real
+//! [`Client`](quorate::Client). A client retries a command until it gets a reply or times out, and retries
+//! are deduplicated. Some timeouts are very short. As in production, a command that timed out may still take
+//! effect later.
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
-//! Each step of a state in memory is repeated on a copy that was encoded and decoded. That shows at once what is
-//! missing from snapshots, and what depends on the order of a `HashMap`.
+//! Each step of an in-memory state machine is also run on a serialized and deserialized copy. This
+//! immediately exposes data missing from snapshots and dependence on `HashMap` iteration order.
 //!
-//! # Rolling updates
-//! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon
-//! after its start, or when the plan has upgraded all servers. To test the update from the program that you
-//! have released, keep its state type in your tests, and pass its initial state to [`Typed::upgraded_from`].
+//! # Rolling upgrades
+//! If the state machine's [version](quorate::Replicated::VERSION) is above 1, the cluster activates that
+//! version soon after startup, or once the plan has upgraded all servers. To test an upgrade from a previous
+//! release, keep its state machine type in your tests and pass its initial state to [`Typed::upgraded_from`].
 //!
-//! # States on disk
+//! # On-disk state machines
 //! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to
 //! [`OnDisk`](quorate::state::OnDisk), and call [`on_disk()`] instead of [`typed()`].
 
@@ -90,13 +90,14 @@ pub use erased::{Typed, on_disk, typed};
 /// error type. An error is not a violation: panic to report one.
 pub type TaskResult = Result<(), Box<dyn Error>>;
 
-/// Describes what clients do with a replicated state, and what must always be true: see [the module](self).
+/// Defines the client behavior and invariants for a replicated state machine. See the [module
+/// documentation](self).
 ///
-/// A workload must be as deterministic as the state itself. It may use no other random numbers than those of
-/// the [`Random`] that it is given.
+/// A workload must be deterministic, like the state machine. Its only source of randomness must be the
+/// [`Random`] passed to it.
 ///
-/// All of its methods run on one real thread, so it can keep what it has seen in a [`Cell`](std::cell::Cell) or a
-/// [`RefCell`](std::cell::RefCell).
+/// All methods run on one OS thread, so a workload can record its observations in a [`Cell`](std::cell::Cell)
+/// or a [`RefCell`](std::cell::RefCell).
 pub trait TypedWorkload: 'static {
     /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::state::OnDisk).
     type State: State;
@@ -104,18 +105,19 @@ pub trait TypedWorkload: 'static {
     /// Returns the initial state of every node.
     fn state(&self) -> Self::State;
 
-    /// Does one task of a client, such as a purchase, with ordinary blocking code. Each client has a simulated
-    /// thread, which calls this again and again, with pauses. A panic is a violation, so assert what the client
-    /// must see.
+    /// Runs one client task, such as a purchase, as ordinary blocking code. Each client has a simulated
+    /// thread that calls this repeatedly, with delays in between. A panic is a violation, so use assertions
+    /// to check what the client observes.
     ///
-    /// Other threads run only while this one is in a method of `client`. So do not use the threads, channels,
-    /// sleep or clocks of `std`, and do not hold a lock or a borrow of a `RefCell` across such a method.
+    /// Other threads run only while this one is inside a `client` method. Do not use threads, channels, sleep
+    /// or clocks from `std`, and do not hold a lock or a `RefCell` borrow across a `client` call.
     ///
-    /// No task begins after the faults have ended, or after 400 commands. Those in progress get ten more seconds
-    /// and 200 more commands, and then stop where they are, like a program that crashes.
+    /// No new task starts after the fault phase ends or after 400 commands. Running tasks get ten more
+    /// seconds and 200 more commands, and are then aborted as if the client had crashed.
     ///
     /// # Errors
-    /// An error only ends this task. Requests fail during faults, so it is no violation.
+    /// An error ends only this task. It is not a violation, because requests are expected to fail during
+    /// faults.
     fn run_client(&self, client: &SimulatedClient<Self::State>, random: &mut Random) -> TaskResult;
 
     /// Runs leader-only work, like the body of a loop over
@@ -143,16 +145,15 @@ pub trait TypedWorkload: 'static {
         let _ = (node, now, leadership, random);
     }
 
-    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every command
-    /// that was acknowledged before the time `taken`, and perhaps later ones. All clients are killed in the middle
-    /// of their tasks, and start again.
+    /// Called when a backup [is restored](crate::Simulation::restores). The backup contains every command
+    /// acknowledged before `taken`, and possibly later ones. All clients are killed mid-task and restarted.
     fn on_restore(&self, taken: Duration) {
         let _ = taken;
     }
 
-    /// Checks the state of a replica. It is called after each command and each other call of the
-    /// state, also for copies of it. It gets the state itself, or the view of a state on disk. It is not called for the
-    /// state of an earlier program.
+    /// Checks a replica's invariants. Called after every command and every other call into the state machine,
+    /// including on copies of it. Receives the state machine itself, or the view of an on-disk state machine.
+    /// Not called for the old release in a rolling upgrade.
     ///
     /// # Errors
     /// Returns a description of what is wrong.
@@ -161,8 +162,8 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Checks the state at the end. All faults are over then, the clients have stopped, and all members have
-    /// the same state.
+    /// Checks the final state, after all faults are healed, the clients have stopped, and all members have
+    /// converged.
     ///
     /// # Errors
     /// Returns a description of what is wrong.
@@ -171,14 +172,14 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Creates the workload for the group with this number, on the same servers. This workload belongs to the
-    /// first group, which has number 0. [`Simulation::groups`](crate::Simulation::groups) sets the number of
-    /// further groups. Without it, some plans have further groups by chance.
+    /// Creates the workload for group `number`, which runs on the same servers. `self` is the workload for
+    /// group 0. [`Simulation::groups`](crate::Simulation::groups) sets the number of additional groups;
+    /// otherwise, some plans include them at random.
     ///
-    /// The state may be of another type. Each workload has clients of its own, and all of them can [use every
-    /// group](SimulatedClient::group). Workloads that need to know about each other can share an `Rc`.
-    /// After all groups have come to rest, [`check_end`](Self::check_end) is called for each of them, in the
-    /// order of their numbers. So the last group can compare all states.
+    /// The group may use a different state machine type. Each workload has its own clients, which can [access
+    /// any group](SimulatedClient::group). Workloads can share state through an `Rc`. Once all groups are
+    /// idle, [`check_end`](Self::check_end) is called for each in numerical order, so the last group can
+    /// compare all states.
     ///
     /// ```ignore
     /// fn for_another_group(&self, _number: usize) -> Option<Typed> {
@@ -191,17 +192,17 @@ pub trait TypedWorkload: 'static {
     }
 }
 
-/// What a thread sees that waits for leadership on a node.
+/// An event observed by a thread that waits for leadership on a node.
 ///
-/// The thread of each node first sees `Started`, then `Held` any number of times, and finally `Ended`. The
-/// guards of two nodes do not overlap, unless a clock is faulty. To simulate a thread that is suspended in
-/// the middle of a write, let the workload finish the write later without checking the guard again.
+/// Each node's thread sees `Started`, then `Held` any number of times, and finally `Ended`. Two nodes never
+/// hold guards at the same time unless a clock is faulty. To simulate a thread that is suspended in the
+/// middle of a write, have the workload finish the write later without rechecking the guard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Leadership {
-    /// The node holds a guard with this token from now on.
+    /// The node acquired a guard with this token.
     Started(FencingToken),
-    /// The guard is still held, so the thread may do its next step. This is reported about every 20 ms.
+    /// The guard is still held, so the thread may take its next step. Reported about every 20 ms.
     Held(FencingToken),
-    /// The guard has ended, or the node's process has ended together with the thread.
+    /// The guard is no longer held, or the node's process exited.
     Ended(FencingToken),
 }

@@ -1,4 +1,4 @@
-//! A counter whose clients notice when something happens twice.
+//! Tests typed workloads with a counter whose clients detect commands that are applied twice.
 
 mod clients;
 mod leading;
@@ -59,7 +59,7 @@ impl Replicated for Counter {
     }
 }
 
-/// Knows the least and the most that there can be.
+/// Tracks lower and upper bounds for the sum.
 #[derive(Clone, Default)]
 struct Counting {
     doubles: bool,
@@ -93,7 +93,7 @@ impl TypedWorkload for Counting {
     }
 
     fn check_end(&self, counter: &Counter) -> Result<(), String> {
-        assert!(self.looks.get() > 0, "nobody was told the sum");
+        assert!(self.looks.get() > 0, "no query succeeded");
         assert!(counter.time > Duration::from_secs(1), "time has stood still at {:?}", counter.time);
         let (surely, perhaps) = (self.surely.get(), self.perhaps.get());
         if (surely..=perhaps).contains(&counter.sum) {
@@ -109,13 +109,13 @@ fn short(simulation: Simulation, seconds: u64) -> Simulation {
 }
 
 #[test]
-fn commands_take_effect_once_and_time_passes() {
+fn commands_apply_exactly_once_and_time_advances() {
     let checked = Simulation::check(1..=3, |simulation| short(simulation, 4), || typed(Counting::default()));
     assert!(checked.counts.of(Count::CommandsUnknown) > 0, "{checked}");
 }
 
 #[test]
-fn commands_that_take_effect_twice_are_noticed() {
+fn double_apply_is_detected() {
     let simulation = Simulation::new(1).faults(Faults::none()).fault_phase(Duration::from_secs(2));
     let counting = Counting { doubles: true, ..Counting::default() };
     let violation = run(simulation.to_plan(), typed(counting), false).violation.expect("the sum is wrong");
@@ -123,7 +123,7 @@ fn commands_that_take_effect_twice_are_noticed() {
 }
 
 #[test]
-fn a_state_runs_with_the_plans_of_all_profiles() {
+fn workload_runs_in_every_profile() {
     for profile in Profile::ALL {
         // Only the first actions of the plan happen, and they follow each other closely.
         let mut plan = short(Simulation::new(1).profile(*profile).nodes(3), 1_000).to_plan();
@@ -137,7 +137,7 @@ fn a_state_runs_with_the_plans_of_all_profiles() {
 }
 
 #[test]
-fn a_follower_adds_a_server_although_proposals_are_not_to_be_forwarded() {
+fn follower_adds_server_with_forwarding_disabled() {
     let mut plan = short(Simulation::new(1).faults(Faults::none()), 1).to_plan();
     plan.nodes.forward_proposals = false;
     // The operators choose any server for each operation.
@@ -152,7 +152,7 @@ fn a_follower_adds_a_server_although_proposals_are_not_to_be_forwarded() {
     assert_eq!(report.violation, None);
 }
 
-/// What the clients of several groups know together.
+/// State shared by the clients of all groups.
 #[derive(Default)]
 struct Ledger {
     surely: u64,
@@ -180,7 +180,11 @@ impl TypedWorkload for Sharing {
         // Half of the commands go to the next group.
         let result = client.group::<Counter>((self.group + random.index(2)) % 3).call(Command::Add(more));
         let mut ledger = self.ledger.borrow_mut();
-        assert!(ledger.sums.is_empty(), "clients of group {} go on while others are judged", self.group);
+        assert!(
+            ledger.sums.is_empty(),
+            "clients of group {} are still running during the final checks",
+            self.group
+        );
         result?;
         ledger.surely += more;
         Ok(())
@@ -189,7 +193,7 @@ impl TypedWorkload for Sharing {
     fn check_end(&self, counter: &Counter) -> Result<(), String> {
         let mut ledger = self.ledger.borrow_mut();
         assert!(counter.sum > 0, "nobody has used group {}", self.group);
-        assert_eq!(ledger.sums.len(), self.group, "groups are judged in their order");
+        assert_eq!(ledger.sums.len(), self.group, "groups are checked in order");
         ledger.sums.push(counter.sum);
         let (sum, surely, perhaps) = (ledger.sums.iter().sum::<u64>(), ledger.surely, ledger.perhaps);
         let is_last = ledger.sums.len() == 3;
@@ -205,7 +209,7 @@ impl TypedWorkload for Sharing {
 }
 
 #[test]
-fn workloads_of_several_groups_share_what_they_know() {
+fn workloads_share_state_across_groups() {
     let ledger = Rc::<RefCell<Ledger>>::default();
     let plan = short(Simulation::new(1).groups(2), 2).to_plan();
     let report = run(plan, typed(Sharing { group: 0, ledger: Rc::clone(&ledger) }), false);

@@ -1,5 +1,5 @@
-//! Tests logs with flipped bits, zeroed pages and missing files: a log must either be intact, or report the
-//! damage.
+//! Tests logs with flipped bits, zeroed pages and missing files. A log must either be intact or report the
+//! corruption.
 
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
@@ -13,8 +13,8 @@ use crate::{
     workload::Workload,
 };
 
-/// The maximum size of a log of which every byte is tried. The whole log is read each time, so a log of twice
-/// the size takes four times as long.
+/// The maximum log size for the exhaustive bit-flip tests. Each flip rereads the whole log, so the cost is
+/// quadratic.
 const EVERY_BYTE_MAX: usize = 60 << 10;
 
 /// A log that was closed, or whose process was killed, with its expected contents.
@@ -29,7 +29,7 @@ struct Specimen {
     last_write: BTreeMap<PathBuf, Range<usize>>,
 }
 
-/// How often damaged logs had each outcome.
+/// Outcome counts for opening corrupt logs.
 #[derive(Default, Debug)]
 struct Outcomes {
     intact: u64,
@@ -99,8 +99,8 @@ impl Specimen {
         size <= EVERY_BYTE_MAX && count("segment") > 1 && count("snapshot") > 0 && count("spare") > 0
     }
 
-    /// Opens a damaged copy, and compares its contents with the original ones. `states` are earlier contents
-    /// that are also allowed, because the log cannot detect the difference.
+    /// Opens a corrupt copy and compares it with the original. `states` lists earlier contents that are also
+    /// allowed, because the log cannot detect the difference.
     fn check(&self, corrupt: SimulatedFileSystem, states: &[State], outcomes: &mut Outcomes) {
         let storage = match node::open(&corrupt) {
             Ok(storage) => storage,
@@ -125,7 +125,7 @@ impl Specimen {
             );
             outcomes.end_lost += 1;
         }
-        // It is enough to test for some of the bits that the log can still be used.
+        // Check that the log is still usable for only a sample of the cases.
         if !(outcomes.intact + outcomes.end_lost).is_multiple_of(8) {
             return;
         }
@@ -135,8 +135,8 @@ impl Specimen {
         Node::on(corrupt, model).go_on_closed();
     }
 
-    /// Returns whether the last write has written some of these bytes. If it is damaged, this cannot be
-    /// detected, because nothing comes after it.
+    /// Returns whether the last write overlaps these bytes. Corruption there is undetectable, because no
+    /// later write follows it.
     fn is_of_last_write(&self, path: &PathBuf, bytes: Range<usize>) -> bool {
         let written = self.last_write.get(path);
         written.is_some_and(|written| written.start < bytes.end && bytes.start < written.end)
@@ -151,8 +151,8 @@ impl Node {
     }
 }
 
-/// Returns the offsets at which a bit is flipped: those of all data, and a part of those of the long runs of
-/// zeros in space that is not used yet.
+/// Returns the offsets at which to flip a bit: all data bytes, plus a sample of the unused, zero-filled
+/// space.
 fn offsets(contents: &[u8]) -> impl Iterator<Item = usize> {
     const NEAR: usize = 32;
     (0..contents.len()).filter(|offset| {
@@ -161,7 +161,7 @@ fn offsets(contents: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Tries every byte of the data, one after the other.
+/// Flips a bit in each data byte, one at a time.
 fn flip_every_byte(test: &str, is_closed: bool) {
     let mut outcomes = Outcomes::default();
     for seed in seeds(1) {

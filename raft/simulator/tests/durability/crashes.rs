@@ -1,4 +1,4 @@
-//! Simulates a power failure at every operation, with many different losses of unsynced data.
+//! Simulates a power failure at every operation, with various outcomes for unsynced data.
 
 use quorate::consensus::{Entry, EntryId, HardState, LogIndex, Term};
 use quorate_simulator::disk::{Fault, SimulatedFileSystem, Unsynced};
@@ -9,14 +9,14 @@ use crate::{
     sweep::{actions, after_power_failed, at_each, is_replay, node, operations, seeds},
 };
 
-/// Opens the log after a crash, with another crash after so many operations. Repeats this until the log is
-/// open.
+/// Recovers the log after a crash, injecting a second crash after `crash_after` operations. Reopens the log
+/// if that crash occurs.
 fn recover(files: SimulatedFileSystem, model: &Model, crash_after: u64) -> Node {
     let mut node = Node::on(files, model.clone());
     node.files.fail_at(node.files.statistics().operations() + crash_after, Fault::Crash);
     let opened = node.open();
     if node.files.is_down() {
-        // There may have been a crash even if the log was opened, because it prepares files for later.
+        // The crash may have hit file preallocation, in which case opening still succeeded.
         node.files.restart();
         node.close();
         node.open().expect("a log whose recovery crashed opens");
@@ -28,7 +28,7 @@ fn recover(files: SimulatedFileSystem, model: &Model, crash_after: u64) -> Node 
 }
 
 #[test]
-fn crash_at_every_operation_leaves_what_was_acknowledged() {
+fn crash_at_every_operation_keeps_acknowledged_writes() {
     const TEST: &str = "crash_at_every_operation";
     // The number of crashes that lost a page, that tore a page, and that undid a change of a name.
     let mut seen = [0_u64; 3];
@@ -57,19 +57,19 @@ fn crash_at_every_operation_leaves_what_was_acknowledged() {
 }
 
 #[test]
-fn crash_of_the_process_alone_keeps_unsynced_data_and_recovery_syncs_it() {
-    const TEST: &str = "crash_of_the_process_alone";
+fn process_crash_keeps_unsynced_data_and_recovery_syncs_it() {
+    const TEST: &str = "process_crash_keeps";
     for seed in seeds(2) {
         let actions = actions(seed);
         at_each(TEST, seed, operations(seed, &actions), |operation| {
             // The process crashes, and finds data in the page cache that is not on the disk.
             let mut node = node(seed);
-            node.files.fail_at(operation, Fault::Broken);
+            node.files.fail_at(operation, Fault::IoError);
             let _ = node.run(&actions);
             node.kill();
             node.files.stop_failing();
             node.open().expect("a log opens after its process was killed");
-            // What the log has found counts as durable from now on, so it must survive a power failure.
+            // Recovered data counts as durable, so it must survive a power failure.
             node.files.restart_with(Unsynced::Lost);
             node.close();
             node.open().expect("what a recovery has found survives");
@@ -81,7 +81,7 @@ fn crash_of_the_process_alone_keeps_unsynced_data_and_recovery_syncs_it() {
 /// A write of two frames is torn: the first is lost, and the second is there. Then a frame of the same length
 /// as the first is written in its place, so that the second would follow it.
 #[test]
-fn what_a_torn_write_has_left_never_comes_back() {
+fn torn_write_remnants_never_reappear() {
     let entry = |term, index: u64| {
         let data = unique_bytes(term << 32 | index, 700);
         let hard_state =
@@ -91,7 +91,7 @@ fn what_a_torn_write_has_left_never_comes_back() {
     };
     let mut torn = 0;
     for seed in seeds(600) {
-        at_each("what_a_torn_write_has_left", seed, 1, |_| {
+        at_each("torn_write_remnants", seed, 1, |_| {
             let mut node = node(seed);
             node.run(&[entry(1, 1), Action::Sync]).expect("nothing fails");
             // The write is finished when the power fails, but its sync is not.

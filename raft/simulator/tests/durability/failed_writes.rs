@@ -1,4 +1,4 @@
-//! Failed writes: what a node may send after them, and what it may find later.
+//! Tests what a node may send after a failed write, and what it may recover after a restart.
 
 use harness::run_after;
 use quorate::{
@@ -18,7 +18,7 @@ fn vote_request() -> Message {
 /// <https://github.com/sofastack/sofa-jraft/issues/1243>
 /// <https://github.com/nats-io/nats-server/issues/8290>
 #[test]
-fn j2_vote_that_was_not_written_is_not_given() {
+fn vote_is_not_granted_if_write_fails() {
     for operation in [Operation::Write, Operation::SyncData] {
         (0..8).for_each(|seed| vote_fails(operation, seed));
     }
@@ -27,7 +27,7 @@ fn j2_vote_that_was_not_written_is_not_given() {
 fn vote_fails(operation: Operation, seed: u64) {
     WholeNode::run(seed, |node| {
         node.work().unwrap();
-        node.files.fail_next(operation, Fault::Broken);
+        node.files.fail_next(operation, Fault::IoError);
         node.hear(2, 5, vote_request());
         assert!(matches!(node.work(), Err(StopReason::Storage(_))));
         assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
@@ -46,11 +46,10 @@ fn vote_fails(operation: Operation, seed: u64) {
 }
 
 /// J11: Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared
-/// when a failed write was repeated.
-/// <https://github.com/nats-io/nats-server/issues/8149>
+/// when a failed write was retried. <https://github.com/nats-io/nats-server/issues/8149>
 /// <https://github.com/rabbitmq/ra/commit/85cfe271>
 #[test]
-fn j11_replaced_entries_do_not_come_back() {
+fn replaced_entries_do_not_reappear_after_failed_write() {
     for seed in 0..8 {
         WholeNode::run(seed, |node| {
             node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 4));
@@ -59,7 +58,7 @@ fn j11_replaced_entries_do_not_come_back() {
             let replacement = append(EntryId::new(1, 4), run_after(4, &[2; 3]), 4);
             node.hear(2, 1, append(EntryId::new(1, 4), run_after(4, &[1; 3]), 4));
             node.hear(3, 2, replacement.clone());
-            node.files.fail_next(Operation::SyncData, Fault::Broken);
+            node.files.fail_next(Operation::SyncData, Fault::IoError);
             assert!(node.work().is_err());
 
             node.cut_power(Unsynced::Random);
@@ -79,15 +78,15 @@ fn j11_replaced_entries_do_not_come_back() {
     }
 }
 
-/// J12: A failed `fsync` was repeated and reported success, because the operating system had dropped the
-/// pages that it could not write. The node acknowledged entries that were not on its disk.
+/// J12: A failed `fsync` was retried and reported success, because the operating system had dropped the pages
+/// that it could not write. The node acknowledged entries that were not on its disk.
 /// <https://github.com/rostamlabs/rostam/issues/94>
 #[test]
-fn j12_sync_that_succeeds_after_a_failure_proves_nothing() {
+fn failed_fsync_is_not_retried() {
     for seed in 0..8 {
         WholeNode::run(seed, |node| {
             node.work().unwrap();
-            node.files.fail_next(Operation::SyncData, Fault::Broken);
+            node.files.fail_next(Operation::SyncData, Fault::IoError);
             node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 0));
             assert!(matches!(node.work(), Err(StopReason::Storage(_))));
             // The next sync would report success.

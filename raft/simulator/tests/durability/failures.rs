@@ -1,11 +1,11 @@
-//! Simulates devices that fail, are full, or complete only a part of an operation.
+//! Simulates I/O errors, full disks, and short reads and writes.
 
 use quorate_simulator::disk::{Fault, Operation};
 
 use crate::sweep::{actions, at_each, is_replay, node, operations, seeds};
 
-/// Lets one operation after another fail in this way. The log must report the error or recover from it, and
-/// must lose nothing.
+/// Injects `fault` into each operation in turn. The log must report the error or recover from it, without
+/// losing data.
 fn fail_at_every_operation(test: &str, fault: Fault, usual_seeds: u64) {
     let mut reported = 0;
     for seed in seeds(usual_seeds) {
@@ -35,7 +35,7 @@ fn fail_at_every_operation(test: &str, fault: Fault, usual_seeds: u64) {
 
 #[test]
 fn failing_device_at_every_operation_loses_nothing() {
-    fail_at_every_operation("failing_device", Fault::Broken, 6);
+    fail_at_every_operation("failing_device", Fault::IoError, 6);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn signal_at_every_operation_loses_nothing() {
     fail_at_every_operation("signal", Fault::Interrupted, 4);
 }
 
-/// This does not include failed syncs. After a failed sync, nothing is known about the log.
+/// Excludes failed fsyncs, which leave the log in an unknown state.
 #[test]
 fn full_disk_rejects_a_write_and_accepts_it_later_without_a_restart() {
     let mut rejections = 0;
@@ -72,7 +72,7 @@ fn full_disk_rejects_a_write_and_accepts_it_later_without_a_restart() {
 }
 
 #[test]
-fn small_disk_fills_up_and_goes_on_when_there_is_room() {
+fn small_disk_fills_up_and_recovers_when_space_is_freed() {
     let mut filled = 0;
     for seed in seeds(4) {
         let actions = actions(seed);
@@ -94,9 +94,9 @@ fn small_disk_fills_up_and_goes_on_when_there_is_room() {
     assert!(is_replay() || filled > 0, "the disk was never full");
 }
 
-/// If the disk is full when the log is opened, the operator has usually restarted the process first.
+/// Operators often restart the process while its disk is still full.
 #[test]
-fn log_opens_on_a_full_disk_and_takes_votes() {
+fn log_opens_on_a_full_disk_and_accepts_votes() {
     for seed in seeds(30) {
         let actions = actions(seed);
         at_each("log_opens_on_a_full_disk", seed, 1, |_| {
@@ -112,7 +112,7 @@ fn log_opens_on_a_full_disk_and_takes_votes() {
             node.try_to_vote();
             node.kill();
             node.files.set_capacity(None);
-            node.open().expect("and keeps what it has taken then");
+            node.open().expect("writes accepted on a full disk survive");
             node.go_on(seed);
         });
     }
@@ -128,9 +128,9 @@ fn short_and_interrupted_calls_change_nothing() {
                 node.files.fail_some(operation, Fault::Interrupted, 3);
                 node.files.fail_each(operation, Fault::Short);
             }
-            node.run(&actions).expect("what was cut short is done in pieces");
+            node.run(&actions).expect("short writes are resumed");
             node.close();
-            node.open().expect("what was cut short is read in pieces");
+            node.open().expect("short reads are resumed");
             let statistics = node.files.statistics();
             assert!(statistics.injected(Fault::Short) > 100 && statistics.injected(Fault::Interrupted) > 50);
         });

@@ -1,5 +1,5 @@
-//! Tests clusters of running nodes whose disks become full. Reads must continue, writes must be refused with
-//! the reason, and both must work again when there is room.
+//! Tests running clusters whose disks fill up. Reads must continue, writes must be rejected with the reason,
+//! and both must work once space is freed.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use quorate::{
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
 
-/// How long something may take on a busy machine. This only decides when a test fails.
+/// Generous enough for a busy machine. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts commands.
@@ -103,7 +103,7 @@ impl Cluster {
         eventually("somebody leads", || self.nodes.keys().copied().find(leads))
     }
 
-    /// Sends a command to the leader. If it is refused, returns the reason.
+    /// Sends a command to the leader. Returns the reason if it is rejected.
     fn try_to_write(&mut self) -> Result<(), RejectionReason> {
         let outcome = self.handle(self.leader()).propose(vec![7; 500]).wait(TIMEOUT).unwrap();
         match outcome {
@@ -112,13 +112,13 @@ impl Cluster {
                 Ok(())
             }
             Outcome::Rejected(rejection) => Err(rejection.reason),
-            Outcome::Unknown(reason) => panic!("nobody knows what became of a command: {reason}"),
+            Outcome::Unknown(reason) => panic!("command outcome is unknown: {reason}"),
         }
     }
 
-    /// Writes until a command is refused because a disk is full.
+    /// Writes until a command is rejected because a disk is full.
     fn write_until_full(&mut self) {
-        eventually("a command is refused for lack of room", || {
+        eventually("a command is rejected because a disk is full", || {
             (self.try_to_write() == Err(RejectionReason::StorageFull)).then_some(())
         });
     }
@@ -140,7 +140,7 @@ impl Cluster {
     fn assert_writes(&mut self) {
         let before = self.count;
         eventually("a command is applied", || self.try_to_write().ok());
-        assert_eq!(self.count, before + 1, "nothing that was refused is there");
+        assert_eq!(self.count, before + 1, "rejected commands must not be applied");
     }
 
     fn assert_alive(&self) {
@@ -150,14 +150,14 @@ impl Cluster {
     }
 }
 
-/// Repeats an attempt until it succeeds.
+/// Retries `attempt` until it succeeds.
 fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let begin = Instant::now();
     loop {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(begin.elapsed() < TIMEOUT, "waited in vain until {what}");
+        assert!(begin.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -181,12 +181,12 @@ fn cluster_with_full_disks_rejects_only_writes_until_there_is_room() {
 }
 
 #[test]
-fn leader_whose_disk_is_full_hands_over_to_a_node_with_room() {
+fn leader_with_full_disk_transfers_leadership() {
     let mut cluster = Cluster::of_three();
     cluster.assert_writes();
     let leader = cluster.leader();
     cluster.fill(&[leader]);
-    // If the transfer of leadership is faster than the next command, no client learns that the disk is full.
+    // If the leadership transfer completes before the next command, no client learns that the disk is full.
     eventually("another node leads", || {
         let _rejected = cluster.try_to_write();
         (cluster.leader() != leader).then_some(())
@@ -196,7 +196,7 @@ fn leader_whose_disk_is_full_hands_over_to_a_node_with_room() {
 }
 
 #[test]
-fn follower_whose_disk_is_full_delays_nobody_and_catches_up_later() {
+fn follower_with_full_disk_does_not_block_writes_and_catches_up() {
     let mut cluster = Cluster::of_three();
     cluster.assert_writes();
     let follower = (cluster.leader() + 1) % 3;

@@ -32,10 +32,10 @@ fn operations(seed: u64, deeds: &[GroupAction]) -> u64 {
 }
 
 #[test]
-fn groups_hold_what_was_acknowledged_when_nothing_fails() {
+fn groups_keep_acknowledged_writes_without_faults() {
     let mut seen_cut = 0;
     for seed in seeds(40) {
-        at_each("groups_hold_what", seed, 1, |_| {
+        at_each("groups_keep_acknowledged", seed, 1, |_| {
             let mut server = server(seed);
             server.run(&deeds_of(seed)).expect("nothing fails");
             server.kill();
@@ -51,10 +51,10 @@ fn groups_hold_what_was_acknowledged_when_nothing_fails() {
 }
 
 #[test]
-fn crash_at_every_operation_leaves_every_group_what_was_acknowledged() {
+fn crash_at_every_operation_keeps_all_groups_intact() {
     for seed in seeds(1) {
         let deeds = deeds_of(seed);
-        at_each("crash_at_every_operation_leaves_every_group", seed, operations(seed, &deeds), |operation| {
+        at_each("crash_at_every_operation_keeps_all_groups", seed, operations(seed, &deeds), |operation| {
             let mut server = server(seed);
             server.files.fail_at(operation, Fault::Crash);
             // The last operations are those of closing the log, where errors are not reported.
@@ -74,11 +74,11 @@ fn crash_at_every_operation_leaves_every_group_what_was_acknowledged() {
 }
 
 #[test]
-fn failure_at_every_operation_loses_nothing_of_any_group() {
+fn failure_at_every_operation_keeps_all_groups_intact() {
     for seed in seeds(1) {
         let deeds = deeds_of(seed);
         at_each("failure_at_every_operation", seed, operations(seed, &deeds), |operation| {
-            for fault in [Fault::Broken, Fault::NoSpace] {
+            for fault in [Fault::IoError, Fault::NoSpace] {
                 let mut server = server(seed);
                 server.files.fail_at(operation, fault);
                 let _ = server.run(&deeds);
@@ -97,7 +97,7 @@ fn failure_at_every_operation_loses_nothing_of_any_group() {
     }
 }
 
-/// This uses a log that was closed.
+/// The log is closed cleanly before it is corrupted.
 #[test]
 fn flipped_bit_is_rejected_or_harmless_for_every_group() {
     const STEP: u64 = 61;
@@ -110,7 +110,7 @@ fn flipped_bit_is_rejected_or_harmless_for_every_group() {
         let sizes: Vec<_> =
             files.iter().map(|path| whole.files.contents(path).unwrap().len() as u64).collect();
         at_each("flipped_bit_is_rejected", seed, sizes.iter().sum::<u64>() / STEP, |number| {
-            // Each seed uses another remainder.
+            // Each seed samples different offsets.
             let (mut offset, mut file) = ((number - 1) * STEP + seed % STEP, 0);
             while offset >= sizes[file] {
                 (offset, file) = (offset - sizes[file], file + 1);
@@ -124,6 +124,6 @@ fn flipped_bit_is_rejected_or_harmless_for_every_group() {
             }
         });
     }
-    println!("refused {rejected}, intact {intact}");
-    assert!(is_replay() || (rejected > 30 && intact > 30), "refused {rejected}, intact {intact}");
+    println!("rejected {rejected}, intact {intact}");
+    assert!(is_replay() || (rejected > 30 && intact > 30), "rejected {rejected}, intact {intact}");
 }

@@ -1,4 +1,4 @@
-//! The log on disk: damaged and missing files, and logs with several files.
+//! Tests the on-disk log with corrupt files, missing files and multiple segments.
 
 use std::{
     collections::BTreeMap,
@@ -66,10 +66,10 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.filter(is_data).map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
 }
 
-/// In another implementation, a file of zeros or a truncated one was treated as an empty log, and the other
+/// C21: In another implementation, a zeroed or truncated file was treated as an empty log, and the other
 /// files were deleted.
 #[test]
-fn c21_corrupt_file_is_rejected_and_nothing_is_touched() {
+fn corrupt_file_is_rejected_without_modifying_log() {
     let directory = directory();
     write_log(directory.path());
     let good = contents(directory.path());
@@ -88,9 +88,9 @@ fn c21_corrupt_file_is_rejected_and_nothing_is_touched() {
     assert_eq!(ids(&open(directory.path()).unwrap()).len(), 90, "the good files make a good log");
 }
 
-/// In another implementation, a node started although a file was missing, and voted as if it were a new one.
+/// C21: In another implementation, a node started despite a missing file, and voted as if it were a new node.
 #[test]
-fn c21_missing_file_is_not_treated_as_empty() {
+fn missing_file_is_not_treated_as_empty() {
     let directory = directory();
     write_log(directory.path());
     let good = contents(directory.path());
@@ -106,12 +106,11 @@ fn c21_missing_file_is_not_treated_as_empty() {
     assert!(open(directory.path()).is_err(), "only the snapshot is left");
 }
 
-/// J14: The latest snapshot was damaged, and the node used an older one instead. It then applied the entries
+/// J14: The latest snapshot was corrupt, and the node used an older one instead. It then applied the entries
 /// that follow the latest snapshot, and skipped those between the two.
-/// <https://github.com/nats-io/nats-server/issues/7620>
-/// <https://github.com/camunda/camunda/issues/3573>
+/// <https://github.com/nats-io/nats-server/issues/7620> <https://github.com/camunda/camunda/issues/3573>
 #[test]
-fn j14_older_snapshot_is_no_substitute_for_a_corrupt_one() {
+fn corrupt_snapshot_does_not_fall_back_to_older_one() {
     let directory = directory();
     let mut storage = open(directory.path()).unwrap();
     storage.write(&entries(1, 1, 30)).unwrap();
@@ -136,10 +135,10 @@ fn j14_older_snapshot_is_no_substitute_for_a_corrupt_one() {
     assert!(open(directory.path()).is_err(), "nor if the newest is gone");
 }
 
-/// In another implementation, the log was truncated in one file while its end was in the next one. After a
-/// restart, the old end was back.
+/// C23: In another implementation, the log was truncated in one file while its tail was in the next. The old
+/// tail reappeared after a restart.
 #[test]
-fn c23_tail_is_replaced_across_files() {
+fn tail_is_replaced_across_segments() {
     let directory = directory();
     let mut storage = open(directory.path()).unwrap();
     for index in 1..=120 {
@@ -165,10 +164,9 @@ fn c23_tail_is_replaced_across_files() {
     assert_eq!(storage.reader().last_index().unwrap(), LogIndex(13));
 }
 
-/// In another implementation, a full file was closed while writes to it were not finished, and they were
-/// lost.
+/// C23: In another implementation, a full file was closed with writes still in flight, and they were lost.
 #[test]
-fn c23_file_is_closed_while_writes_are_in_progress() {
+fn segment_rollover_keeps_staged_writes() {
     let directory = directory();
     let mut storage = open(directory.path()).unwrap();
     // Many writes are staged for one sync, and fill several files.

@@ -1,18 +1,18 @@
-//! Tests the log on disk with every fault that a disk can have.
+//! Tests the on-disk log under every kind of disk fault.
 //!
-//! A seed creates a workload: entries of many sizes, replaced ends of the log, votes, snapshots that are
-//! taken and installed, compactions, graceful shutdowns and killed processes. The segments are so small that
-//! they are often full. A model keeps what was acknowledged. Then the workload is repeated many times on a
-//! simulated disk, and each time another operation crashes or fails. Afterwards, the log must contain
-//! everything that was acknowledged, and may also contain some of the later changes, in order. An error is
-//! only allowed if bits were flipped. Each time, the log must also continue to work.
+//! Each seed generates a workload: entries of many sizes, log tail overwrites, votes, snapshot creation and
+//! installation, compactions, graceful shutdowns and process kills. Segments are small, so they roll over
+//! often. A model tracks what was acknowledged. The workload is then replayed many times on a simulated disk,
+//! with a crash or error at a different operation each time. Afterward, the log must contain everything that
+//! was acknowledged, optionally followed by a prefix of the later changes, and must remain usable. An error
+//! is only allowed if bits were flipped.
 //!
-//! `groups.rs` does the same with a log that several groups share. The tests that use `whole_node.rs` repeat
-//! bugs of other implementations with a real node.
+//! `groups.rs` does the same with a log shared by several groups. The tests that use `whole_node.rs` run a
+//! real node through scenarios that exposed bugs in other implementations.
 //!
-//! By default, only a fifth of the operations is tried. `QUORATE_OPERATION=all` tries all of them, and
-//! `QUORATE_SEEDS` sets the number of seeds. To repeat a failure, set `QUORATE_SEED` and `QUORATE_OPERATION`.
-//! With `QUORATE_TRACE`, every action is printed, with the number of disk operations before it.
+//! By default, only a fifth of the operations are tested. `QUORATE_OPERATION=all` tests all of them, and
+//! `QUORATE_SEEDS` sets the number of seeds. To reproduce a failure, set `QUORATE_SEED` and
+//! `QUORATE_OPERATION`. `QUORATE_TRACE` prints each action and the number of disk operations before it.
 
 #![expect(
     clippy::panic,
@@ -20,7 +20,7 @@
     clippy::expect_used,
     reason = "a test should fail at once if an assumption is wrong"
 )]
-#![expect(clippy::print_stdout, reason = "what was tried, and what came of it")]
+#![expect(clippy::print_stdout, reason = "the tests print coverage statistics")]
 
 mod corruption;
 mod crashes;

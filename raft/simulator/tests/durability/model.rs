@@ -1,4 +1,4 @@
-//! The states that a log may have: the one that was acknowledged, or one of the later ones.
+//! A model of the log's allowed states: the last acknowledged state or any later one.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ pub(crate) struct Write {
 pub(crate) enum Action {
     Stage(Write),
     Sync,
-    /// Saves a snapshot and compacts the log with it. Keeps so many entries before its end.
+    /// Saves a snapshot and compacts the log, retaining the given number of entries that the snapshot covers.
     Compact(Snapshot, u64),
     /// Closes the log and opens it again.
     Reopen,
@@ -67,12 +67,12 @@ impl State {
         let base = first.previous();
         let mut log = Vec::new();
         while base.0 + (log.len() as u64) < last.0 {
-            // The entries are read in pieces, so that answers begin and end at different places.
+            // Read in small batches to vary the batch boundaries.
             let next = LogIndex(first.0 + log.len() as u64);
             log.extend(reader.entries(next, last, 500)?.iter().cloned());
         }
         for entry in &log {
-            assert_eq!(reader.term(entry.id.index)?, entry.id.term, "the term of an entry is the entry's");
+            assert_eq!(reader.term(entry.id.index)?, entry.id.term, "`term` must match the entry's term");
         }
         let state = reader.initial_state()?;
         Ok(Self {
@@ -238,7 +238,8 @@ impl Model {
     pub(crate) fn observe(&mut self, found: State) {
         assert!(
             self.possible.iter().any(|state| *state == found || state.clone().cut(found.base) == found),
-            "the log holds\n  {found:?}\nbut acknowledged was\n  {:?}\nand then, perhaps,\n  {:#?}",
+            "the log contains\n  {found:?}\nbut the acknowledged state is\n  {:?}\nand the unacknowledged \
+             states are\n  {:#?}",
             self.possible[0],
             &self.possible[1..]
         );

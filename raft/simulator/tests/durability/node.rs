@@ -30,8 +30,7 @@ pub(crate) struct Node {
 pub(crate) enum Failure {
     Open(OpenError),
     Storage(StorageError),
-    /// The power has failed, and the log did not notice it, because the interrupted operation was a
-    /// preparation for later.
+    /// The power failed during file preallocation, so the log did not report an error.
     Down,
 }
 
@@ -100,7 +99,7 @@ impl Node {
             println!("{} {action:?}", self.files.statistics().operations());
         }
         self.begin(action);
-        self.carry_out(action)
+        self.execute(action)
     }
 
     /// Records that the effects of an action may become durable from now on.
@@ -113,7 +112,7 @@ impl Node {
     }
 
     /// Does an action, and notes what is acknowledged.
-    fn carry_out(&mut self, action: &Action) -> Result<(), Failure> {
+    fn execute(&mut self, action: &Action) -> Result<(), Failure> {
         let storage = self.storage.as_mut().unwrap();
         match action {
             Action::Stage(write) => storage.stage(&write.ready())?,
@@ -141,9 +140,8 @@ impl Node {
         Ok(())
     }
 
-    /// Does the same as [`run`](Self::run) on a disk that is full from time to time, as `make_full` decides.
-    /// If an action is refused, it is repeated without opening the log again. Returns how many actions were
-    /// refused.
+    /// Like [`run`](Self::run), but `make_full` makes the disk intermittently full. Rejected actions are
+    /// retried without reopening the log. Returns the number of rejections.
     pub(crate) fn run_on_full_disk(&mut self, actions: &[Action], make_full: impl Fn(&Self)) -> u32 {
         let mut rejections = 0;
         for action in actions {
@@ -154,7 +152,7 @@ impl Node {
                 make_full(self);
             }
             self.begin(action);
-            while let Err(failure) = self.carry_out(action) {
+            while let Err(failure) = self.execute(action) {
                 assert!(
                     matches!(failure, Failure::Storage(StorageError::Full(_))),
                     "{action:?} on a full disk ended with {failure:?}"

@@ -1,5 +1,4 @@
-//! Tests files of the log that are used again. They still contain complete frames of their earlier use, after
-//! the end of the new data.
+//! Tests recycled log segments, which still contain valid stale frames after the end of the new data.
 
 use std::path::Path;
 
@@ -17,8 +16,8 @@ use crate::{
     sweep::{after_power_failed, at_each, is_replay, node, seeds},
 };
 
-/// This fills several segments, and a quarter of the next one. So there is no spare file when all full
-/// segments are removed at once, and they are used again one after another.
+/// Enough entries to fill several segments and a quarter of the next. No spare file exists when the full
+/// segments are compacted away, so they are recycled one after another.
 const FIRST_LIFE: u64 = 128;
 const SECOND_LIFE: u64 = 60;
 
@@ -45,8 +44,8 @@ fn second_life() -> Vec<Action> {
     (FIRST_LIFE + 1..=FIRST_LIFE + SECOND_LIFE).flat_map(write).collect()
 }
 
-/// Returns whether there are old writes after the end of the log. Unless a write was `cut_off`, the
-/// inspection of the log must not report one.
+/// Returns whether stale frames follow the end of the log. Unless `cut_off` is set, log inspection must not
+/// report a torn write.
 fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
     let found = inspect_in(files, Path::new(DIRECTORY)).expect("the directory is there");
     let last = found.segments.last().expect("there is a segment");
@@ -58,11 +57,10 @@ fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
     !cut_off && behind.iter().skip(4096 + 16).any(|byte| *byte != 0)
 }
 
-/// Simulates a power failure at every operation, while files are written that were segments before. Unsynced
-/// data is lost, so that old frames follow the last new one, or it is there, or some of its pages and sectors
-/// are old and some are new.
+/// Simulates a power failure at every operation while writing to recycled segments. Unsynced data is either
+/// lost (so stale frames follow the last new one), kept, or torn at page and sector boundaries.
 #[test]
-fn old_frames_of_a_reused_file_never_come_back() {
+fn stale_frames_in_recycled_segment_never_reappear() {
     let mut old_frames_behind = 0_u64;
     for seed in seeds(2) {
         let mut whole = node(seed);
@@ -70,7 +68,7 @@ fn old_frames_of_a_reused_file_never_come_back() {
         let first = whole.files.statistics().operations();
         whole.run(&second_life()).expect("nothing fails");
         let operations = whole.files.statistics().operations() - first;
-        at_each("old_frames_of_a_reused", seed, operations, |operation| {
+        at_each("stale_frames_in_recycled", seed, operations, |operation| {
             let mut node = node(seed);
             node.run(&first_life()).expect("nothing fails");
             node.files.fail_at(first + operation, Fault::Crash);
@@ -90,5 +88,5 @@ fn old_frames_of_a_reused_file_never_come_back() {
         });
     }
     println!("logs that ended before old frames: {old_frames_behind}");
-    assert!(is_replay() || old_frames_behind > 100, "no file was used again");
+    assert!(is_replay() || old_frames_behind > 100, "no segment was recycled");
 }

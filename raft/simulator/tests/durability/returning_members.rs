@@ -1,4 +1,4 @@
-//! Members that are removed and added again, and new nodes that must not count yet.
+//! Tests members that are removed and re-added, and new nodes that must not count toward a quorum yet.
 
 use harness::{Cluster, add_voter, kind, remove};
 use quorate::{
@@ -22,7 +22,7 @@ const ELECTION: u32 = 10;
 /// commit anything. When the node confirms that it does not have such an entry, the leader discards the
 /// acknowledgement and sends the missing entries.
 #[test]
-fn j9_acknowledgement_from_before_the_removal() {
+fn stale_ack_from_before_removal_is_discarded() {
     // The acknowledgement arrives before or after the node has reported its empty log.
     for messages in 0..6 {
         let mut cluster = Cluster::of(3);
@@ -69,7 +69,7 @@ fn j9_acknowledgement_from_before_the_removal() {
 /// before it had increased the required majority. Two majorities did not overlap.
 /// <https://github.com/nats-io/nats-server/issues/7632>
 #[test]
-fn j21_new_nodes_commit_nothing_by_themselves() {
+fn new_nodes_cannot_commit_their_own_addition() {
     let one_by_one = vec![add_voter(4)];
     let both = vec![add_voter(4), add_voter(5)];
     for steps in [one_by_one, both] {
@@ -131,7 +131,7 @@ fn assert_n3_is_back(cluster: &mut Cluster) {
 /// <https://github.com/hashicorp/vault/issues/32099>
 /// <https://github.com/ClickHouse/ClickHouse/issues/118740>
 #[test]
-fn j23_empty_node_replays_its_own_removal() {
+fn empty_node_replays_its_own_removal() {
     let mut cluster = cluster_that_adds_n3_again(|cluster| {
         cluster.wipe(3);
         cluster.hold_writes(3);
@@ -151,10 +151,10 @@ fn j23_empty_node_replays_its_own_removal() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// In another implementation, a node that was removed and added again also assumed that it was removed,
-/// although its process had never stopped.
+/// J23: In another implementation, a re-added node still considered itself removed, although its process had
+/// never stopped.
 #[test]
-fn j23_node_that_never_stopped_is_added_again() {
+fn removed_node_rejoins_without_restart() {
     let mut cluster = cluster_that_adds_n3_again(|cluster| cluster.pass(10 * ELECTION));
     cluster.pass(2 * ELECTION);
     assert_n3_is_back(&mut cluster);
@@ -166,7 +166,7 @@ fn j23_node_that_never_stopped_is_added_again() {
 /// <https://github.com/nats-io/nats-server/issues/7850>
 /// <https://github.com/deventlab/d-engine/issues/431>
 #[test]
-fn j22_members_are_not_those_of_the_first_start() {
+fn restart_ignores_initial_members() {
     let steps = [add_voter(4), add_voter(5), remove(2), remove(3)];
     let entry = |(step, index)| {
         let data = ConfChange::single(step).to_data();

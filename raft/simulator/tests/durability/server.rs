@@ -27,12 +27,12 @@ pub(crate) enum GroupAction {
     Kill,
 }
 
-/// One group. It counts how many replicas it has had here.
+/// A group's model. `lives` counts how many times its replica was replaced.
 #[derive(Clone)]
 struct Group {
     lives: u64,
     model: Model,
-    /// Its removal has begun. It may be gone or not.
+    /// Whether a removal has started, in which case the replica may or may not still exist.
     is_being_removed: bool,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn deeds(seed: u64, states: Vec<State>, count: usize) -> Vec<GroupAct
 }
 
 impl Server {
-    /// Creates a new log with so many groups, on a disk with this seed.
+    /// Creates a log with the given number of groups, on a disk with this seed.
     pub(crate) fn new(seed: u64, groups: usize) -> Self {
         let group = Group { lives: 0, model: Model::new(), is_being_removed: false };
         Self::on(SimulatedFileSystem::new(seed), vec![group; groups])
@@ -198,7 +198,7 @@ impl Server {
             Err(OpenError::GroupRemoved { .. }) => {}
             // The disk may fail while the log removes the snapshots.
             Err(error @ OpenError::Io { .. }) => return Err(error.into()),
-            other => panic!("a removed replica begins again: {:?}", other.err()),
+            other => panic!("a removed replica was reopened: {:?}", other.err()),
         }
         *group = Group { lives: group.lives + 1, model: Model::new(), is_being_removed: false };
         self.storages[number] = log.group(id(number), replica(group.lives), initial_members())?;

@@ -1,5 +1,4 @@
-//! Snapshots from the leader, which replace the log and the state machine: the effects of crashes and
-//! failures.
+//! Tests crashes and failures while installing a snapshot from the leader.
 
 use bytes::Bytes;
 use harness::{log_of, run_after};
@@ -20,14 +19,14 @@ use crate::whole_node::{Texts, WholeNode, append, snapshot};
 /// snapshot.
 /// <https://github.com/rqlite/rqlite/issues/2747>
 #[test]
-fn j15_power_fails_between_storing_and_restoring() {
+fn power_fails_between_storing_and_restoring() {
     WholeNode::run(1, |node| {
         // The state machine keeps its state on its own disk.
         let texts = Texts::default();
         node.start(&[1, 2, 3], &texts).unwrap();
         node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 3));
         node.work().unwrap();
-        // That disk gets nothing of what follows.
+        // None of the following changes reach the state machine's disk.
         let texts = texts.copy();
         node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
         node.work().unwrap();
@@ -51,7 +50,7 @@ fn j15_power_fails_between_storing_and_restoring() {
 /// A node acknowledges a snapshot once it is stored on disk. If the state machine then fails to restore it,
 /// the node stops. At the next start, it restores the snapshot from its own disk.
 #[test]
-fn j16_state_machine_fails_to_restore() {
+fn state_machine_fails_to_restore() {
     WholeNode::run(1, |node| {
         let texts = Texts::default();
         node.start(&[1, 2, 3], &texts).unwrap();
@@ -75,13 +74,13 @@ fn j16_state_machine_fails_to_restore() {
     });
 }
 
-/// In another implementation, a snapshot was acknowledged although it could not be written to the disk.
+/// J16: In another implementation, a snapshot was acknowledged although it could not be written to disk.
 #[test]
-fn j16_disk_fails_to_store_the_snapshot() {
+fn disk_fails_to_store_the_snapshot() {
     for operation in [Operation::Write, Operation::SyncData, Operation::SyncAll] {
         WholeNode::run(1, |node| {
             node.work().unwrap();
-            node.files.fail_next(operation, Fault::Broken);
+            node.files.fail_next(operation, Fault::IoError);
             node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
             assert!(matches!(node.work(), Err(StopReason::Storage(_))), "{operation:?}");
             assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
@@ -100,7 +99,7 @@ fn j16_disk_fails_to_store_the_snapshot() {
 /// rejected every later append, and the leader sent the same snapshot again and again.
 /// <https://github.com/hashicorp/raft/issues/697>
 #[test]
-fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
+fn snapshot_replaces_conflicting_entry_at_its_last_index() {
     WholeNode::run(1, |node| {
         node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 12]), 0));
         node.work().unwrap();
@@ -118,9 +117,9 @@ fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
     });
 }
 
-/// If a bit of its snapshot has flipped, the node does not start without the snapshot, and changes nothing.
+/// C21: A node with a flipped bit in its snapshot must fail to start and leave its storage unchanged.
 #[test]
-fn c21_corrupt_snapshot_is_not_treated_as_empty() {
+fn corrupt_snapshot_is_not_treated_as_empty() {
     let disk_with = |data: &'static [u8]| {
         let membership = Membership::of_voters((1..=3).map(NodeId));
         let mut disk = MemStorage::with_membership(membership.clone());

@@ -1,4 +1,4 @@
-//! Chooses the seeds and operations, and tells how to repeat a failure.
+//! Selects the seeds and operations to test, and prints how to reproduce a failure.
 
 use std::env;
 
@@ -32,8 +32,8 @@ pub(crate) fn node(seed: u64) -> Node {
     Node::on(SimulatedFileSystem::new(seed), Model::new())
 }
 
-/// Calls `check` for the operations in `QUORATE_OPERATION`: a single one, or `all`. By default, it tries a
-/// fifth of them, so that the tests do not take a minute. After a failure, it prints how to repeat it.
+/// Calls `check` for the operations selected by `QUORATE_OPERATION`: a single one, or `all`. By default,
+/// samples a fifth of them to keep the tests fast. On failure, prints the replay command.
 pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl FnMut(u64)) {
     let all = env::var("QUORATE_OPERATION").is_ok_and(|chosen| chosen == "all");
     let single = if all { None } else { number_from_environment("QUORATE_OPERATION") };

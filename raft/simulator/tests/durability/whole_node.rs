@@ -1,25 +1,25 @@
 //! A real node with its log on a simulated disk, in simulated time. The test plays the other nodes.
 //!
-//! These known bugs of storage have tests elsewhere, without an id. `raft/consensus/tests/known_bugs/main.rs`
-//! explains the ids.
+//! The following known storage bugs are tested elsewhere. `raft/consensus/tests/known_bugs/main.rs` explains
+//! the IDs.
 //!
 //! - M7: Every user of the machine could read the log, the snapshots and the backups. See
 //!   `fresh_volumes_count_as_empty_and_all_data_and_backups_are_private`.
-//! - M8: A restore refused a new volume as not empty, because it contained `lost+found`. See the test of M7.
+//! - M8: A restore rejected a new volume as not empty, because it contained `lost+found`. See the test for M7.
 //! - M9: A server kept a record of each removed group in memory and in a file, so both grew while groups came
 //!   and went. See `records_of_removed_groups_are_reused`.
-//! - M10: A recovery ignored every log with a damaged byte. It continued with an outdated survivor, or gave
+//! - M10: A recovery ignored every log with a corrupt byte. It continued with an outdated survivor, or gave
 //!   up, although each entry was intact somewhere. See
 //!   `nothing_is_lost_while_each_entry_is_intact_somewhere`.
 //! - M11: A recovery dropped committed entries or a whole group, and reported success. See
-//!   `a_recovery_that_loses_entries_needs_consent`.
-//! - M12: A recovery was refused as needless when exactly half of the voters had survived, although these
+//!   `lossy_recovery_requires_accept_loss`.
+//! - M12: A recovery was rejected as unnecessary when exactly half of the voters had survived, although these
 //!   cannot elect a leader. See `membership_change_is_read_from_other_survivor`.
-//! - M13: The last write of a server was damaged, and was taken for one that a crash had cut off. The server
+//! - M13: A server's last write was corrupt and was mistaken for a torn write. The server
 //!   then elected a leader without it, and an acknowledged command was lost. See
-//!   `a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it` and
+//!   `corrupt_last_write_waits_for_intact_peer` and
 //!   `idle_log_confirms_last_write`.
-//! - M14: Each server had one damaged entry, and refused to start, although every entry was intact on two
+//! - M14: Each server had one corrupt entry and failed to start, although every entry was intact on two
 //!   others. See `three_servers_with_different_corrupt_entries_repair_each_other` and
 //!   `only_entries_with_intact_copy_are_repaired`.
 
@@ -46,8 +46,8 @@ use quorate_simulator::{
 };
 use slog::{Discard, Logger, o};
 
-/// Texts in the order in which they were applied. Clones share them, like two processes that use the same
-/// disk one after another.
+/// A state machine that records applied strings in order. Clones share their state, like successive processes
+/// using the same disk.
 #[derive(Clone, Default)]
 pub(crate) struct Texts(Arc<Mutex<State>>);
 
@@ -151,7 +151,7 @@ impl WholeNode {
         outcome.result.unwrap();
     }
 
-    /// Starts the process with these `initial members` of the cluster and with `texts`.
+    /// Starts the process with the given initial members and state machine.
     pub(crate) fn start(&mut self, initial_members: &[u64], texts: &Texts) -> Result<(), StartError> {
         // The earlier process has locked the directory.
         self.process = None;
@@ -166,7 +166,7 @@ impl WholeNode {
         self.start_on(storage, texts)
     }
 
-    /// Starts the process with another storage than the node's disk.
+    /// Starts the process on `storage` instead of the node's disk.
     pub(crate) fn start_on(
         &mut self,
         storage: impl StorageWriter + 'static,

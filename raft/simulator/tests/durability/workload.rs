@@ -1,4 +1,4 @@
-//! Creates the actions on a log from a seed. They only do what a correct node does.
+//! Generates log actions from a seed, limited to what a correct node would do.
 
 use quorate::{
     NodeId,

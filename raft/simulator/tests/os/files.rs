@@ -1,4 +1,4 @@
-//! What kills and power failures do to files.
+//! Tests how process kills and power failures affect files.
 
 use std::{io::Write as _, path::Path};
 
@@ -10,7 +10,7 @@ use quorate_simulator::{
 use crate::{SECOND, check, machine};
 
 #[test]
-fn a_power_failure_during_a_sync_loses_the_data() {
+fn power_failure_during_fsync_loses_data() {
     check(|os| {
         let (machine, path) = (machine(&os, 1), Path::new("/file"));
         machine.set_sync_time(2 * SECOND, 2 * SECOND);
@@ -27,7 +27,7 @@ fn a_power_failure_during_a_sync_loses_the_data() {
 }
 
 #[test]
-fn a_killed_process_loses_its_locks_and_cannot_write() {
+fn killed_process_loses_its_locks_and_cannot_write() {
     check(|os| {
         let machine = machine(&os, 1);
         let [first, second] = ["first", "second"].map(|name| machine.start_process(name));
@@ -41,7 +41,7 @@ fn a_killed_process_loses_its_locks_and_cannot_write() {
 }
 
 #[test]
-fn a_crash_of_the_disk_powers_the_machine_off() {
+fn disk_crash_powers_off_machine() {
     check(|os| {
         let machine = machine(&os, 1);
         machine.disk().fail_next(Operation::Open, Fault::Crash);

@@ -1,4 +1,4 @@
-//! Connections, and what faults do to them.
+//! Tests TCP connections under faults.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -44,7 +44,7 @@ fn read(mut stream: &TcpStream) -> Result<usize, ErrorKind> {
 }
 
 #[test]
-fn bytes_arrive_in_order_at_the_speed_of_the_link() {
+fn bytes_arrive_in_order_at_link_speed() {
     check(|os| {
         echo(&os);
         os.set_default_link(Link { bytes_per_second: 10_000, buffer_bytes: 1000, ..Link::default() });
@@ -61,7 +61,7 @@ fn bytes_arrive_in_order_at_the_speed_of_the_link() {
 }
 
 #[test]
-fn a_writer_waits_while_the_other_process_does_not_read() {
+fn writer_blocks_while_peer_does_not_read() {
     check(|os| {
         let (_, process) = echo(&os);
         let mut stream = connect().unwrap();
@@ -74,7 +74,7 @@ fn a_writer_waits_while_the_other_process_does_not_read() {
 }
 
 #[test]
-fn a_partition_holds_bytes_back_until_it_ends() {
+fn partition_delays_data_until_healed() {
     check(|os| {
         let (server, _) = echo(&os);
         let mut stream = connect().unwrap();
@@ -92,7 +92,7 @@ fn a_partition_holds_bytes_back_until_it_ends() {
 }
 
 #[test]
-fn a_killed_process_closes_its_connections() {
+fn killed_process_closes_its_connections() {
     check(|os| {
         let (_, process) = echo(&os);
         let stream = connect().unwrap();
@@ -103,7 +103,7 @@ fn a_killed_process_closes_its_connections() {
 }
 
 #[test]
-fn a_machine_without_power_is_silent_until_it_is_on_again() {
+fn machine_is_unresponsive_while_powered_off() {
     check(|os| {
         let (server, _) = echo(&os);
         let (mut used, idle) = (connect().unwrap(), connect().unwrap());
@@ -119,7 +119,7 @@ fn a_machine_without_power_is_silent_until_it_is_on_again() {
 }
 
 #[test]
-fn a_foreign_transfer_delays_bytes_by_half_of_the_buffer_up_to_all_of_it() {
+fn cross_traffic_delay_ranges_from_half_to_full_buffer() {
     check(|os| {
         let (server, _) = echo(&os);
         let mut stream = connect().unwrap();

@@ -1,4 +1,4 @@
-//! Threads, locks, clocks, and the ways in which a run fails.
+//! Tests threads, locks, clocks and failure detection.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ fn failure(main: impl FnOnce(Os)) -> Failure {
 }
 
 #[test]
-fn the_seed_decides_the_order_of_threads() {
+fn seed_determines_thread_schedule() {
     let order = |seed| {
         let order = Arc::new(Mutex::new(Vec::new()));
         let outcome = os::run(Config::new(seed), |_| {
@@ -85,7 +85,7 @@ fn locks_exclude_other_threads_while_their_holder_is_blocked() {
 }
 
 #[test]
-fn channels_block_both_ends_and_tell_when_the_other_is_gone() {
+fn channels_block_and_report_disconnection() {
     check(|_| {
         let (sender, receiver) = bounded(1);
         assert_eq!(receiver.recv_timeout(SECOND), Err(RecvTimeoutError::Timeout));
@@ -115,7 +115,7 @@ fn each_machine_has_its_own_clocks() {
 }
 
 #[test]
-fn a_paused_process_does_not_run() {
+fn paused_process_does_not_run() {
     check(|os| {
         let process = machine(&os, 1).start_process("paused");
         let task = process.spawn("main", || sleep(SECOND));
@@ -138,7 +138,7 @@ impl Drop for SlowToDrop {
 }
 
 #[test]
-fn the_threads_of_a_killed_process_unwind_in_no_time() {
+fn killed_process_unwinds_instantly() {
     check(|os| {
         let (process, dropped) = (machine(&os, 1).start_process("killed"), Arc::new(AtomicU32::new(0)));
         let start = || {
@@ -160,7 +160,7 @@ fn the_threads_of_a_killed_process_unwind_in_no_time() {
 }
 
 #[test]
-fn a_thread_that_unwinds_does_not_make_others_seem_to_panic() {
+fn panicking_is_tracked_per_thread() {
     check(|os| {
         let process = machine(&os, 1).start_process("panics");
         process.allow_panics();
@@ -175,13 +175,13 @@ fn a_thread_that_unwinds_does_not_make_others_seem_to_panic() {
 }
 
 #[test]
-fn a_panic_fails_the_run_even_if_it_is_caught() {
+fn caught_panic_fails_the_run() {
     let failure = failure(|os| {
         machine(&os, 1).start_process("server").spawn("worker", || catch_unwind(|| panic!("oh no")).is_err());
         sleep(SECOND);
     });
     let text = failure.to_string();
-    assert!(text.starts_with("the thread m1/server/worker has panicked: oh no, at "), "{text}");
+    assert!(text.starts_with("thread m1/server/worker panicked: oh no, at "), "{text}");
 }
 
 #[test]

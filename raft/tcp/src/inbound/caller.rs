@@ -125,9 +125,7 @@ pub(crate) enum ReceiveError {
     SnapshotTooLarge { bytes: u64, max: u64 },
     #[error("cannot store an incoming snapshot: {0}; check the free space in snapshot_directory")]
     Spool(io::Error),
-    #[error(
-        "snapshot checksum mismatch; discarding the received data, which will be retransmitted"
-    )]
+    #[error("snapshot checksum mismatch; discarding the received data, which will be retransmitted")]
     SnapshotCorrupt,
 }
 

@@ -37,8 +37,7 @@ fn run(shared: &Shared) {
 pub(crate) fn check(shared: &Shared) {
     let Some(status) = shared.options.credential_status() else { return };
     // A certificate and its key are not replaced atomically, so this condition is raised only after a delay.
-    let unusable =
-        |error| format!("cannot reload the credentials (still using the previous ones): {error}");
+    let unusable = |error| format!("cannot reload the credentials (still using the previous ones): {error}");
     shared.conditions.set(Kind::CredentialsUnusable, status.error.map(unusable));
     let expiring = |expiry| {
         format!("this server's certificate {expiry}; replace the certificate files (no restart needed)")

@@ -96,7 +96,7 @@ pub enum SecretError {
     },
     /// A secret cannot be derived from a less privileged one, or replaced by one for a different role.
     #[error("the secret is for the role `{}`, but `{}` is required", found.name(), needed.name())]
-    OtherRole {
+    RoleMismatch {
         /// The role of the secret.
         found: Role,
         /// The required role.
@@ -111,7 +111,7 @@ pub enum SecretError {
     NoChecksum,
 }
 
-quorate_consensus::debug_with_message!(SecretError: Unreadable, TooShort, Corrupt, OtherRole, NoChecksum);
+quorate_consensus::debug_with_message!(SecretError: Unreadable, TooShort, Corrupt, RoleMismatch, NoChecksum);
 
 fn place(path: Option<&Path>) -> String {
     path.map(|path| format!(" in {}", path.display())).unwrap_or_default()
@@ -160,11 +160,11 @@ impl Secret {
     /// changes later.
     ///
     /// # Errors
-    /// [`SecretError::OtherRole`] if `role` is more privileged than this secret's role.
+    /// [`SecretError::RoleMismatch`] if `role` is more privileged than this secret's role.
     pub fn derive(&self, role: Role) -> Result<Self, SecretError> {
         let list = self.list.current();
         let derive = |keys: &Keys| {
-            keys.for_role(role).ok_or(SecretError::OtherRole { found: keys.role, needed: role })
+            keys.for_role(role).ok_or(SecretError::RoleMismatch { found: keys.role, needed: role })
         };
         let others = list.others.iter().map(derive).collect::<Result<_, _>>()?;
         Ok(Self::new(SecretList { own: derive(&list.own)?, others, has_checksums: true }))
@@ -251,7 +251,7 @@ impl Credentials for SecretList {
         }
         let found = next.own.role;
         let needed = self.own.role;
-        if found == needed { Ok(()) } else { Err(SecretError::OtherRole { found, needed }) }
+        if found == needed { Ok(()) } else { Err(SecretError::RoleMismatch { found, needed }) }
     }
 
     fn accepts(&self, public: &Key) -> bool {

@@ -142,7 +142,7 @@ impl Tls {
     /// Sets how long before its certificate expires a server starts warning. Default: 28 days. Lower this if
     /// your certificates are renewed automatically closer to expiry.
     #[must_use]
-    pub fn with_expiry_notice(self, expiry_notice: Duration) -> Self {
+    pub fn with_expiry_warning(self, expiry_notice: Duration) -> Self {
         Self { expiry_notice, ..self }
     }
 
@@ -279,11 +279,7 @@ impl Credentials for Certificates {
     }
 
     fn summary(&self) -> String {
-        format!(
-            "the certificate {}; trusted CAs: {}",
-            self.expiry(),
-            self.roots.len()
-        )
+        format!("the certificate {}; trusted CAs: {}", self.expiry(), self.roots.len())
     }
 }
 

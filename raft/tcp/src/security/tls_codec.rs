@@ -108,6 +108,7 @@ impl Codec for TlsCodec {
         if has_name(self.connection.lock().peer_certificates().unwrap_or_default(), &name) {
             return Ok(());
         }
-        Err(ConnectionRefusal::Certificate.error(format!("the peer's certificate is not valid for {claimed}")))
+        Err(ConnectionRefusal::Certificate
+            .error(format!("the peer's certificate is not valid for {claimed}")))
     }
 }

@@ -125,7 +125,10 @@ mod tests {
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 8, true).unwrap_err().to_string().contains("was 0000000000000007"));
-        assert!(incarnations.check(NODE, 7, true).is_ok(), "a mismatch must not change the recorded incarnation");
+        assert!(
+            incarnations.check(NODE, 7, true).is_ok(),
+            "a mismatch must not change the recorded incarnation"
+        );
     }
 
     #[test]

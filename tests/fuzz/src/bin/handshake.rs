@@ -1,4 +1,4 @@
-//! Fuzzes the ports of servers from the first byte of a connection.
+//! Fuzzes a server's connection handshake.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the port of a server, as a client that has authenticated.
+//! Fuzzes a server's port as an authenticated client.
 
 #![no_main]
 

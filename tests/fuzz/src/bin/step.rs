@@ -1,4 +1,4 @@
-//! Fuzzes all calls of a node, and checks its state after each of them.
+//! Fuzzes a node's API, and checks its invariants after each call.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Fuzzes the decoder of messages, and checks how much memory it needs.
+//! Fuzzes the message decoder, and checks its memory usage.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Tests wrong results of a disk, and contents that cannot be the result of a crash.
+//! Tests storage errors, and inconsistent storage contents that no crash can produce.
 
 use std::sync::{
     Arc,
@@ -52,7 +52,7 @@ fn inconsistent_storage_is_rejected_with_the_reason() {
     };
     assert!(matches!(set(2, 6), NewError::CommitBeyondLog { commit: LogIndex(6), last: LogIndex(5) }));
     assert!(matches!(set(1, 5), NewError::TermBehindLog { term: Term(1), last_term: Term(2) }));
-    assert!(matches!(set(u64::MAX, 5), NewError::BeyondLast { .. }));
+    assert!(matches!(set(u64::MAX, 5), NewError::Overflow { .. }));
     let applied = |index| rejected(|config, _| config.applied = LogIndex(index));
     assert!(matches!(applied(6), NewError::AppliedBeyondLog { applied: LogIndex(6), last: LogIndex(5) }));
     assert!(
@@ -113,7 +113,7 @@ fn sent_to_the_third(node: &mut RawNode, disk: &mut MemStorage) -> Vec<&'static 
 /// When the leader first asks for a snapshot, the disk has not finished it. The leader continues, and asks again when
 /// the follower has sent a message.
 #[test]
-fn a_snapshot_that_is_still_being_made_is_asked_for_again() {
+fn temporarily_unavailable_snapshot_is_retried() {
     let (mut disk, is_made) = (compacted(), Arc::new(AtomicBool::new(false)));
     let slow = Slow { disk: disk.clone(), is_made: Arc::clone(&is_made) };
     let mut node = start(config(), slow).unwrap();

@@ -1,4 +1,4 @@
-//! Bugs that the fuzzer has found, as readable tests.
+//! Regression tests for bugs that the fuzzer found.
 
 use bytes::Bytes;
 use harness::{Cluster, envelope};
@@ -7,10 +7,10 @@ use quorate::{
     consensus::{EntryId, JointConfig, MajorityConfig, Membership, Message, RawNode, Snapshot, StepError},
 };
 
-/// After a node had installed such a snapshot and had become leader, it proposed to leave the joint configuration again
-/// and again, because no voters would have been left.
+/// A node installed a joint snapshot without incoming voters and became leader. It then proposed leaving the
+/// joint configuration endlessly, because leaving would have removed all voters.
 #[test]
-fn a_snapshot_without_voters_is_rejected() {
+fn snapshot_without_voters_is_rejected() {
     let outgoing = MajorityConfig::new(vec![NodeId(1)]);
     let membership = Membership {
         voters: JointConfig { incoming: MajorityConfig::default(), outgoing },

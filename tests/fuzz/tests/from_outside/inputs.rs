@@ -1,4 +1,4 @@
-//! The inputs: those of the fuzzer's corpus, variations of them, and random ones.
+//! Test inputs: the fuzzer's corpus, mutations of it, and random bytes.
 
 use std::{
     fs,

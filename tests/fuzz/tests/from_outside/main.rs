@@ -1,12 +1,11 @@
-//! Tests that a node does not panic and stays in a valid state, whatever other nodes send and whatever its disk
-//! returns.
+//! Tests that arbitrary peer messages and storage results cannot make a node panic or violate its invariants.
 //!
-//! In debug builds, the core checks its own invariants after every call. These tests also check the node from outside,
-//! with a state machine and a disk that refuse invalid data. The fuzzer in `tests/fuzz` runs the same code with
-//! coverage guidance.
+//! In debug builds, the core checks its own invariants after every call. These tests add black-box checks,
+//! using a state machine and a disk that reject invalid data. The fuzzer in `tests/fuzz` runs the same code
+//! with coverage guidance.
 //!
-//! `QUORATE_CASES` sets the number of inputs. To repeat a failure, use `QUORATE_SEED` for a single seed or
-//! `QUORATE_INPUT` for the contents of a file. With either of them, every call is printed.
+//! `QUORATE_CASES` sets the number of inputs. To reproduce a failure, set `QUORATE_SEED` to a seed or
+//! `QUORATE_INPUT` to an input file. Either one also prints every call.
 
 #![expect(
     clippy::unwrap_used,
@@ -21,12 +20,12 @@ mod inputs;
 use inputs::Inputs;
 
 #[test]
-fn node_keeps_its_invariants_whatever_peers_send() {
+fn invariants_hold_with_arbitrary_messages_from_peers() {
     Inputs::like("step").try_all("peers", outside::step);
 }
 
 #[test]
-fn a_node_does_not_panic_whatever_its_disk_answers() {
+fn faulty_disk_causes_no_panic() {
     Inputs::like("step").try_all("disk", outside::lying_disk);
 }
 
@@ -36,13 +35,13 @@ fn messages_decoded_from_arbitrary_bytes_round_trip() {
 }
 
 #[test]
-fn a_client_changes_only_the_state_whatever_it_sends_to_the_port() {
+fn arbitrary_client_input_on_port_changes_only_application_state() {
     let port = outside::Port::start();
     Inputs::like("port").with_cost(50).try_all("port", |data, is_verbose| port.attack(data, is_verbose));
 }
 
 #[test]
-fn a_server_survives_any_bytes_in_place_of_a_handshake() {
+fn server_survives_arbitrary_handshake_bytes() {
     let servers = outside::Handshakes::start();
     let attack = |data: &[u8], is_verbose| servers.attack(data, is_verbose);
     Inputs::like("handshake").with_cost(20).try_all("handshake", attack);

@@ -1,4 +1,4 @@
-//! One random step of a schedule.
+//! The fault phase, which takes one random step at a time.
 
 use std::fmt::Debug;
 

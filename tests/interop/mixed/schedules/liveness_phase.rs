@@ -1,4 +1,4 @@
-//! The end of a schedule: all faults end, and all nodes must agree.
+//! The liveness phase: faults stop, and all nodes must converge.
 
 use quorate_consensus::ConfChange;
 

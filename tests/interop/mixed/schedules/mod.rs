@@ -1,12 +1,12 @@
-//! Random schedules of all events together, from a seed.
+//! Seeded random schedules that combine all kinds of events.
 //!
-//! A seed decides the kind and the configuration of each node. After that, it decides in each step which message
-//! arrives, late, twice or never, which clock ticks, and which node crashes, proposes, reads, changes the membership,
-//! or transfers leadership. After each step, the cluster checks that all nodes apply the same entries. At the end all
-//! faults end, and all nodes must agree.
+//! The seed determines each node's library and configuration, and then each step: message delivery (including
+//! delay, duplication and loss), clock ticks, crashes, proposals, reads, membership changes and leadership
+//! transfers. After each step, the harness checks that all nodes apply the same entries. Finally the faults
+//! stop, and all nodes must converge.
 //!
-//! `QUORATE_SEEDS` sets the number of seeds. To repeat a failure, set `QUORATE_SEED`. With `QUORATE_TRACE`, every step
-//! is printed.
+//! `QUORATE_SEEDS` sets the number of seeds. To reproduce a failure, set `QUORATE_SEED`. `QUORATE_TRACE`
+//! prints every step.
 
 mod fault_phase;
 mod liveness_phase;
@@ -50,7 +50,7 @@ fn random_schedules_end_in_agreement() {
 }
 
 #[test]
-fn a_seed_played_twice_is_the_same() {
+fn same_seed_gives_same_outcome() {
     for seed in [1, 2, 3] {
         assert_eq!(play(seed), play(seed), "seed {seed}");
     }

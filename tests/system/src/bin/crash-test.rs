@@ -1,4 +1,4 @@
-//! The crash test as a program, which also runs each of its servers. See the library for a description.
+//! The crash test binary, which also runs as each server process. See the library docs for an overview.
 #![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{alloc::System, env, path::Path, process::ExitCode};
@@ -7,7 +7,7 @@ use clap::Parser as _;
 use crash::{CommandLine, Report, server, soak};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// Lets a server tell the soak test the size of its heap.
+/// Tracks heap usage, which servers report to the soak test.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     }
     let options = CommandLine::parse();
     let seed = options.seed();
-    println!("seed {seed}; again: {}", options.replay(seed));
+    println!("seed {seed}; rerun with: {}", options.replay(seed));
     let say = |line: &str| {
         if options.verbose {
             println!("{line}");
@@ -64,7 +64,7 @@ fn conclude(report: &Report, replay: &str) -> ExitCode {
         println!("violation in round {}: {violation}", report.rounds);
     }
     if let Some(directory) = &report.kept {
-        println!("data and logs are kept in {}; again: {replay}", directory.display());
+        println!("data and logs are kept in {}; rerun with: {replay}", directory.display());
     }
     println!("{report}");
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -1,4 +1,4 @@
-//! A command that ends the process.
+//! Tests a command that aborts the process.
 
 use std::{env, path::Path, process, thread};
 

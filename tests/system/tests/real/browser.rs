@@ -1,4 +1,4 @@
-//! Chromium without a window, driven over two pipes: the protocol of its developer tools.
+//! Drives headless Chromium through the DevTools protocol over two pipes.
 
 use std::{
     env, fs,
@@ -20,7 +20,7 @@ pub(super) struct Browser {
     /// The tab.
     session: Option<String>,
     calls: u64,
-    /// What has gone wrong in the page.
+    /// Exceptions and log entries reported by the page.
     pub(super) errors: Vec<Value>,
     _profile: TempDir,
 }
@@ -58,7 +58,7 @@ impl Browser {
         for variable in ["HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "TMPDIR"] {
             command.env(variable, profile.path());
         }
-        // A group of its own, so that its helpers end with it.
+        // Use a separate process group, so that Chromium's helper processes are killed with it.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let (to, from) = (process.stdin.take().unwrap(), BufReader::new(process.stdout.take().unwrap()));

@@ -1,4 +1,4 @@
-//! Data directories on a real file system: their permissions, and what happens if they disappear.
+//! Tests permissions and deletion of data directories on a real file system.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -66,7 +66,7 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
 /// L3: The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
 /// full disk.
 #[test]
-fn l3_server_whose_directory_is_gone_stops_and_says_why() {
+fn deleted_data_directory_stops_server() {
     let delete: fn(&Path) = |path| fs::remove_dir_all(path).unwrap();
     let replace: fn(&Path) = |path| {
         fs::rename(path.join("log"), path.join("old")).unwrap();
@@ -88,7 +88,7 @@ fn l3_server_whose_directory_is_gone_stops_and_says_why() {
 }
 
 #[test]
-fn a_symlinked_data_directory_survives_a_restart() {
+fn symlinked_data_directory_survives_a_restart() {
     let data = tempfile::tempdir().unwrap();
     let link = data.path().join("link");
     fs::create_dir(data.path().join("volume")).unwrap();

@@ -1,4 +1,4 @@
-//! Servers in a process that runs out of file descriptors.
+//! Tests servers in a process that runs out of file descriptors.
 
 use std::{
     fs::{self, File},
@@ -18,7 +18,7 @@ pub(super) fn limit_descriptors(limit: u64) {
 }
 
 #[test]
-fn a_low_descriptor_limit_is_neither_logged_nor_raised() {
+fn low_descriptor_limit_is_neither_logged_nor_raised() {
     in_own_process(|| {
         let data = tempfile::tempdir().unwrap();
         let [address] = real_addresses();
@@ -65,7 +65,7 @@ fn startup_errors_name_the_descriptor_limit() {
 }
 
 #[test]
-fn a_server_waits_while_another_thread_takes_all_descriptors() {
+fn server_recovers_from_file_descriptor_exhaustion() {
     in_own_process(|| {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let server = server_in(data.path(), &address).start(Words::default()).unwrap();

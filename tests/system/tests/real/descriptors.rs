@@ -1,5 +1,4 @@
-//! Tests servers with a low limit for open files, while others open as many connections as they can. The cluster must
-//! keep working.
+//! Tests that a cluster with a low file descriptor limit stays available during a connection flood.
 
 use std::{
     collections::VecDeque,

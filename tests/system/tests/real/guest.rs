@@ -1,4 +1,4 @@
-//! The library is a guest in its user's process: it copes with what the rest of the program does, and leaves nothing behind.
+//! Tests that the library tolerates process-wide changes made by the application and leaks no resources.
 
 use std::{env, fs, process::Command as Process, thread};
 
@@ -6,8 +6,8 @@ use quorate::{Client, Server, tcp::Secret};
 
 use crate::support::*;
 
-/// Runs the calling test again, alone in a process, because it changes or counts what all threads share. The
-/// process has its own temporary directory.
+/// Reruns the calling test in a separate process with its own temporary directory, for tests that change or
+/// measure process-wide state.
 pub(super) fn in_own_process(test: impl FnOnce()) {
     const CHILD: &str = "QUORATE_TEST_IN_OWN_PROCESS";
     if env::var_os(CHILD).is_some() {
@@ -23,13 +23,13 @@ pub(super) fn in_own_process(test: impl FnOnce()) {
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "no test is called {name}");
 }
 
-/// Returns a command of which a few fill a segment of the log.
+/// Returns a command large enough that a few of them fill a log segment.
 pub(super) fn large() -> Command {
     add(&"x".repeat(6_000))
 }
 
 #[test]
-fn a_change_of_the_working_directory_changes_nothing() {
+fn server_is_unaffected_by_chdir() {
     in_own_process(|| {
         let (home, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         env::set_current_dir(&home).unwrap();
@@ -74,7 +74,7 @@ fn threads_and_descriptors() -> Vec<String> {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn no_thread_and_no_descriptor_stays_when_everything_is_dropped() {
+fn drop_leaks_no_threads_or_file_descriptors() {
     in_own_process(|| {
         let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
         let before = threads_and_descriptors();

@@ -1,4 +1,4 @@
-//! Measures what idle connections cost a server.
+//! Measures the server-side cost of idle connections.
 
 use std::{
     env, fs,
@@ -19,7 +19,7 @@ const ADDRESS: &str = "QUORATE_TEST_IDLE_AT";
 /// `cargo test --test system ten_thousand -- --ignored --nocapture`
 #[test]
 #[ignore = "needs 10,100 file descriptors (`ulimit -n`), and prints what it measures"]
-fn ten_thousand_idle_connections_hold_up_nobody() {
+fn ten_thousand_idle_connections_do_not_block_clients() {
     const COUNT: usize = 10_000;
     if let Ok(address) = env::var(ADDRESS) {
         let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };

@@ -1,4 +1,4 @@
-//! Tests that need the real operating system. They wait until something has happened, and never assert that it was fast.
+//! Tests that need the real operating system. They wait for events and never assert on latency.
 
 mod aborts;
 #[cfg(unix)]

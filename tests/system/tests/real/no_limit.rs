@@ -1,4 +1,4 @@
-//! `Duration::MAX` means that there is no limit, also where a timeout reaches the real sockets and timers.
+//! Tests that `Duration::MAX` disables a timeout, even when it is passed to real sockets and timers.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn without_limits(builder: ServerBuilder<Words>) -> ServerBuilder<Words> {
 }
 
 #[test]
-fn servers_groups_clients_and_admins_work_without_limits() {
+fn all_apis_accept_infinite_timeouts() {
     let (data, [first, second]) = (tempfile::tempdir().unwrap(), real_addresses());
     let open = |name, address| without_limits(server_in(&data.path().join(name), address));
     let one = open("one", &first).start(Words::default()).unwrap().with_timeout(MAX);
@@ -53,7 +53,7 @@ fn servers_groups_clients_and_admins_work_without_limits() {
 }
 
 #[test]
-fn a_server_works_with_an_endless_tick() {
+fn server_accepts_infinite_tick() {
     let (data, [address, absent]) = (tempfile::tempdir().unwrap(), real_addresses());
     let open = |name, address| without_limits(server_in(&data.path().join(name), address));
     let builder = open("one", &address).configure(|config| config.node.tick = MAX);

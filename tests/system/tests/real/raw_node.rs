@@ -1,4 +1,4 @@
-//! Restarts of a bare [`RawNode`] over a [`DiskStorage`], without the runtime.
+//! Tests restarting a bare [`RawNode`] on a [`DiskStorage`], without the runtime.
 
 use std::path::Path;
 
@@ -66,7 +66,8 @@ fn run(nodes: &mut [Node]) {
     }
 }
 
-/// The storage knows only the first voters. A node that went by those would elect itself beside the real leader.
+/// The storage records only the initial voters. A node that used that membership would elect itself as a
+/// second leader.
 #[test]
 fn restart_with_applied_and_without_a_snapshot_keeps_the_membership() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! A server that runs until a signal.
+//! Tests graceful shutdown on a signal.
 
 use std::{env, process, thread};
 

@@ -1,4 +1,4 @@
-//! The cluster that applications use in their integration tests.
+//! Tests `TestCluster`, which applications use in their integration tests.
 
 use std::{env, fs, net::TcpListener, path::Path};
 

@@ -1,11 +1,11 @@
-//! What only real threads have: names, and competition for the processor.
+//! Tests that need real threads: thread names and CPU contention.
 
 use quorate::node::Host;
 
 use crate::support::{nodes::*, *};
 
 #[test]
-fn threads_are_named_after_their_node_and_their_part() {
+fn thread_names_include_node_and_component() {
     let nodes =
         Nodes::start_with(1, |nodes| (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1));
     nodes.apply(N1, "x");
@@ -21,7 +21,7 @@ fn threads_are_named_after_their_node_and_their_part() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn threads_of_a_transport_are_named_after_its_node() {
+fn transport_thread_names_include_node() {
     let _endpoint = endpoints::Endpoint::with_defaults(77);
     wait_until("a thread has the name", || {
         let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
@@ -30,8 +30,10 @@ fn threads_of_a_transport_are_named_after_its_node() {
 }
 
 /// In a simulation, work takes no time, so nothing could delay the heartbeats.
+///
+/// Regression test for known bug I7.
 #[test]
-fn i7_flood_of_commands_causes_no_election() {
+fn flood_of_commands_causes_no_election() {
     let nodes = Nodes::start_with(3, |nodes| {
         (nodes.options.max_pending_requests, nodes.options.tick) = (1_000, 2 * TICK);
     });

@@ -1,4 +1,4 @@
-//! Nodes that prove their identity with certificates.
+//! Tests mutual TLS authentication between nodes.
 
 use quorate::{
     NodeId,
@@ -51,7 +51,7 @@ fn expect_refused(caller: &Endpoint, called: &Endpoint) {
 }
 
 #[test]
-fn nodes_with_certificates_of_one_authority_talk() {
+fn nodes_with_same_ca_connect() {
     let authority = Authority::new();
     let (one, two) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, authority.options(2)));
     one.connect(2, &two);
@@ -75,7 +75,7 @@ fn node_with_a_certificate_from_another_authority_is_refused() {
 }
 
 #[test]
-fn a_node_with_the_certificate_of_another_is_refused_on_either_side() {
+fn certificate_for_wrong_node_is_rejected_on_both_sides() {
     let authority = Authority::new();
     let called = Endpoint::new(2, authority.options(2));
     let caller = Endpoint::new(1, authority.options(3));
@@ -90,7 +90,7 @@ fn a_node_with_the_certificate_of_another_is_refused_on_either_side() {
 }
 
 #[test]
-fn a_node_without_tls_and_one_with_it_do_not_talk() {
+fn tls_and_plaintext_nodes_do_not_connect() {
     let authority = Authority::new();
     let (with, without) = (Endpoint::new(2, authority.options(2)), Endpoint::with_defaults(1));
     without.knows(2, &with);
@@ -101,7 +101,7 @@ fn a_node_without_tls_and_one_with_it_do_not_talk() {
 }
 
 #[test]
-fn a_node_without_tls_says_that_its_peer_uses_it() {
+fn plaintext_node_reports_security_mode_mismatch() {
     let authority = Authority::new();
     let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::with_defaults(2));
     with.knows(2, &without);
@@ -123,7 +123,7 @@ fn certificates_are_renewed_without_a_restart() {
 }
 
 #[test]
-fn a_stranger_without_a_certificate_sees_no_hello() {
+fn peer_without_certificate_receives_no_hello() {
     let authority = Authority::new();
     let endpoint = Endpoint::new(1, authority.options(1));
     let said = until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes()));
@@ -132,7 +132,7 @@ fn a_stranger_without_a_certificate_sees_no_hello() {
 }
 
 #[test]
-fn invalid_certificate_or_key_is_refused_at_the_start() {
+fn invalid_certificate_or_key_fails_to_load() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue(Tls::name(CLUSTER, NodeId(1)));
     let (other, _) = authority.issue(Tls::name(CLUSTER, NodeId(1)));

@@ -1,6 +1,6 @@
-//! How the simulator's `trace.html` looks in a browser, at two widths.
+//! Tests how the simulator's `trace.html` renders in a browser at two widths.
 //!
-//! `.ci/browser` runs this test. `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
+//! `.ci/browser` runs this test. Set `QUORATE_SCREENSHOTS=DIRECTORY` to save screenshots.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ fn page() -> String {
 
 #[test]
 #[ignore = "needs Chromium: run .ci/browser"]
-fn the_page_begins_with_the_story_and_has_the_messages_one_click_away() {
+fn trace_page_shows_story_before_messages() {
     let mut browser =
         Browser::start().expect("there is no Chromium: install it, or name it with QUORATE_CHROMIUM");
     let directory = tempfile::tempdir().unwrap();

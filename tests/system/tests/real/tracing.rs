@@ -1,4 +1,4 @@
-//! With the feature `tracing`, a server that was given no logger logs to `tracing`, and so to `log`.
+//! Tests that, with the `tracing` feature, the default logger writes to `tracing` and from there to `log`.
 
 use std::sync::Mutex;
 
@@ -25,12 +25,13 @@ impl log::Log for Records {
 }
 
 #[test]
-fn the_default_logger_writes_to_tracing() {
+fn default_logger_writes_to_tracing() {
     log::set_logger(&Records).unwrap();
     log::set_max_level(log::LevelFilter::Info);
     let data = tempfile::tempdir().unwrap();
     let _server = Server::builder(data.path()).start(Words::default()).unwrap();
-    let expected = format!("INFO quorate: starting a new server with data directory {}", data.path().display());
+    let expected =
+        format!("INFO quorate: starting a new server with data directory {}", data.path().display());
     logging::flush();
     let records = RECORDS.lock().unwrap();
     assert!(records.iter().any(|record| record.starts_with(&expected)), "{records:#?}");

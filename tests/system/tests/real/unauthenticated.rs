@@ -1,4 +1,4 @@
-//! Callers with plain sockets that are no node, or a hostile one, cost one connection and harm no other caller.
+//! Tests that a misbehaving or hostile peer costs only one connection and does not affect other peers.
 
 use std::io::{Read as _, Write as _};
 
@@ -27,54 +27,54 @@ fn caller(endpoint: &Endpoint) -> TcpStream {
 }
 
 #[test]
-fn caller_that_sends_garbage_gets_no_answer() {
+fn garbage_gets_no_response() {
     let endpoint = Endpoint::new(1, quick());
     assert!(until_closed(stranger(&endpoint, &[b'x'; 100])).is_empty());
     let request =
         b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n";
     assert!(until_closed(stranger(&endpoint, request)).is_empty());
-    wait_until("both are counted", || endpoint.statistics().rejected(ConnectionRefusal::WrongProtocol) == 2);
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::WrongProtocol) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn caller_that_sends_nothing_or_half_a_hello_times_out() {
+fn missing_or_partial_hello_times_out() {
     let endpoint = Endpoint::new(1, quick());
     let silent = stranger(&endpoint, b"");
     let half = stranger(&endpoint, &Hello::GOOD.to_bytes()[..30]);
     assert!(until_closed(silent).is_empty());
     assert!(until_closed(half).is_empty());
-    wait_until("both are counted", || endpoint.statistics().rejected(ConnectionRefusal::TimedOut) == 2);
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn caller_that_sends_byte_by_byte_gets_no_more_time() {
+fn trickled_hello_does_not_extend_timeout() {
     let endpoint = Endpoint::new(1, quick());
     let mut socket = stranger(&endpoint, b"");
     let hello = Hello::GOOD.to_bytes();
-    // 20 ms for each byte, which would take more than a second in all; each byte comes long before a wait of its own ends.
+    // At 20 ms per byte, the hello takes over a second, although no single read would time out.
     let dripped = hello.iter().take_while(|byte| {
         sleep(20 * MILLISECOND);
         socket.write_all(&[**byte]).is_ok()
     });
     assert!(dripped.count() < hello.len() || until_closed(socket).is_empty());
-    wait_until("it is counted", || endpoint.statistics().rejected(ConnectionRefusal::TimedOut) == 1);
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 1);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn a_hello_that_was_corrupt_is_rejected() {
+fn corrupt_hello_is_rejected() {
     let endpoint = Endpoint::new(1, quick());
     let mut bytes = Hello::GOOD.to_bytes();
     bytes[25] ^= 1;
     assert!(until_closed(stranger(&endpoint, &bytes)).is_empty());
-    wait_until("it is counted", || endpoint.statistics().rejected(ConnectionRefusal::Corrupt) == 1);
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Corrupt) == 1);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn a_frame_of_4_gib_is_rejected_before_it_comes() {
+fn oversized_frame_is_rejected_by_its_header() {
     let endpoint = Endpoint::new(1, quick());
     let mut socket = caller(&endpoint);
     socket.write_all(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 1]).unwrap();
@@ -84,7 +84,7 @@ fn a_frame_of_4_gib_is_rejected_before_it_comes() {
 }
 
 #[test]
-fn half_a_frame_times_out() {
+fn partial_frame_times_out() {
     let endpoint = Endpoint::new(1, quick());
     let mut socket = caller(&endpoint);
     socket.write_all(&frame(1, &[0; 1000])[..500]).unwrap();
@@ -94,7 +94,7 @@ fn half_a_frame_times_out() {
 }
 
 #[test]
-fn invalid_frames_end_the_connection() {
+fn invalid_frame_closes_connection() {
     let endpoint = Endpoint::new(1, quick());
     let mut corrupt = frame(1, b"body");
     corrupt[11] ^= 1;
@@ -120,7 +120,7 @@ fn invalid_frames_end_the_connection() {
 }
 
 #[test]
-fn forged_sender_or_receiver_ends_the_connection() {
+fn forged_sender_or_receiver_closes_connection() {
     let endpoint = Endpoint::new(1, quick());
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
         let mut socket = caller(&endpoint);
@@ -145,7 +145,7 @@ fn ping_is_answered_and_nothing_else_is_sent() {
 }
 
 #[test]
-fn oldest_of_too_many_unauthenticated_callers_is_closed() {
+fn unauthenticated_limit_evicts_oldest_connection() {
     let tcp = TcpOptions { max_connections: 8, ..TcpOptions::default() };
     let endpoint = Endpoint::new(1, tcp);
     let oldest = stranger(&endpoint, b"");
@@ -153,7 +153,7 @@ fn oldest_of_too_many_unauthenticated_callers_is_closed() {
     assert!(until_closed(oldest).is_empty());
     wait_until("four are left", || endpoint.statistics().unauthenticated == 4);
     assert_eq!(endpoint.statistics().unauthenticated_closed, 1);
-    // A node gets in though strangers hold every place.
+    // A node can connect even though unauthenticated peers occupy every slot.
     let good = Endpoint::with_defaults(3);
     good.knows(1, &endpoint);
     good.send_until_heard(3, 1, &endpoint);
@@ -172,7 +172,7 @@ fn stranger_from_elsewhere(endpoint: &Endpoint) -> std::net::TcpStream {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_flood_of_connections_displaces_only_those_from_its_own_address() {
+fn connection_flood_evicts_only_its_own_address() {
     let tcp = TcpOptions { max_connections: 8, timeout: std::time::Duration::MAX, ..TcpOptions::default() };
     let endpoint = Endpoint::new(1, tcp);
     let mut slow_node = stranger(&endpoint, b"");
@@ -188,7 +188,7 @@ fn a_flood_of_connections_displaces_only_those_from_its_own_address() {
 fn new_connection_of_a_node_replaces_its_old_one() {
     let endpoint = Endpoint::with_defaults(1);
     let old = caller(&endpoint);
-    // It is answered first, and entered then.
+    // The transport responds to the hello before it registers the connection.
     wait_until("it is entered", || endpoint.statistics().connections == 1);
     let new = caller(&endpoint);
     assert!(until_closed(old).is_empty());
@@ -198,7 +198,7 @@ fn new_connection_of_a_node_replaces_its_old_one() {
 }
 
 #[test]
-fn there_are_no_more_connections_than_allowed() {
+fn max_connections_is_enforced() {
     let tcp = TcpOptions { max_connections: 1, ..TcpOptions::default() };
     let endpoint = Endpoint::new(1, tcp);
     let first = caller(&endpoint);

@@ -1,4 +1,4 @@
-//! What an operator sees of a cluster, and does to it.
+//! Tests cluster status and operations through the admin API.
 
 use quorate::{
     NodeId,
@@ -34,7 +34,10 @@ fn status_covers_all_servers_given_one_address_even_if_one_is_down() {
                 && status.health.fault_tolerance == Some(0)
         };
         for admin in [&admin, &first.admin(), &client::<Words>(&addresses).admin()] {
-            assert_contains(&admin.wait_until(is_missed).unwrap().unreachable[&NodeId(3)], "connection failed");
+            assert_contains(
+                &admin.wait_until(is_missed).unwrap().unreachable[&NodeId(3)],
+                "connection failed",
+            );
         }
         let begin = Instant::now();
         let never = admin.with_timeout(SECOND).wait_until(is_healthy);
@@ -115,7 +118,7 @@ fn admin_moves_leaders_and_replicas() {
 }
 
 #[test]
-fn admin_says_at_once_why_no_server_can_help() {
+fn admin_fails_fast_if_unreachable_or_unauthenticated() {
     simulate(|| {
         let addresses = addresses::<3>();
         let _only = start_one(server(&addresses[0]));

@@ -1,4 +1,4 @@
-//! Backups of whole clusters, and new clusters that begin with them.
+//! Tests cluster backup and restore.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +30,7 @@ fn assert_counts(group: &Group<Words>, expected: &[(&str, u64)]) {
 }
 
 #[test]
-fn a_new_cluster_continues_from_a_backup() {
+fn new_cluster_continues_from_a_backup() {
     simulate(|| {
         let (old, new) = (addresses::<3>(), addresses::<2>());
         let servers = cluster(&old);
@@ -75,7 +75,7 @@ fn a_new_cluster_continues_from_a_backup() {
 }
 
 #[test]
-fn a_full_disk_ends_a_backup_and_is_named() {
+fn backup_fails_on_full_disk() {
     simulate(|| {
         let _servers = cluster_on_machines::<Words>(|builder| builder);
         os::Process::current().machine().disk().set_capacity(Some(1_000));
@@ -88,7 +88,7 @@ fn a_full_disk_ends_a_backup_and_is_named() {
 }
 
 #[test]
-fn a_remote_backup_continues_when_a_server_fails() {
+fn remote_backup_continues_when_a_server_fails() {
     simulate(|| {
         let servers = cluster_on_machines(|builder| builder);
         // The state is sent in several pieces.
@@ -114,7 +114,7 @@ fn a_remote_backup_continues_when_a_server_fails() {
 }
 
 #[test]
-fn a_group_that_is_removed_meanwhile_is_left_out() {
+fn backup_omits_concurrently_removed_group() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -177,7 +177,7 @@ fn counts_in_backup(is_leader_cut_off: bool) -> [u64; 2] {
 
 /// A leader that the backup cannot reach does not pause its commands, so the backup must try again until it can.
 #[test]
-fn a_backup_shows_all_groups_at_one_instant() {
+fn backup_is_consistent_across_groups() {
     // In some seeds, that server also leads the metadata. Then the backup waits before it copies anything.
     for (is_leader_cut_off, seeds) in [(false, 1), (true, 4)] {
         simulate_seeds(seeds, || {

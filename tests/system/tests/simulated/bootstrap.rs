@@ -1,4 +1,4 @@
-//! Servers that create a cluster, and those that must not.
+//! Tests cluster bootstrap, including the cases in which it must fail.
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
@@ -35,7 +35,7 @@ fn three_servers_create_a_cluster_and_continue_without_their_leader() {
 }
 
 #[test]
-fn a_server_alone_is_a_cluster_and_keeps_its_state() {
+fn single_server_keeps_state_across_restart() {
     simulate(|| {
         let open = || Server::builder("/data").configure(|config| config.disk.segment_bytes = 64 << 10);
         assert_eq!(start_one(open()).call(add("a")).unwrap(), 1);
@@ -47,7 +47,7 @@ fn a_server_alone_is_a_cluster_and_keeps_its_state() {
 }
 
 #[test]
-fn a_server_stops_with_its_last_clone_and_keeps_its_status() {
+fn server_stops_with_its_last_clone_and_keeps_its_status() {
     simulate(|| {
         let [one, _two] = cluster(&addresses());
         let (clone, group) = (one.with_timeout(TIMEOUT), LocalGroup::clone(&one));
@@ -69,8 +69,8 @@ fn invalid_member_lists_are_rejected_with_advice() {
                 "contains 10.0.0.2:7000 twice",
             ),
             (server().cluster(ON_MACHINES), "does not contain 127.0.0.1:7000"),
-            (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
-            (Server::builder("/data").join("10.0.0.1:7000"), "`listen`"),
+            (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "use `advertise`"),
+            (Server::builder("/data").join("10.0.0.1:7000"), "set one with `listen`"),
             (server().take_over(), "`join`"),
         ] {
             assert_contains(&start_error(builder), advice);
@@ -79,7 +79,7 @@ fn invalid_member_lists_are_rejected_with_advice() {
 }
 
 #[test]
-fn a_port_in_use_and_a_name_that_does_not_resolve_are_named() {
+fn listen_errors_include_the_address() {
     simulate(|| {
         let [address] = addresses();
         let (_taken, begin) = (TcpListener::bind(&address).unwrap(), Instant::now());
@@ -91,7 +91,7 @@ fn a_port_in_use_and_a_name_that_does_not_resolve_are_named() {
 }
 
 #[test]
-fn a_server_waits_a_moment_for_an_address_that_is_being_closed() {
+fn bind_retries_while_address_is_in_use() {
     simulate(|| {
         let [address] = addresses();
         let taken = TcpListener::bind(&address).unwrap();
@@ -120,7 +120,7 @@ fn initial_members_with_different_lists_warn_and_wait_for_a_correction() {
 }
 
 #[test]
-fn an_initial_member_with_an_emptied_directory_creates_no_second_cluster() {
+fn wiped_initial_member_does_not_bootstrap_again() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [one, _two, three] = cluster(&addresses);
@@ -142,7 +142,7 @@ fn an_initial_member_with_an_emptied_directory_creates_no_second_cluster() {
 }
 
 #[test]
-fn a_server_with_another_secret_is_told_at_once() {
+fn wrong_secret_fails_startup_immediately() {
     simulate(|| {
         let [one, two] = addresses();
         let _alone = start_one(server(&one));
@@ -156,7 +156,7 @@ fn a_server_with_another_secret_is_told_at_once() {
 }
 
 #[test]
-fn a_public_address_without_a_secret_needs_consent() {
+fn public_address_requires_secret_or_insecure() {
     simulate(|| {
         let open = || {
             let builder = Server::builder("/data").listen("0.0.0.0:0").advertise("127.0.0.1:0");
@@ -202,7 +202,7 @@ fn at_each_moment(interrupt: impl Fn(&[Machine; 3], [Start; 3])) {
 }
 
 #[test]
-fn a_power_failure_at_any_moment_of_a_bootstrap_leads_to_one_cluster() {
+fn bootstrap_is_atomic_across_power_failure() {
     at_each_moment(|machines, [first, _, third]| {
         machines[1].power_off(Unsynced::Random);
         let starts = [first, start_member(&machines[1], &ON_MACHINES), third];
@@ -212,14 +212,14 @@ fn a_power_failure_at_any_moment_of_a_bootstrap_leads_to_one_cluster() {
 
 /// A server that has created the cluster may have acknowledged commands, so nobody may be told to empty it.
 #[test]
-fn initial_members_are_told_to_start_again_only_if_no_cluster_exists() {
+fn wiping_is_advised_only_if_no_cluster_exists() {
     let seen = [Cell::new(false), Cell::new(false)];
     at_each_moment(|machines, _| {
         machines.iter().for_each(|machine| machine.power_off(Unsynced::Random));
         machines[2].replace_disk(SimulatedFileSystem::new(7));
         let ends = machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES)).map(cluster_id);
         let was_told = ends.iter().any(
-            |end| matches!(end, Err(ServerError::Join(error @ JoinError::MemberEmptied { .. })) if error.to_string().contains("empty their directories")),
+            |end| matches!(end, Err(ServerError::Join(error @ JoinError::MemberDataLost { .. })) if error.to_string().contains("empty their directories")),
         );
         assert_eq!(ends.iter().flatten().collect::<BTreeSet<_>>().len(), usize::from(!was_told), "{ends:?}");
         seen[usize::from(was_told)].set(true);
@@ -228,7 +228,7 @@ fn initial_members_are_told_to_start_again_only_if_no_cluster_exists() {
 }
 
 #[test]
-fn initial_members_whose_clocks_are_a_day_apart_are_both_told() {
+fn bootstrap_rejects_clock_skew() {
     simulate(|| {
         let machines = [1, 2].map(machine);
         machines[1].set_wall_clock_offset(86_400_000);
@@ -239,7 +239,7 @@ fn initial_members_whose_clocks_are_a_day_apart_are_both_told() {
 }
 
 #[test]
-fn a_bootstrap_reports_a_full_disk_and_succeeds_when_there_is_room() {
+fn bootstrap_can_be_retried_after_full_disk() {
     simulate(|| {
         let machine = machine(1);
         machine.disk().set_capacity(Some(0));

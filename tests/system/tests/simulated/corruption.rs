@@ -1,4 +1,4 @@
-//! Servers whose data are damaged, contradict those of the leader, or cannot be saved.
+//! Tests servers whose data is corrupt, conflicts with the leader's, or cannot be saved.
 
 use std::path::{Path, PathBuf};
 
@@ -239,7 +239,7 @@ fn state_that_cannot_be_saved_affects_only_its_own_group() {
 }
 
 #[test]
-fn failed_state_affects_only_its_own_group() {
+fn failed_state_machine_affects_only_its_group() {
     simulate_with_panics(|| {
         let [address] = addresses();
         let (server, group) = start_with_documents(&address);

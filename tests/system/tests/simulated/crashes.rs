@@ -1,4 +1,4 @@
-//! Servers that are killed or lose power, and the replay of such a run from its seed.
+//! Tests process kills and power failures, and that such runs replay deterministically.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ fn crash_and_restore() {
 }
 
 #[test]
-fn a_seed_repeats_a_run_with_crashes_and_a_restored_backup() {
+fn run_with_crashes_and_restore_is_deterministic() {
     let replay = |seed, keep_trace| {
         let outcome = run(Config { keep_trace, ..Config::new(seed) }, crash_and_restore);
         assert_eq!((outcome.result, outcome.leaked_threads), (Ok(()), Vec::new()), "seed {seed}");
@@ -83,7 +83,7 @@ fn tear_last_write(machine: &Machine) {
 }
 
 #[test]
-fn a_power_failure_on_all_servers_needs_no_operator() {
+fn cluster_recovers_from_total_power_failure() {
     for cluster in [&ON_MACHINES[..1], &ON_MACHINES] {
         simulate(|| {
             let machines: Vec<_> = (1..).take(cluster.len()).map(machine).collect();

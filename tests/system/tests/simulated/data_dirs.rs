@@ -1,4 +1,4 @@
-//! What happens to the directories of servers: they are emptied, copied, damaged.
+//! Tests wiped, copied and corrupt data directories.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ fn all_servers_log_that_a_copied_directory_runs_twice() {
 
 /// Two of three initial members lose their data, and are started with a list that does not name the third. That one still calls them.
 #[test]
-fn emptied_members_create_no_second_cluster_beside_a_survivor() {
+fn wiped_members_do_not_bootstrap_while_survivor_runs() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [one, two, _survivor] = cluster(&addresses);
@@ -49,7 +49,7 @@ fn emptied_members_create_no_second_cluster_beside_a_survivor() {
 }
 
 #[test]
-fn any_corruption_to_the_identity_is_named_and_incarnations_are_optional() {
+fn corrupt_identity_is_reported_and_incarnations_are_optional() {
     simulate(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
@@ -87,12 +87,12 @@ fn any_corruption_to_the_identity_is_named_and_incarnations_are_optional() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_named() {
+fn unusable_directory_is_reported() {
     simulate(|| {
         files::write(Path::new("/file"), b"");
         let error = start_error(lone_server_in(Path::new("/file/1")));
         assert!(error.contains("/file") && error.contains("the permissions"), "{error}");
-        // The log of a server that was removed from its directory, and of another one in its place.
+        // Remove a server's log, then substitute another server's log.
         let addresses = addresses::<2>();
         let [own, other] = addresses.each_ref().map(|address| {
             server(address).start(Words::default()).unwrap().stop().unwrap();
@@ -130,7 +130,7 @@ fn new_server_rejects_a_directory_with_foreign_content() {
 }
 
 #[test]
-fn running_server_repairs_the_small_files_that_a_start_needs() {
+fn running_server_repairs_small_files() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [mut one, _two, _three] = cluster(&addresses);

@@ -1,6 +1,7 @@
-//! Replicas that differ are found and rebuilt, and equal ones raise no alarm.
+//! Tests that diverged replicas are detected and rebuilt, without false positives.
 //!
-//! The states that must differ use the random order and hashes of the standard library, which no seed decides.
+//! The tests cause divergence through the standard library's randomized hashing, which the seed does not
+//! control.
 
 use std::{
     cell::Cell,
@@ -158,7 +159,7 @@ fn has_alarm<R: Replicated>(server: &Server<R>) -> bool {
 }
 
 #[test]
-fn a_nondeterministic_timer_is_found_without_a_further_command() {
+fn nondeterministic_timer_is_found_without_a_further_command() {
     simulate(|| {
         let (_, servers, _) = comparing_cluster(OFTEN);
         groups(&servers, "timer", &Timer::default())[0].call(3 * SECOND).unwrap();
@@ -169,7 +170,7 @@ fn a_nondeterministic_timer_is_found_without_a_further_command() {
 }
 
 #[test]
-fn a_dependence_on_hash_map_order_is_found_without_an_operator() {
+fn hash_map_order_divergence_is_detected_automatically() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(OFTEN);
         servers[0].call(Change::Add(1_000)).unwrap();
@@ -189,14 +190,16 @@ fn a_dependence_on_hash_map_order_is_found_without_an_operator() {
         let entries = format!("{} to {index}", equal_at.next());
         let text = format!("the main group differ (n1 | n2 | n3), starting in entries {entries}");
         assert!(report.conditions.iter().any(|it| it.message.contains(&text)), "{:?}", report.conditions);
-        assert!(report.events.iter().any(|it| it.kind == "warning" && it.text.contains("starting in entries")));
+        assert!(
+            report.events.iter().any(|it| it.kind == "warning" && it.text.contains("starting in entries"))
+        );
         let labels = format!(r#"group="main",servers="n1 | n2 | n3",entries="{entries}"}} 1"#);
         assert_contains(&servers[1].metrics().render(), &labels);
     });
 }
 
 #[test]
-fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
+fn rebuild_from_chosen_replica_survives_restart() {
     simulate(|| {
         let ((addresses, servers, admin), name) = (comparing_cluster(None), "with \"quotes\"");
         let named = groups(&servers, name, &Jobs::default());
@@ -228,7 +231,7 @@ fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
 }
 
 #[test]
-fn a_replica_keeps_its_state_if_its_rebuild_is_rejected() {
+fn replica_keeps_its_state_if_its_rebuild_is_rejected() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let named = groups(&servers[..2], "jobs", &Jobs::default());
@@ -274,7 +277,7 @@ impl Replicated for FailingEncoding {
 }
 
 #[test]
-fn a_replica_starts_from_its_own_data_if_the_copy_for_its_rebuild_breaks_off() {
+fn interrupted_rebuild_keeps_local_data() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let [wrong, _, _] = [(0, 100), (1, 0), (2, 0)].map(|(at, count)| {
@@ -308,7 +311,7 @@ fn a_replica_starts_from_its_own_data_if_the_copy_for_its_rebuild_breaks_off() {
 }
 
 #[test]
-fn an_idle_group_is_compared_and_quiesces_again() {
+fn idle_group_is_compared_and_quiesces_again() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(Some(4 * SECOND));
         let named = groups(&servers, "idle", &Jobs::default());
@@ -323,7 +326,7 @@ fn an_idle_group_is_compared_and_quiesces_again() {
 }
 
 #[test]
-fn a_new_field_raises_no_alarm_during_a_rolling_update() {
+fn new_field_raises_no_alarm_during_rolling_upgrade() {
     simulate(|| {
         let (addresses, servers, admin) = comparing_cluster(OFTEN);
         servers[0].call(Change::Add(20)).unwrap();
@@ -344,13 +347,13 @@ fn a_new_field_raises_no_alarm_during_a_rolling_update() {
 }
 
 #[test]
-fn a_state_without_a_digest_is_reported_as_unchecked() {
+fn state_without_a_digest_is_reported_as_unchecked() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         groups(&servers, "opaque", &Opaque)[0].call(()).unwrap();
         let comparison = verify(&admin, "opaque");
         assert!(comparison.states.is_empty() && comparison.unchecked.len() == 3, "{comparison}");
-        comparison.unchecked.values().for_each(|reason| assert_contains(reason, "no digest"));
+        comparison.unchecked.values().for_each(|reason| assert_contains(reason, "supplies no digest"));
         assert_eq!(servers[0].server_status().replicas_without_digest, 1);
     });
 }
@@ -400,21 +403,21 @@ fn find_difference_while_digests_hang(names: &[&str], hangs_on: [bool; 3]) {
 }
 
 #[test]
-fn a_difference_is_found_while_another_digest_hangs_on_one_server() {
+fn divergence_is_detected_despite_hung_digest_on_one_server() {
     simulate(|| find_difference_while_digests_hang(&["a"], [true, false, false]));
 }
 
 #[test]
-fn a_difference_is_found_while_another_digest_hangs_on_all_servers() {
+fn divergence_is_detected_despite_hung_digest_on_all_servers() {
     simulate(|| find_difference_while_digests_hang(&["a"], [true; 3]));
 }
 
 #[test]
-fn a_difference_is_found_while_the_digests_of_three_groups_hang() {
+fn divergence_is_detected_despite_hung_digests_in_three_groups() {
     simulate(|| find_difference_while_digests_hang(&["a", "b", "c"], [true; 3]));
 }
 
-/// Its clones take as long as the last command has said.
+/// A state machine whose `clone` takes the duration given in the last command.
 #[derive(Default, Serialize, Deserialize)]
 struct SlowClone(Duration);
 
@@ -439,7 +442,7 @@ impl Replicated for SlowClone {
 }
 
 #[test]
-fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
+fn state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
     for time in [3 * SECOND, 12 * SECOND] {
         simulate(|| {
             let (_, servers, admin) = comparing_cluster(None);
@@ -463,7 +466,7 @@ fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
 
 #[test]
 #[ignore = "slow without optimization"]
-fn a_rebuild_fails_if_the_clone_takes_more_than_a_minute() {
+fn rebuild_fails_if_the_clone_takes_more_than_a_minute() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let named = groups(&servers, "slow", &SlowClone::default());
@@ -498,7 +501,7 @@ impl Replicated for SlowApply {
 }
 
 #[test]
-fn a_replica_with_a_long_backlog_is_reported_as_unchecked() {
+fn replica_with_a_long_backlog_is_reported_as_unchecked() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let named = groups(&servers[..2], "slow", &SlowApply(Duration::ZERO));

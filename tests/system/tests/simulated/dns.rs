@@ -1,4 +1,4 @@
-//! Host names and malformed addresses.
+//! Tests hostname resolution and malformed addresses.
 
 use std::net::IpAddr;
 
@@ -54,7 +54,7 @@ fn servers_that_have_all_moved_find_each_other_by_one_name() {
 }
 
 #[test]
-fn own_name_that_resolves_to_loopback_is_named_as_the_cause() {
+fn hostname_resolving_to_loopback_is_diagnosed() {
     simulate(|| {
         os().set_dns_record("host1", &[[127, 0, 1, 1].into()]);
         let log = Log::default();

@@ -1,4 +1,4 @@
-//! The fencing tokens of leaders only grow.
+//! Tests that fencing tokens increase monotonically.
 
 use quorate::{
     FencingToken, LeadershipChange, LeadershipGuard, Server,
@@ -19,7 +19,7 @@ fn started(changes: &mut [GroupLeadership]) -> (usize, LeadershipGuard) {
 }
 
 #[test]
-fn tokens_grow_with_each_leader_each_epoch_and_each_restart() {
+fn tokens_increase_across_leaders_epochs_and_restarts() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -56,7 +56,7 @@ fn tokens(directory: &str, work: impl FnOnce(&Server<Words>)) -> [FencingToken; 
 }
 
 #[test]
-fn a_restored_or_recovered_cluster_has_greater_tokens() {
+fn restored_or_recovered_cluster_has_greater_tokens() {
     simulate(|| {
         tokens("/old", |server| server.admin().backup("/backup").wait(TIMEOUT).unwrap());
         Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();

@@ -1,4 +1,4 @@
-//! Groups: further replicated states on the same servers, each with its own leader.
+//! Tests named groups: additional state machines on the same servers, each with its own leader.
 
 use quorate::{
     GroupId, LeadershipChange, LocalGroup, NodeId, Server,
@@ -56,7 +56,7 @@ fn each_group_has_its_own_state_and_leader_and_survives_restarts() {
 }
 
 #[test]
-fn a_group_is_usable_from_clients_and_servers_without_a_replica() {
+fn group_is_usable_from_clients_and_servers_without_a_replica() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
@@ -86,7 +86,7 @@ fn a_group_is_usable_from_clients_and_servers_without_a_replica() {
 }
 
 #[test]
-fn a_recreated_group_has_nothing_of_the_removed_one() {
+fn recreated_group_starts_empty() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -127,7 +127,7 @@ fn a_recreated_group_has_nothing_of_the_removed_one() {
 }
 
 #[test]
-fn a_replica_moves_to_another_server_and_back_while_it_is_used() {
+fn replica_moves_to_another_server_and_back_while_it_is_used() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
@@ -155,7 +155,7 @@ fn a_replica_moves_to_another_server_and_back_while_it_is_used() {
 }
 
 #[test]
-fn replicas_move_to_a_new_server_before_theirs_is_removed() {
+fn server_removal_moves_replicas_first() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(addresses.first_chunk::<3>().unwrap());
@@ -192,7 +192,7 @@ fn groups_of_a_single_server_spread_to_the_servers_that_join() {
 }
 
 #[test]
-fn a_server_that_lacks_a_group_does_not_hold_up_the_next_join() {
+fn missing_group_does_not_block_next_join() {
     simulate(|| {
         let addresses = addresses::<3>();
         let first = start_one(server(&addresses[0]));
@@ -232,7 +232,7 @@ fn invalid_groups_are_rejected_with_a_reason() {
 }
 
 #[test]
-fn a_program_sees_where_groups_are_and_can_spread_their_leaders() {
+fn admin_lists_placement_and_balances_leaders() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -258,7 +258,7 @@ fn a_program_sees_where_groups_are_and_can_spread_their_leaders() {
 
 /// The replicas have lost their votes and their logs, so they must not continue under the same ids.
 #[test]
-fn a_server_that_takes_over_gets_replicas_in_place_of_the_lost_ones() {
+fn take_over_replaces_lost_replicas() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -275,7 +275,7 @@ fn a_server_that_takes_over_gets_replicas_in_place_of_the_lost_ones() {
 }
 
 #[test]
-fn a_replica_that_moved_away_and_back_during_an_outage_gets_a_new_id() {
+fn replica_that_moved_away_and_back_during_an_outage_gets_a_new_id() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);

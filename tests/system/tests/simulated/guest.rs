@@ -1,4 +1,4 @@
-//! The library copes with closures and states of its user that deadlock, hang or panic.
+//! Tests application closures and state machines that deadlock, hang or panic.
 
 use std::{cell::Cell, panic, time::Duration};
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::support::*;
 
 #[test]
-fn a_closure_that_waits_for_its_own_group_is_rejected() {
+fn closure_that_waits_for_its_own_group_is_rejected() {
     simulate(|| {
         let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
         let [own, other] = ["own", "other"].map(|name| start_on(&server, name));
@@ -36,7 +36,7 @@ fn a_closure_that_waits_for_its_own_group_is_rejected() {
 }
 
 #[test]
-fn a_closure_does_not_wait_for_the_whole_server() {
+fn blocking_server_calls_fail_inside_closure() {
     simulate_with_panics(|| {
         let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
         let inner = server.clone();
@@ -66,12 +66,12 @@ fn stop_hanging_groups(pause: Duration) {
 }
 
 #[test]
-fn a_stop_reports_groups_that_hang() {
+fn stop_reports_groups_that_hang() {
     simulate(|| stop_hanging_groups(SECOND));
 }
 
 #[test]
-fn a_stop_takes_no_longer_if_the_groups_have_just_started() {
+fn stop_takes_no_longer_if_the_groups_have_just_started() {
     simulate(|| stop_hanging_groups(Duration::ZERO));
 }
 
@@ -115,7 +115,7 @@ fn failed_start_frees_the_port_and_the_directory() {
 }
 
 #[test]
-fn state_that_panics_when_its_replica_moves_here_is_reported() {
+fn state_machine_panic_during_replica_move_is_reported() {
     simulate_with_panics(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
@@ -167,7 +167,7 @@ fn stop_gives_up_on_a_replica_that_hangs_while_it_starts() {
 }
 
 #[test]
-fn a_program_can_tell_why_a_start_has_failed() {
+fn startup_errors_are_distinguishable() {
     simulate(|| {
         let addresses @ [first, _, third] = &addresses();
         let error = |builder: ServerBuilder<Words>| builder.start(Words::default()).unwrap_err();

@@ -1,5 +1,5 @@
-//! The five limitations that `docs/guide/limits.md` lists first. Each test shows what a user meets, and how it ends.
-//! If a test fails because its limitation is gone, remove that from the guide.
+//! Demonstrates the first five limitations in `docs/guide/limits.md`. Each test shows the symptom and how it
+//! resolves. If a test fails because its limitation was fixed, update the guide.
 
 use quorate::{Consistency, client::CallError, tcp::Secret};
 use quorate_simulator::os::Link;
@@ -26,7 +26,7 @@ fn reads_wait_for_a_slow_command() {
 }
 
 #[test]
-fn a_query_that_hangs_holds_up_the_others_of_its_batch() {
+fn hung_query_blocks_its_batch() {
     simulate(|| {
         let _servers = cluster_on_machines::<Words>(|builder| builder);
         let client = client::<Words>(&ON_MACHINES);
@@ -48,7 +48,7 @@ fn a_query_that_hangs_holds_up_the_others_of_its_batch() {
 }
 
 #[test]
-fn a_wrong_secret_ends_the_start_of_the_other_initial_members_too() {
+fn wrong_secret_fails_bootstrap_on_all_members() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [one, two, three] =
@@ -62,7 +62,7 @@ fn a_wrong_secret_ends_the_start_of_the_other_initial_members_too() {
 }
 
 #[test]
-fn a_server_that_has_just_started_is_not_ready_for_a_moment() {
+fn server_is_briefly_not_ready_after_restart() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -74,7 +74,7 @@ fn a_server_that_has_just_started_is_not_ready_for_a_moment() {
 }
 
 #[test]
-fn a_server_that_has_just_started_may_not_list_all_groups() {
+fn group_list_may_be_stale_after_restart() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! Servers with large commands or states, on slow links.
+//! Tests large commands and snapshots on slow links.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn throttle_servers(bytes_per_second: u64) {
 }
 
 #[test]
-fn server_that_returns_is_not_ready_while_its_snapshot_arrives() {
+fn server_is_not_ready_while_receiving_snapshot() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| {
             builder.configure(|config| {
@@ -91,7 +91,7 @@ mod backlog {
     }
 
     #[test]
-    fn crosses_a_link_at_nearly_its_speed() {
+    fn catch_up_nearly_saturates_link() {
         simulate(|| {
             let (servers, groups) = start();
             servers[2].run(Server::stop).unwrap();
@@ -110,7 +110,7 @@ mod backlog {
 
     /// This is a limit that the guide lists.
     #[test]
-    fn lets_some_groups_wait_so_that_calls_time_out_and_the_leader_warns() {
+    fn starved_groups_time_out_and_leader_warns() {
         simulate(|| {
             let (servers, groups) = start();
             servers[2].run(Server::stop).unwrap();
@@ -131,7 +131,7 @@ mod backlog {
     }
 
     #[test]
-    fn does_not_hold_up_commands_that_are_forwarded_on_its_link() {
+    fn catch_up_does_not_delay_forwarded_commands() {
         simulate(|| {
             let (servers, groups) = start();
             admin(&ON_MACHINES).group("main").transfer(ON_MACHINES[2]).wait(TIMEOUT).unwrap();
@@ -149,7 +149,7 @@ mod backlog {
 
 /// The command needs longer for a link than any timeout of the servers, like one of 8 MiB at 10 Mbit/s.
 #[test]
-fn call_ends_although_its_command_takes_long_to_cross_a_link() {
+fn large_command_completes_on_slow_link() {
     for is_on_leader in [true, false] {
         simulate(|| {
             let servers = cluster_on_machines::<Words>(|builder| builder);
@@ -165,7 +165,7 @@ fn call_ends_although_its_command_takes_long_to_cross_a_link() {
 
 /// The guide lists these limits.
 #[test]
-fn longer_request_timeout_gets_a_large_command_across_one_megabit_but_not_across_much_less() {
+fn longer_request_timeout_helps_down_to_one_megabit() {
     let long = Some(60 * SECOND);
     for (kilobits, request_timeout, expected) in [
         (1_000, None, Err(CallError::TimedOut)),
@@ -226,7 +226,7 @@ fn replica_that_starts_slowly_delays_no_other_group() {
 }
 
 #[test]
-fn server_is_not_ready_while_it_applies_what_was_committed_during_a_stall() {
+fn server_is_not_ready_while_applying_backlog() {
     simulate(|| {
         let server = start_one(lone_server());
         let is_ready = || server.server_status().readiness_failures().count() == 0;

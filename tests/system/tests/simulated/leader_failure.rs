@@ -1,4 +1,4 @@
-//! How long a client waits when the leader fails.
+//! Tests failover latency as seen by a client.
 
 use std::time::Duration;
 
@@ -34,12 +34,12 @@ fn fail_over(lease_reads: bool, fail: fn(&ServerProcess)) -> (Duration, Duration
 }
 
 #[test]
-fn a_killed_leader_is_replaced_within_a_few_round_trips() {
+fn killed_leader_is_replaced_within_a_few_round_trips() {
     simulate(|| assert_between(fail_over(false, |it| it.process.kill()).1, Duration::ZERO, PROMPT));
 }
 
 #[test]
-fn a_stopped_leader_hands_over_within_a_few_round_trips() {
+fn stopping_leader_transfers_within_a_few_round_trips() {
     simulate(|| {
         // With leases, a hint has no effect, so only the transfer can be this fast.
         let (elected, answered) = fail_over(true, |leader| {
@@ -51,7 +51,7 @@ fn a_stopped_leader_hands_over_within_a_few_round_trips() {
 }
 
 #[test]
-fn a_client_learns_at_once_of_a_leader_elected_after_a_timeout() {
+fn client_learns_at_once_of_a_leader_elected_after_a_timeout() {
     let failures: [(_, fn(&ServerProcess)); 2] =
         [(false, |leader| leader.process.pause()), (true, |leader| leader.process.kill())];
     for (lease_reads, fail) in failures {
@@ -66,7 +66,7 @@ fn a_client_learns_at_once_of_a_leader_elected_after_a_timeout() {
 
 /// The first attempt ends after some seconds with an unknown outcome, when the leader finds that it is alone.
 #[test]
-fn a_call_uses_its_whole_timeout_after_a_slow_attempt() {
+fn call_uses_its_whole_timeout_after_a_slow_attempt() {
     simulate(|| {
         let ((_leader, followers), client) = (leader_and_followers(false), client::<Words>(&ON_MACHINES));
         client.call(add("a")).unwrap();

@@ -1,4 +1,4 @@
-//! Leadership moves to the servers with the highest priority.
+//! Tests that leadership moves to the highest-priority servers.
 
 use quorate::{NodeId, Server};
 
@@ -15,7 +15,7 @@ fn term(server: &Server<Words>) -> u64 {
 }
 
 #[test]
-fn a_transfer_by_hand_warns_and_leadership_returns() {
+fn manual_transfer_warns_and_leadership_returns() {
     simulate(|| {
         let servers = cluster_of([0, 0, 7]);
         assert_eq!(servers[2].server_status().priority, 7);
@@ -41,7 +41,7 @@ fn equal_priorities_change_nothing() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_to_the_next_priority() {
+fn stopping_leader_transfers_to_next_priority() {
     for (priorities, successor) in [([2, 1, 0], 1), ([2, 0, 1], 2)] {
         simulate(|| {
             let servers = cluster_of(priorities);
@@ -77,7 +77,7 @@ fn leadership_does_not_follow_a_server_that_keeps_crashing() {
 }
 
 #[test]
-fn a_preferred_server_that_hangs_hands_over_and_leads_only_when_it_has_recovered() {
+fn hung_preferred_server_yields_leadership_until_recovered() {
     simulate(|| {
         let servers = cluster_of([0, 0, 1]);
         wait_until("the preferred server leads", || leads(&servers[2]));
@@ -116,7 +116,7 @@ fn named_groups_are_led_and_balanced_by_the_preferred_servers() {
 }
 
 #[test]
-fn a_preferred_server_that_reaches_only_the_leader_causes_no_election() {
+fn preferred_server_that_reaches_only_the_leader_causes_no_election() {
     simulate(|| {
         let machines = [1, 2, 3, 4, 5].map(machine);
         let addresses = machines.each_ref().map(|machine| format!("{}:7000", machine.host()));

@@ -1,4 +1,5 @@
-//! Replicas start and stop while their states hang or panic, and while their groups change or are removed.
+//! Tests starting and stopping replicas while state machines hang or panic, and during membership changes and
+//! group removal.
 
 use std::{cell::Cell, path::Path, time::Duration};
 
@@ -46,7 +47,9 @@ fn idle_groups_are_removed_quickly_and_quietly() {
         // Some conditions are logged only after they have lasted for a while.
         sleep(6 * SECOND);
         let mut lines = log.lines().split_off(earlier_lines);
-        lines.retain(|(level, line)| level.is_at_least(Level::Warning) || line.contains("transferring"));
+        lines.retain(|(level, line)| {
+            level.is_at_least(Level::Warning) || line.contains("before this node stops")
+        });
         lines.sort();
         assert!(lines.is_empty(), "{} lines in {time:?}, such as {:?}", lines.len(), lines[0]);
         assert_between(time, Duration::ZERO, 10 * SECOND);
@@ -146,7 +149,7 @@ impl Cluster {
             assert!(self.has_directory_on_n3(), "the directory was deleted while its state hangs");
             condition()
         });
-        assert_contains(&reported.message, "hangs");
+        assert_contains(&reported.message, "is hung or slow");
         // The server tries again after a second.
         sleep(1_200 * MILLISECOND);
         assert!(self.has_directory_on_n3(), "a later attempt has deleted the directory");
@@ -190,47 +193,47 @@ fn assert_stop_reports_hang(cluster: &Cluster) {
 }
 
 #[test]
-fn replica_moves_away_while_its_state_hangs_in_open() {
+fn replica_moves_away_during_hung_open() {
     simulate(|| move_while_state_hangs(Step::Open));
 }
 
 #[test]
-fn replica_moves_away_while_its_state_hangs_in_restore() {
+fn replica_moves_away_during_hung_restore() {
     simulate(|| move_while_state_hangs(Step::Restore));
 }
 
 #[test]
-fn replica_moves_away_while_its_state_hangs_in_apply() {
+fn replica_moves_away_during_hung_apply() {
     simulate(|| move_while_state_hangs(Step::Apply));
 }
 
 #[test]
-fn replica_moves_away_while_its_state_hangs_in_drop() {
+fn replica_moves_away_during_hung_drop() {
     simulate(|| move_while_state_hangs(Step::Drop));
 }
 
 #[test]
-fn group_is_removed_while_a_state_hangs_in_open() {
+fn group_is_removed_during_hung_open() {
     simulate(|| remove_while_state_hangs(Step::Open));
 }
 
 #[test]
-fn group_is_removed_while_a_state_hangs_in_restore() {
+fn group_is_removed_during_hung_restore() {
     simulate(|| remove_while_state_hangs(Step::Restore));
 }
 
 #[test]
-fn group_is_removed_while_a_state_hangs_in_apply() {
+fn group_is_removed_during_hung_apply() {
     simulate(|| remove_while_state_hangs(Step::Apply));
 }
 
 #[test]
-fn group_is_removed_while_a_state_hangs_in_drop() {
+fn group_is_removed_during_hung_drop() {
     simulate(|| remove_while_state_hangs(Step::Drop));
 }
 
 #[test]
-fn second_start_does_not_wait_for_a_state_that_hangs_in_open() {
+fn second_start_does_not_wait_for_hung_open() {
     simulate(|| {
         let cluster = Cluster::start(Book::open);
         let _hold = cluster.hang_in(Step::Open);
@@ -241,22 +244,22 @@ fn second_start_does_not_wait_for_a_state_that_hangs_in_open() {
 }
 
 #[test]
-fn stop_reports_a_state_that_hangs_in_restore() {
+fn stop_reports_hung_restore() {
     simulate(|| stop_while_state_hangs(Step::Restore));
 }
 
 #[test]
-fn stop_reports_a_state_that_hangs_in_apply() {
+fn stop_reports_hung_apply() {
     simulate(|| stop_while_state_hangs(Step::Apply));
 }
 
 #[test]
-fn stop_reports_a_state_that_hangs_in_drop() {
+fn stop_reports_hung_drop() {
     simulate(|| stop_while_state_hangs(Step::Drop));
 }
 
 #[test]
-fn stop_reports_a_state_that_still_hangs_after_its_group_was_removed() {
+fn stop_reports_hung_state_machine_of_removed_group() {
     simulate(|| {
         let cluster = Cluster::start(Book::open);
         let _hold = cluster.hang_in(Step::Apply);
@@ -267,7 +270,7 @@ fn stop_reports_a_state_that_still_hangs_after_its_group_was_removed() {
 }
 
 #[test]
-fn state_that_panics_in_open_after_a_move_is_opened_once() {
+fn panic_in_open_after_move_is_not_retried() {
     thread_local! {
         static ATTEMPTS: Cell<u32> = const { Cell::new(0) };
     }

@@ -1,4 +1,4 @@
-//! What operators read in the log of a server.
+//! Tests a server's log output.
 
 use std::panic::{self, AssertUnwindSafe};
 
@@ -18,7 +18,9 @@ fn expect_start(log: &Log, address: &str, first: &str, second: &str) {
     let beginnings =
         [first, second, &format!("listening at {address}"), "", "", "ready for commands and reads"];
     assert!(
-        lines[3..5].iter().all(|(_, line)| line.contains("elected leader in term") || line.contains("following leader")),
+        lines[3..5]
+            .iter()
+            .all(|(_, line)| line.contains("elected leader in term") || line.contains("following leader")),
         "{lines:#?}"
     );
     for ((level, line), beginning) in lines.iter().zip(beginnings) {
@@ -48,7 +50,7 @@ fn healthy_start_logs_six_lines() {
 }
 
 #[test]
-fn an_initial_member_that_waits_for_others_says_for_whom() {
+fn bootstrap_logs_missing_members() {
     simulate(|| {
         let ([one, two], log) = (addresses(), Log::default());
         let first = server(&one).cluster([&one, &two]).timeout(2 * TIMEOUT).logger(log.logger());

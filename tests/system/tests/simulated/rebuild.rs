@@ -1,4 +1,4 @@
-//! A replica is rebuilt from another one while its server runs.
+//! Tests rebuilding a replica from a peer while its server keeps running.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn rebuild(addresses: &[impl AsRef<str>], at: usize) -> Operation {
 }
 
 #[test]
-fn a_rebuild_is_rejected_if_the_group_would_lose_its_majority() {
+fn rebuild_is_rejected_if_the_group_would_lose_its_majority() {
     simulate(|| {
         let addresses = addresses();
         let [first, _second, third] = cluster(&addresses);
@@ -28,20 +28,23 @@ fn a_rebuild_is_rejected_if_the_group_would_lose_its_majority() {
 }
 
 #[test]
-fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
+fn replica_is_not_rebuilt_from_one_that_has_failed() {
     simulate(|| {
         Process::current().allow_panics();
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
         servers[0].call(Command::Panic).unwrap_err();
         sleep(SECOND);
-        assert_contains(&rebuild(&addresses, 0).wait(SECOND).unwrap_err(), "has failed; choose a server with the correct state");
+        assert_contains(
+            &rebuild(&addresses, 0).wait(SECOND).unwrap_err(),
+            "has failed; choose a server with the correct state",
+        );
     });
 }
 
 /// The leader drops a forwarded command whose id it has seen before.
 #[test]
-fn a_follower_forwards_commands_again_after_its_replica_was_restarted() {
+fn follower_forwards_commands_again_after_its_replica_was_restarted() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -54,7 +57,7 @@ fn a_follower_forwards_commands_again_after_its_replica_was_restarted() {
 
 /// A rebuild restarts the replica, which opens its new snapshot.
 #[test]
-fn a_restart_that_lacks_a_file_descriptor_is_repeated() {
+fn replica_restart_is_retried_after_file_descriptor_exhaustion() {
     simulate(|| {
         let [first, ..] = cluster_on_machines::<Words>(|builder| builder);
         let disk = first.process.machine().disk();
@@ -93,15 +96,15 @@ fn rebuild_the_leader_of_two(is_source_a_learner: bool) {
     writers.kill();
 }
 
-/// A leader that stops may have applied entries whose commit the other server does not know. That cannot commit them
-/// alone, and so has no copy that is new enough.
+/// A stopping leader may have applied entries that the other server does not know are committed. That server
+/// cannot commit them alone, so its state would be too old to copy.
 #[test]
-fn the_leader_of_two_voters_is_rebuilt_under_load() {
+fn leader_of_two_voters_is_rebuilt_under_load() {
     simulate(|| rebuild_the_leader_of_two(false));
 }
 
 #[test]
-fn the_only_voter_is_rebuilt_from_a_read_replica_under_load() {
+fn only_voter_is_rebuilt_from_a_read_replica_under_load() {
     simulate(|| rebuild_the_leader_of_two(true));
 }
 

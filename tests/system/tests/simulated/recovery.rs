@@ -1,4 +1,4 @@
-//! A new cluster continues with the surviving data after a majority has lost its disks.
+//! Tests recovering a new cluster from the surviving data after quorum loss.
 
 use std::{
     collections::BTreeMap,
@@ -57,7 +57,7 @@ fn one_survivor_starts_a_new_cluster_that_the_others_join() {
 }
 
 #[test]
-fn a_returning_server_of_the_old_cluster_is_rejected_and_told_why() {
+fn server_from_old_cluster_is_rejected() {
     simulate(|| {
         let ((addresses, plan), log, old_log) = (stopped_cluster(), Log::default(), Log::default());
         plan.execute("/new", |_, _| ()).unwrap();
@@ -80,7 +80,7 @@ fn a_returning_server_of_the_old_cluster_is_rejected_and_told_why() {
 }
 
 #[test]
-fn a_returning_majority_continues_the_old_cluster_and_cannot_change_the_new_one() {
+fn returning_majority_is_isolated_from_new_cluster() {
     simulate(|| {
         let (addresses, plan) = stopped_cluster();
         plan.execute("/new", |_, _| ()).unwrap();
@@ -92,7 +92,7 @@ fn a_returning_majority_continues_the_old_cluster_and_cannot_change_the_new_one(
     });
 }
 
-/// The number of keys that the tests of damage write, and the number of those that the third server gets.
+/// The number of keys that the corruption tests write, and how many of them reach the third server.
 const KEYS: (usize, usize) = (150, 100);
 
 /// The keys are long, so that they fill many pages of the log.
@@ -122,7 +122,7 @@ fn cluster_with_keys() -> [PathBuf; 3] {
     addresses.map(|address| directory(&address))
 }
 
-/// Returns the plan for copies of the directories after `damage`.
+/// Copies the directories, applies `corruption` to the copies, and returns their recovery plan.
 fn plan_after<const N: usize>(from: [&PathBuf; N], corruption: impl FnOnce(&[PathBuf; N])) -> RecoveryPlan {
     let copies = [(); N].map(|()| unused());
     from.iter().zip(&copies).for_each(|(from, to)| copy(from, to));
@@ -177,7 +177,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
 }
 
 #[test]
-fn a_recovery_that_loses_entries_needs_consent() {
+fn lossy_recovery_requires_accept_loss() {
     simulate(|| {
         let [one, two, three] = &cluster_with_keys();
         let hole =
@@ -202,7 +202,7 @@ fn a_recovery_that_loses_entries_needs_consent() {
 }
 
 #[test]
-fn the_snapshot_before_a_corrupt_one_is_used() {
+fn recovery_falls_back_to_previous_snapshot() {
     simulate(|| {
         let (path, mut count) = (unused(), 0);
         let server = start_one(server_in(&path, "127.0.0.1:0").configure(|config| {
@@ -226,7 +226,7 @@ fn the_snapshot_before_a_corrupt_one_is_used() {
 }
 
 #[test]
-fn the_directory_of_a_running_server_is_not_recovered() {
+fn directory_of_a_running_server_is_not_recovered() {
     simulate(|| {
         let server = start_one(server_in("/data".as_ref(), "127.0.0.1:0"));
         server.call(add("a")).unwrap();

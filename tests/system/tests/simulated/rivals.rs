@@ -1,4 +1,4 @@
-//! A server that runs alone while its intended peers run another cluster.
+//! Tests detection of a server that runs alone while its configured peers run a different cluster.
 
 use quorate::{Server, admin::ConditionKind, recovery::Backup, tcp::Secret};
 
@@ -50,7 +50,7 @@ fn second_restored_server_does_not_start_and_keeps_its_directory() {
         assert!(files::contents(&directory(&addresses[1])) == before);
         assert_no_rival(&first);
 
-        // The error names this way to start on purpose.
+        // Start a separate cluster deliberately, by leaving the first server out of the list.
         let second = start_one(server(&addresses[1]).cluster(&addresses[1..]));
         assert_eq!(second.query(count("a")), Ok(1));
         wait_until("the first server notices", || reports_rival(&first));
@@ -73,7 +73,7 @@ fn restored_servers_that_start_together_are_unhealthy_until_one_is_left() {
 }
 
 #[test]
-fn emptied_server_notices_the_dials_of_its_old_cluster() {
+fn wiped_server_detects_its_old_cluster() {
     for has_secret in [true, false] {
         simulate(|| {
             let addresses = addresses::<3>();
@@ -96,7 +96,7 @@ fn emptied_server_notices_the_dials_of_its_old_cluster() {
 }
 
 #[test]
-fn leftover_servers_of_predecessors_are_no_rivals() {
+fn predecessor_servers_are_not_rivals() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [mut latest, _leftovers @ ..] = cluster(&addresses);
@@ -138,7 +138,7 @@ fn cluster_that_was_shrunk_to_one_server_has_no_rival() {
 }
 
 #[test]
-fn cluster_with_another_secret_is_no_rival() {
+fn cluster_with_different_secret_is_not_a_rival() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [first, _others @ ..] = cluster(&addresses);

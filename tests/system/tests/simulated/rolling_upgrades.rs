@@ -1,4 +1,4 @@
-//! Rolling updates to a program with a new command.
+//! Tests rolling upgrades to an application version that adds a command.
 
 use std::{
     marker::PhantomData,
@@ -93,7 +93,10 @@ fn transfer_to(at: usize) {
 /// Returns the number of servers that say that they must be updated.
 fn outdated() -> usize {
     let servers = admin(&ON_MACHINES).status().unwrap().servers;
-    servers.values().filter(|server| format!("{server:?}").contains("upgrade this server to a version that recognizes")).count()
+    servers
+        .values()
+        .filter(|server| format!("{server:?}").contains("upgrade this server to a version that recognizes"))
+        .count()
 }
 
 /// Starts the new program, which sends the new command again and again, and records whether that succeeds.
@@ -109,7 +112,7 @@ fn update_and_erase(machine: &Machine, has_erased: &Arc<AtomicBool>) -> Process 
 }
 
 #[test]
-fn a_new_command_waits_for_the_last_update_despite_rollbacks() {
+fn new_command_waits_for_last_upgrade_despite_rollbacks() {
     simulate(|| {
         let (mut processes, mut random) = (old_cluster(), Random::new(random_u64(), "updates"));
         let (last, has_erased) = (random.index(3), Arc::default());
@@ -144,7 +147,7 @@ fn a_new_command_waits_for_the_last_update_despite_rollbacks() {
 }
 
 #[test]
-fn without_a_new_version_old_replicas_halt_until_their_update() {
+fn unversioned_command_halts_old_replicas_until_upgrade() {
     simulate(|| {
         let processes = old_cluster();
         let update = |process: &Process| {
@@ -163,7 +166,7 @@ fn without_a_new_version_old_replicas_halt_until_their_update() {
 }
 
 #[test]
-fn a_new_group_begins_at_the_version_of_its_servers_even_if_one_is_down() {
+fn new_group_starts_at_latest_version_with_server_down() {
     simulate(|| {
         let servers = cluster_with::<New, 3>(&addresses(), |_| {});
         // Each server reports its versions to the cluster, as soon as that has a leader.

@@ -1,4 +1,4 @@
-//! Clusters in which every fsync is slow.
+//! Tests clusters in which every fsync is slow.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! States in which something happens after a certain time, even if no client sends a command.
+//! Tests state machine timers, which must fire even if no client sends a command.
 
 use std::{
     collections::BTreeMap,
@@ -87,7 +87,7 @@ fn abrupt_cluster() -> Vec<Server<Tokens>> {
 }
 
 #[test]
-fn a_value_expires_without_commands_even_after_the_leader_fails() {
+fn value_expires_without_commands_even_after_the_leader_fails() {
     simulate(|| {
         let mut servers = abrupt_cluster();
         assert_expires(add_token(&servers[0]), || servers.iter().map(|it| held(it)).sum(), DELAY);
@@ -119,7 +119,7 @@ fn quiesced_group_is_woken_when_a_value_expires() {
 }
 
 #[test]
-fn time_stands_still_while_all_servers_are_down() {
+fn log_time_pauses_while_all_servers_are_down() {
     simulate(|| {
         let start = || server("127.0.0.1:7000").start(Tokens::default()).unwrap();
         let server = start();
@@ -133,7 +133,7 @@ fn time_stands_still_while_all_servers_are_down() {
 }
 
 #[test]
-fn a_new_leader_counts_the_quiet_time_before_the_old_one_failed() {
+fn log_time_includes_idle_period_before_failover() {
     simulate(|| {
         let mut servers = abrupt_cluster();
         let (sent, before) = (Instant::now(), servers[0].call(Duration::ZERO).unwrap());
@@ -146,7 +146,7 @@ fn a_new_leader_counts_the_quiet_time_before_the_old_one_failed() {
 }
 
 #[test]
-fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
+fn lease_expires_during_idle_rolling_restarts() {
     const LEASE: Duration = Duration::from_secs(15);
     simulate(|| {
         let addresses = addresses();
@@ -168,7 +168,7 @@ fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
 
 /// Each timestamp leads to a comparison, whose entry must not be taken for a client's command.
 #[test]
-fn an_idle_group_writes_ever_fewer_entries() {
+fn idle_group_backs_off_timestamp_entries() {
     simulate(|| {
         let servers = cluster_with::<Tokens, 2>(&addresses(), |_| {});
         servers[0].call(100_000 * SECOND).unwrap();
@@ -187,7 +187,7 @@ fn an_idle_group_writes_ever_fewer_entries() {
 }
 
 #[test]
-fn a_timestamp_that_a_client_has_written_ends_no_session() {
+fn forged_timestamp_does_not_expire_sessions() {
     simulate(|| {
         let addresses = addresses::<2>();
         let _servers = cluster(&addresses);
@@ -277,7 +277,7 @@ impl OnDiskStateMachine for Stored {
 
 /// After the restart, the server finds a token on its disk, and receives no commands.
 #[test]
-fn a_value_on_disk_expires_without_commands_even_after_a_restart() {
+fn value_on_disk_expires_without_commands_even_after_a_restart() {
     simulate(|| {
         let builder = || server("127.0.0.1:7000").configure(|config| config.node.compact_after_bytes = 1);
         let start = || builder().start(OnDisk::new(Stored::open)).unwrap();

@@ -1,4 +1,4 @@
-//! TCP transports without a node, and callers that are no transport.
+//! Helpers for TCP transports without a node, and for raw socket peers.
 
 use std::{
     io::{Read as _, Write as _},
@@ -194,13 +194,13 @@ impl Endpoint {
 
     /// Waits until an attempt to connect to `node` has failed for this reason.
     pub(crate) fn expect_refused_by(&self, node: u64, reason: ConnectionRefusal) {
-        wait_until(reason.name(), || self.peer(node).rejected(reason) > 0);
+        wait_until(reason.name(), || self.peer(node).refused(reason) > 0);
         assert!(!self.peer(node).is_connected);
     }
 
     /// Waits until this endpoint has refused a caller for this reason.
     pub(crate) fn expect_to_refuse(&self, reason: ConnectionRefusal) {
-        wait_until(reason.name(), || self.statistics().rejected(reason) > 0);
+        wait_until(reason.name(), || self.statistics().refused(reason) > 0);
     }
 
     /// Checks that node 1 is unharmed: no stranger is left, and a node with these options gets through.
@@ -218,7 +218,7 @@ pub(crate) fn notice(from: u64, to: u64, number: u64) -> Envelope {
     envelope(from, to, Message::CommitNotice { commit: LogIndex(number) })
 }
 
-/// An append of `count` entries of `size` bytes.
+/// Returns an append request with an entry of `size` bytes for each of `indexes`.
 pub(crate) fn append(from: u64, to: u64, indexes: Range<u64>, size: usize) -> Envelope {
     let previous = if indexes.start > 1 { EntryId::new(1, indexes.start - 1) } else { EntryId::ZERO };
     let entry = |index| Entry::command(EntryId::new(1, index), Bytes::from(vec![7; size]));
@@ -254,7 +254,7 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    /// That of node 2, which calls node 1 to send it messages.
+    /// A valid hello that opens a message connection from node 2 to node 1.
     pub(crate) const GOOD: Self =
         Self { version: 1, word: 1, cluster: CLUSTER, node: 2, incarnation: 1002, other: 1, life: 1 };
 
@@ -359,7 +359,7 @@ impl PeerStatistics {
     }
 
     /// Returns how many attempts to connect to any peer have failed for this reason.
-    pub(crate) fn rejected(&self, reason: ConnectionRefusal) -> u64 {
+    pub(crate) fn refused(&self, reason: ConnectionRefusal) -> u64 {
         by_reason(&self.page, "attempts_refused_total", reason.name())
     }
 }
@@ -381,7 +381,7 @@ impl TransportStatistics {
         }
     }
 
-    pub(crate) fn rejected(&self, reason: ConnectionRefusal) -> u64 {
+    pub(crate) fn refused(&self, reason: ConnectionRefusal) -> u64 {
         by_reason(&self.page, "incoming_refused_total", reason.name())
     }
 }

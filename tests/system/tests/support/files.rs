@@ -1,4 +1,4 @@
-//! Reads, copies and damages the files of servers.
+//! Helpers that read, copy and corrupt server files.
 
 use std::{
     collections::BTreeMap,

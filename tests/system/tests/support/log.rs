@@ -1,4 +1,4 @@
-//! Loggers: one for the trace of a simulation, and one that a test reads.
+//! Loggers that write to the simulation trace or capture messages for assertions.
 
 use std::sync::{Arc, Mutex};
 

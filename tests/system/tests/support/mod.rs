@@ -1,4 +1,4 @@
-//! What the tests share. Except for [`simulation`], all of it works both in simulated and in real time.
+//! Shared test helpers. All except [`simulation`] work in both simulated and real time.
 
 pub(crate) mod endpoints;
 pub(crate) mod files;

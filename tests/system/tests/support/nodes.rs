@@ -1,4 +1,4 @@
-//! Groups of bare nodes, on a network in memory or over TCP between simulated machines.
+//! Groups of standalone nodes, connected by an in-memory network or by TCP between simulated machines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -346,7 +346,8 @@ pub(crate) struct Nodes {
     /// A node with a site runs there, as a replica of `group`.
     pub(crate) sites: BTreeMap<NodeId, Site>,
     pub(crate) group: GroupId,
-    /// All others use this network, and this host or else threads of their own.
+    /// Nodes without a site use this network. They run on `host` if it is set, and on their own threads
+    /// otherwise.
     pub(crate) network: MemNetwork,
     pub(crate) host: Option<Host>,
 }

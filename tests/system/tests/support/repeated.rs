@@ -1,4 +1,4 @@
-//! A command that is sent again much later, as by a client that has never received the reply.
+//! Retries a command much later, like a client that never received the reply.
 
 use quorate::{
     GroupId,

@@ -1,4 +1,4 @@
-//! Runs a test on the simulated operating system, where a seed decides the order of all threads and every delay.
+//! Runs a test on the simulated operating system, where a seed determines thread scheduling and all delays.
 //!
 //! A test is ordinary blocking code, but it must take its clock, threads, channels and sockets from [`quorate_simulator::os`].
 
@@ -44,7 +44,7 @@ pub(crate) fn simulate_seeds(count: u64, test: impl Fn()) {
         }
         assert!(
             outcome.leaked_threads.is_empty(),
-            "{:?} never end\nReplay it: {replay}",
+            "leaked threads: {:?}\nReplay it: {replay}",
             outcome.leaked_threads
         );
     }

@@ -1,4 +1,4 @@
-//! Waits for something that must happen.
+//! Helpers that wait for expected events.
 
 use std::{
     pin::pin,
@@ -20,7 +20,7 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// The simulated time in which a healthy cluster does anything that a test asks of it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same in real time. On a busy machine, anything may take long.
+/// The timeout for tests in real time. It allows for a busy machine.
 pub(crate) const REAL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns [`TIMEOUT`] in a simulation, and otherwise [`REAL_TIMEOUT`].
@@ -58,7 +58,7 @@ pub(crate) fn outcome<T>(ticket: Ticket<T>) -> Outcome<T> {
     ticket.wait(timeout()).unwrap_or_else(|pending| panic!("{pending}"))
 }
 
-/// Runs `body` in another thread. The result waits for it.
+/// Runs `body` on a new thread, and returns a closure that joins it.
 pub(crate) fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> impl FnOnce() -> T {
     let thread = thread::spawn("test".to_owned(), body).unwrap();
     move || thread.join().unwrap()

@@ -1,4 +1,5 @@
-//! The state of most tests. Each further type of state makes the compiler build the whole server again.
+//! The state machine that most tests use. Each additional state machine type monomorphizes the whole server
+//! again.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Openraft, driven as its own benchmark does: three nodes on a runtime with two threads.
+//! Runs openraft as in its own benchmark: three nodes on a two-thread runtime.
 
 mod network;
 mod store;
@@ -33,10 +33,10 @@ use crate::Failure;
 /// How long a cluster may take to elect its leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// As many as the machines have on which this runs first of all; more do not help three nodes.
+/// Matches the core count of the usual benchmark machines. More threads do not help three nodes.
 const THREADS: usize = 2;
 
-/// What openraft is made of here.
+/// The openraft type configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Types;
 
@@ -85,12 +85,12 @@ impl<T: Send + 'static> Responder<Types, T> for Callback<T> {
     }
 }
 
-/// On which threads the client runs.
+/// Where the client runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Client {
-    /// On those of the nodes: no other thread need be woken for a single command.
+    /// On the nodes' runtime, so that a single command needs no cross-thread wakeup.
     WithNodes,
-    /// On one of its own: as our client, and as in openraft's benchmark.
+    /// On a dedicated thread, like our client and openraft's own benchmark.
     Apart,
 }
 
@@ -112,7 +112,7 @@ impl Cluster {
         Ok(Self { nodes, leader, of_nodes, of_client })
     }
 
-    /// One client keeps the commands of `case` in progress for about so long.
+    /// Runs the workload of `case` with one client for about `time`.
     pub(super) fn load(&self, client: Client, case: Case, time: Duration) -> Result<Load, Failure> {
         let leader = self.leader.clone();
         let load = async move {
@@ -130,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// So many clients, each with a thread that proposes a command, waits for it, and proposes the next.
+    /// Runs `clients` threads. Each proposes a command and waits for it before proposing the next.
     pub(super) fn load_by_clients(&self, clients: usize, time: Duration) -> Result<Load, Failure> {
         let client = || {
             let mut load = Load::begin()?;
@@ -158,7 +158,7 @@ impl Cluster {
     }
 }
 
-/// What `measure` says while so many clusters of three have nothing to do.
+/// Calls `measure` while `clusters` three-node clusters are idle.
 pub(super) fn with_idle_clusters<T>(
     clusters: usize,
     measure: impl FnOnce() -> Result<T, Failure>,
@@ -174,7 +174,7 @@ pub(super) fn with_idle_clusters<T>(
 
 async fn start() -> Result<Vec<Raft>, Failure> {
     let config = Config {
-        // As ours by default: 0.5 to 1 s.
+        // Matches Quorate's default of 0.5 to 1 s.
         election_timeout_min: 500,
         election_timeout_max: 1_000,
         // As in openraft's own benchmark.
@@ -203,16 +203,16 @@ async fn start() -> Result<Vec<Raft>, Failure> {
 
 /// Keeps `batches` batches of `size` commands in progress: waits for the oldest, and proposes another.
 async fn load_in_batches(leader: Raft, batches: usize, size: usize, time: Duration) -> Result<Load, Failure> {
-    let mut under_way = VecDeque::with_capacity(batches);
+    let mut in_flight = VecDeque::with_capacity(batches);
     let mut load = Load::begin()?;
     let mut now = Instant::now();
-    while load.is_before(now, time) || !under_way.is_empty() {
-        while under_way.len() < batches && load.is_before(now, time) {
+    while load.is_before(now, time) || !in_flight.is_empty() {
+        while in_flight.len() < batches && load.is_before(now, time) {
             let proposed =
                 leader.client_write_many(iter::repeat_n(Command, size), WriteOption::default()).await?;
-            under_way.push_back((now, proposed));
+            in_flight.push_back((now, proposed));
         }
-        let Some((asked, mut outcomes)) = under_way.pop_front() else { break };
+        let Some((asked, mut outcomes)) = in_flight.pop_front() else { break };
         while let Some(outcome) = outcomes.try_next().await? {
             outcome?;
         }
@@ -222,7 +222,7 @@ async fn load_in_batches(leader: Raft, batches: usize, size: usize, time: Durati
     Ok(load.ended(now))
 }
 
-/// Keeps so many commands in progress: waits until one is done, takes all that are, and proposes as many anew.
+/// Keeps `outstanding` commands in flight, replacing them as they complete.
 async fn load(leader: Raft, outstanding: usize, time: Duration) -> Result<Load, Failure> {
     let (told, mut outcomes) = unbounded_channel();
     let mut load = Load::begin()?;
@@ -242,12 +242,12 @@ async fn load(leader: Raft, outstanding: usize, time: Duration) -> Result<Load, 
     Ok(load.ended(now))
 }
 
-/// What became of a command, and when it was proposed.
+/// The proposal time of a successful command, or its error.
 type Told = Result<Instant, Failure>;
 
 async fn propose(leader: &Raft, now: Instant, told: UnboundedSender<Told>) -> Result<(), Failure> {
     let callback = move |outcome: ClientWriteResult<Types>| {
-        // The client waits for as many as it has proposed, so it hears this.
+        // The client waits for every command that it proposed, so the receiver is still open.
         let _heard = told.send(outcome.map(|_| now).map_err(Failure::from));
     };
     leader.client_write_ff(Command, Some(Callback(Box::new(callback)))).await?;

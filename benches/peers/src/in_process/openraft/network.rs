@@ -1,4 +1,4 @@
-//! Openraft's network: calls of the other node's methods.
+//! An in-process network for openraft, which calls the target node's methods directly.
 
 use std::{collections::BTreeMap, future::Future, io, sync::Arc};
 
@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use super::{Raft, Types};
 
-/// All nodes, by their ids. Clones are handles on the same.
+/// All nodes by ID. Clones share the map.
 #[derive(Clone, Default)]
 pub(super) struct Network {
     nodes: Arc<RwLock<BTreeMap<u64, Raft>>>,
@@ -24,7 +24,7 @@ impl Network {
     }
 }
 
-/// To one node.
+/// A connection to one node.
 pub(super) struct Link {
     to: u64,
     network: Network,

@@ -1,5 +1,5 @@
-//! What openraft stores: a log in memory and a state machine that keeps nothing, with as little work as its traits
-//! allow. As in its own benchmark, but with a ring buffer in place of a tree and its locks, which is faster.
+//! Minimal storage for openraft: an in-memory log and a state machine that stores no data. Modeled on
+//! openraft's own benchmark, but with a faster ring buffer in place of its tree and locks.
 
 use std::{
     collections::VecDeque,
@@ -39,7 +39,7 @@ struct Held {
 }
 
 impl Held {
-    /// Where the entry at `index` stands among the entries, or the nearest place to it.
+    /// Returns the position of `index` in `entries`, clamped to its bounds.
     fn position(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.first))
             .map_or(usize::MAX, |position| position.min(self.entries.len()))
@@ -126,7 +126,7 @@ impl RaftLogStorage<Types> for Log {
     }
 }
 
-/// A state machine that remembers how far it has come, and nothing else. Clones are handles on the same.
+/// A state machine that only tracks its progress. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct StateMachine {
     contents: Arc<Mutex<Contents>>,

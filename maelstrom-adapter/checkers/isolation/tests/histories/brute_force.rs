@@ -1,9 +1,9 @@
 //! Decides whether a small history satisfies a model by trying every execution. It knows nothing about graphs
 //! or anomalies.
 //!
-//! In an execution, the transactions commit one after another. Each reads from a snapshot, which is the state
-//! after an earlier commit. No transaction that commits between its snapshot and its own commit may write the
-//! same object. With serializability, the snapshot is always the latest state.
+//! In an execution, transactions commit serially. Each reads from a snapshot, which is the state after an
+//! earlier commit. A transaction cannot commit if an object that it writes was modified since its snapshot.
+//! Under serializability, the snapshot is always the latest state.
 
 use isolation::{
     Model, Outcome,
@@ -15,7 +15,7 @@ use crate::{
     database::{State, run},
 };
 
-/// The models that can be decided.
+/// The models that the brute-force search supports.
 pub(crate) const MODELS: [Model; 6] = [
     Model::Serializable,
     Model::StrongSessionSerializable,
@@ -25,15 +25,16 @@ pub(crate) const MODELS: [Model; 6] = [
     Model::StrongSnapshotIsolation,
 ];
 
-/// How much of a list a read shows.
+/// The object type, which determines how much of a list a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Objects {
     Lists,
-    /// Only the last element.
+    /// A read returns only the last element.
     Registers,
 }
 
-/// Returns whether an execution of all committed and some unknown transactions explains all reads.
+/// Returns whether some execution of all committed transactions, plus any subset of the indeterminate ones,
+/// explains all reads.
 pub(crate) fn is_possible(history: &[OnLists], objects: Objects, model: Model) -> bool {
     let [has_snapshots, by_client, by_clock] = [
         !model.includes(Model::Serializable),
@@ -79,7 +80,7 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns whether a transaction can commit next, with the state after so many commits as its snapshot.
+    /// Returns whether a transaction can commit next if it reads the state after `snapshot` commits.
     fn can_commit(&self, transaction: &OnLists, snapshot: usize) -> bool {
         let (seen, concurrent) = self.order.split_at(snapshot);
         let must_see = |other: &OnLists| {

@@ -1,4 +1,4 @@
-//! A small database of lists with a configurable isolation level, and clients that use it at the same time.
+//! A toy list-append database with a configurable isolation level, and concurrent clients for it.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,18 @@ use isolation::{
 
 use crate::{OnLists, Random, ms};
 
-/// The isolation level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Isolation {
-    /// Transactions run one after another.
+    /// Transactions run serially.
     Strict,
-    /// The same, but a read-only transaction may see an old state.
+    /// Like `Strict`, but a read-only transaction may see stale data.
     Serial,
-    /// A transaction sees the state of its beginning. It commits if no other transaction has written to the
-    /// same objects since.
+    /// A transaction reads from a snapshot taken when it started, and commits unless there is a write-write
+    /// conflict.
     Snapshot,
-    /// Each read sees what is committed at that moment. All writes take effect at the end.
+    /// Each read sees the latest committed state. Writes take effect on commit.
     Committed,
-    /// There is no isolation: each step takes effect at once, and some reads see an old state.
+    /// No isolation: each step takes effect immediately, and some reads are stale.
     None,
 }
 
@@ -30,16 +29,16 @@ pub(crate) type State = BTreeMap<char, Vec<u32>>;
 
 struct Database {
     isolation: Isolation,
-    /// All states, the latest one last.
+    /// Every state of the database so far, oldest first.
     states: Vec<State>,
 }
 
-/// A transaction that has not ended.
+/// A transaction in progress.
 struct Running {
     transaction: OnLists,
-    /// The next step.
+    /// The index of the next step.
     next: usize,
-    /// The latest state when the transaction began.
+    /// The index of the latest state when the transaction started.
     start: usize,
 }
 
@@ -53,7 +52,7 @@ impl Database {
         self.states[self.states.len().saturating_sub(1 + back)].clone()
     }
 
-    /// Executes one step, unless this is done at the end.
+    /// Executes one step, unless the isolation level defers execution until commit.
     fn step(&mut self, running: &mut Running, random: &mut Random) {
         let mut seen = match self.isolation {
             Isolation::Strict | Isolation::Serial => return,
@@ -77,7 +76,7 @@ impl Database {
         }
     }
 
-    /// Ends the transaction. Returns whether it has committed.
+    /// Tries to commit the transaction, and returns whether it succeeded.
     fn commit(&mut self, running: &mut Running, random: &mut Random) -> bool {
         let steps = &mut running.transaction.steps;
         let writes = |steps: &[Step<char, u32, Vec<u32>>]| steps.iter().any(|step| matches!(step, Write(..)));
@@ -125,7 +124,7 @@ pub(crate) fn run(state: &mut State, steps: &mut [Step<char, u32, Vec<u32>>]) {
     }
 }
 
-/// The size of a history: the number of transactions, and the number of keys.
+/// The dimensions of a generated history.
 #[derive(Clone, Copy)]
 pub(crate) struct Size {
     pub(crate) clients: usize,
@@ -134,8 +133,7 @@ pub(crate) struct Size {
     pub(crate) steps: u64,
 }
 
-/// Returns the history of clients that use the database at the same time. At the end, one of them reads all
-/// lists.
+/// Generates a history of concurrent clients, followed by a final read of all lists.
 pub(crate) fn history(isolation: Isolation, size: Size, random: &mut Random) -> Vec<OnLists> {
     let mut database = Database { isolation, states: vec![State::new()] };
     let mut clients: Vec<Option<Running>> = (0..size.clients).map(|_| None).collect();
@@ -159,7 +157,7 @@ pub(crate) fn history(isolation: Isolation, size: Size, random: &mut Random) -> 
         }
         let is_committed = database.commit(running, random);
         let Some(Running { mut transaction, .. }) = clients[client].take() else { continue };
-        // Sometimes the answer is lost.
+        // Simulate occasional lost responses.
         if random.below(10) != 0 {
             transaction.outcome = if is_committed { Outcome::Committed(ms(time)) } else { Outcome::Aborted };
         }

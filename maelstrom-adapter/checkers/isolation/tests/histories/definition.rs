@@ -1,5 +1,5 @@
-//! Finds Adya's dependencies by their definitions, with all pairs of transactions and all cycles. Only for
-//! small histories.
+//! A direct implementation of Adya's definitions that enumerates all transaction pairs and all cycles. Only
+//! suitable for small histories.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,7 @@ enum Dependency {
     Realtime,
 }
 
-/// Returns the kinds of all cycles among the transactions, with the length of the shortest one. All reads of
-/// a list must agree on its order.
+/// Returns the length of the shortest cycle of each kind. All reads of a list must agree on its order.
 pub(crate) fn cycles(history: &[OnLists]) -> BTreeMap<Anomaly, usize> {
     let dependencies = dependencies(history);
     let mut found = BTreeMap::new();
@@ -30,8 +29,7 @@ pub(crate) fn cycles(history: &[OnLists]) -> BTreeMap<Anomaly, usize> {
     found
 }
 
-/// Extends a path with each edge from its last transaction, and notes the paths that lead back to the first
-/// one.
+/// Extends a path with each edge out of its last transaction, and records any resulting cycles.
 fn extend(
     all: &[(usize, Dependency, usize)],
     path: &mut Vec<usize>,
@@ -116,7 +114,7 @@ fn dependencies_on(history: &[OnLists], key: char) -> Vec<(usize, Dependency, us
     // The writes of aborted transactions create no versions.
     for (reader, seen) in &mut reads {
         seen.retain(|value| writer(value).is_some());
-        // The elements that the reader itself has appended get their position when it commits.
+        // The position of the reader's own appends is not fixed until it commits.
         while seen.pop_if(|value| writer(value) == Some(*reader)).is_some() {}
     }
     let order = reads.iter().map(|(_, seen)| seen.clone()).max_by_key(Vec::len).unwrap_or_default();

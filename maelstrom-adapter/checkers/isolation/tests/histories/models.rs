@@ -3,7 +3,7 @@
 use isolation::Model;
 
 #[test]
-fn models_are_known_by_their_names() {
+fn model_names_round_trip() {
     for model in Model::all() {
         assert_eq!(model.to_string().parse(), Ok(model));
     }
@@ -11,12 +11,13 @@ fn models_are_known_by_their_names() {
     assert_eq!("Strict-Serializable".parse(), Ok(Model::StrictSerializable));
     let error = "linearizable".parse::<Model>().unwrap_err().to_string();
     assert!(
-        error.starts_with("\"linearizable\" is no consistency model of transactions; choose one of read-un")
+        error
+            .starts_with("unknown transactional consistency model \"linearizable\"; expected one of read-un")
     );
 }
 
 #[test]
-fn the_strictest_model_includes_all() {
+fn strict_serializable_includes_all_models() {
     assert_eq!(Model::all().count(), 25);
     for model in Model::all() {
         assert!(Model::StrictSerializable.includes(model), "{model}");

@@ -1,4 +1,4 @@
-//! Compares the results of the search with the definitions, for random histories.
+//! Compares the checker with reference implementations on random histories.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{
 const LARGE: Size = Size { clients: 6, transactions: 200, keys: 5, steps: 5 };
 const SMALL: Size = Size { clients: 3, transactions: 5, keys: 2, steps: 3 };
 
-/// The number of histories for each database.
+/// The number of histories per isolation level.
 const HISTORIES: u32 = 100;
 
 #[test]
@@ -32,7 +32,7 @@ fn each_isolation_level_shows_only_the_anomalies_it_allows() {
     ];
     let mut random = Random(1);
     for (isolation, kept, broken) in cases {
-        let mut convicted = 0;
+        let mut violations = 0;
         for number in 0..HISTORIES {
             let history = history(isolation, LARGE, &mut random);
             let lists = check_lists(&history).unwrap();
@@ -41,14 +41,17 @@ fn each_isolation_level_shows_only_the_anomalies_it_allows() {
                 let is_kept = kept.is_none_or(|model| report.allows(model));
                 assert!(is_kept, "history {number} of {isolation:?}: {report}");
             }
-            convicted += u32::from(broken.is_some_and(|model| !lists.allows(model)));
+            violations += u32::from(broken.is_some_and(|model| !lists.allows(model)));
         }
-        let is_found = broken.is_none() || convicted > HISTORIES / 2;
-        assert!(is_found, "{convicted} of {HISTORIES} histories of {isolation:?} show what it lets through");
+        let is_found = broken.is_none() || violations > HISTORIES / 2;
+        assert!(
+            is_found,
+            "only {violations} of {HISTORIES} {isolation:?} histories violate the stronger model"
+        );
     }
 }
 
-/// Returns the same history, as if each write had replaced the value.
+/// Converts a list history to a register history by treating each append as an overwrite.
 fn as_registers(history: &[OnLists]) -> Vec<OnRegisters> {
     let step = |step: &Step<char, u32, Vec<u32>>| match step {
         Read(key, seen) => Read(*key, seen.last().copied()),
@@ -63,7 +66,7 @@ fn as_registers(history: &[OnLists]) -> Vec<OnRegisters> {
     history.iter().map(transaction).collect()
 }
 
-/// Changes the result of a read.
+/// Corrupts the result of a random read.
 fn mutate(history: &mut [OnLists], random: &mut Random) {
     let steps = history.iter_mut().flat_map(|transaction| &mut transaction.steps);
     let mut reads: Vec<_> =
@@ -82,8 +85,8 @@ fn mutate(history: &mut [OnLists], random: &mut Random) {
     }
 }
 
-/// Returns small histories of all databases. Half of them lack the final read of all lists, and half have a
-/// wrong read.
+/// Returns small histories at every isolation level. Half lack the final read of all lists, and half have a
+/// corrupted read.
 fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists>> {
     let mut random = Random(2);
     let isolations =
@@ -100,8 +103,8 @@ fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists
     })
 }
 
-/// Checks that the checker raises no false alarm, that it misses no violation if `is_exact` says so, and that
-/// it misses less than `per_mille` of the violations of each model.
+/// Asserts that the checker has no false positives, has no false negatives where `is_exact` holds, and misses
+/// fewer than `per_mille` in 1,000 violations of each model.
 #[expect(clippy::print_stdout, reason = "the documentation quotes these figures")]
 fn compare_with_brute_force(
     histories: impl Iterator<Item = Vec<OnLists>>,
@@ -127,7 +130,7 @@ fn compare_with_brute_force(
         }
     }
     for (model, violations, missed) in counts {
-        println!("{objects:?}, {model}: {missed} of {violations} violations are missed");
+        println!("{objects:?}, {model}: missed {missed} of {violations} violations");
         assert!(violations > 50 && 1000 * missed < per_mille * violations);
     }
 }
@@ -192,10 +195,10 @@ fn cycles_agree_with_their_definitions() {
         }
     }
     let cycles = seen.keys().filter(|anomaly| matches!(anomaly, Anomaly::Cycle(..)));
-    assert!(cycles.count() >= 10, "too few kinds of cycles came up: {seen:?}");
+    assert!(cycles.count() >= 10, "too few cycle kinds covered: {seen:?}");
 }
 
-/// Returns a long history. Its clients use new lists from time to time, as a load test should.
+/// Returns a long history whose clients periodically switch to new lists, as a load test should.
 fn long_history(isolation: Isolation, transactions: usize) -> Vec<OnLists> {
     let mut random = Random(4);
     let mut long = Vec::new();
@@ -263,5 +266,5 @@ fn checker_agrees_with_brute_force_on_arbitrary_histories() {
         assert!(!text.is_empty());
         allowed += u32::from(is_serializable);
     }
-    assert!(allowed > 100, "{allowed} of 20,000 are serializable");
+    assert!(allowed > 100, "only {allowed} of 20,000 histories are serializable");
 }

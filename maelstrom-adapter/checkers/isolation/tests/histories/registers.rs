@@ -1,4 +1,4 @@
-//! Small histories of registers with known anomalies.
+//! Small register histories with known anomalies.
 
 use isolation::{
     Model, Report,
@@ -6,7 +6,7 @@ use isolation::{
     Transaction, check_registers,
 };
 
-use crate::{OnRegisters, at_once, in_turn, ms, names};
+use crate::{OnRegisters, concurrently, ms, names, sequentially};
 
 fn check(history: &[OnRegisters]) -> Report {
     check_registers(history).unwrap()
@@ -25,27 +25,28 @@ fn serial_history_has_no_anomalies() {
         vec![Write('x', 2), Write('x', 3), Read('x', Some(3))],
         vec![Read('y', Some(1)), Read('x', Some(3))],
     ];
-    assert_found(&in_turn(history.clone()), &[], &[]);
-    assert_found(&at_once(history), &[], &[]);
+    assert_found(&sequentially(history.clone()), &[], &[]);
+    assert_found(&concurrently(history), &[], &[]);
 }
 
 #[test]
 fn dirty_reads_are_found() {
     let aborted = Transaction::aborted(9, ms(0), vec![Write('x', 1)]);
-    let history = [&at_once([vec![Read('x', Some(1))]])[..], &[aborted]].concat();
+    let history = [&concurrently([vec![Read('x', Some(1))]])[..], &[aborted]].concat();
     assert_found(&history, &["G1a"], &[Model::ReadCommitted]);
-    let history = at_once([vec![Write('x', 1), Write('x', 2)], vec![Read('x', Some(1))]]);
+    let history = concurrently([vec![Write('x', 1), Write('x', 2)], vec![Read('x', Some(1))]]);
     assert_found(&history, &["G1b"], &[Model::ReadCommitted]);
-    let history = at_once([vec![Write('x', 1), Read('y', Some(1))], vec![Write('y', 1), Read('x', Some(1))]]);
+    let history =
+        concurrently([vec![Write('x', 1), Read('y', Some(1))], vec![Write('y', 1), Read('x', Some(1))]]);
     assert_found(&history, &["G1c"], &[Model::ReadCommitted]);
-    assert_found(&at_once([vec![Read('x', Some(1))]]), &["garbage-read"], &[Model::ReadUncommitted]);
+    assert_found(&concurrently([vec![Read('x', Some(1))]]), &["garbage-read"], &[Model::ReadUncommitted]);
 }
 
 #[test]
 fn writes_follow_reads() {
     let update = |key, from, to| vec![Read(key, from), Write(key, to)];
     let history = |last| {
-        at_once([
+        concurrently([
             update('x', None, 1),
             update('x', Some(1), 2),
             vec![Read('x', last), Write('y', 1)],
@@ -54,7 +55,7 @@ fn writes_follow_reads() {
     };
     assert_found(&history(Some(2)), &[], &[]);
     assert_found(&history(Some(1)), &[], &[]);
-    let skew = at_once([
+    let skew = concurrently([
         update('x', None, 1),
         vec![Read('x', Some(1)), Write('x', 2), Write('y', 1)],
         vec![Read('y', Some(1)), Read('x', Some(1))],
@@ -64,11 +65,11 @@ fn writes_follow_reads() {
 
 #[test]
 fn lost_updates_and_skews_are_found() {
-    let history = at_once([vec![Read('x', None), Write('x', 1)], vec![Read('x', None), Write('x', 2)]]);
+    let history = concurrently([vec![Read('x', None), Write('x', 1)], vec![Read('x', None), Write('x', 2)]]);
     assert_found(&history, &["lost-update", "G2-item"], &[Model::CursorStability, Model::Rola]);
-    let history = at_once([vec![Read('x', None), Write('y', 1)], vec![Read('y', None), Write('x', 1)]]);
+    let history = concurrently([vec![Read('x', None), Write('y', 1)], vec![Read('y', None), Write('x', 1)]]);
     assert_found(&history, &["G2-item"], &[Model::RepeatableRead]);
-    let history = at_once([vec![Read('x', None), Read('x', Some(1))], vec![Write('x', 1)]]);
+    let history = concurrently([vec![Read('x', None), Read('x', Some(1))], vec![Write('x', 1)]]);
     assert_found(
         &history,
         &["internal", "G-single"],
@@ -79,14 +80,14 @@ fn lost_updates_and_skews_are_found() {
 #[test]
 fn stale_read_is_found_even_if_the_newer_value_is_never_read() {
     let with = |seen| {
-        in_turn([vec![Write('x', 1)], vec![Write('x', 2)], vec![Write('x', 3)], vec![Read('x', seen)]])
+        sequentially([vec![Write('x', 1)], vec![Write('x', 2)], vec![Write('x', 3)], vec![Read('x', seen)]])
     };
     assert_found(&with(Some(3)), &[], &[]);
     for seen in [1, 2] {
         assert_found(&with(Some(seen)), &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
     }
     let reason =
-        "wrote 3 to 'x', because a transaction with the earlier value ended before one with the later";
+        "wrote 3 to 'x', because an access to the earlier value completed before an access to the later";
     let report = check(&with(Some(2))).to_string();
     assert!(report.contains(reason), "{report}");
     let mut during = with(Some(2));
@@ -96,29 +97,32 @@ fn stale_read_is_found_even_if_the_newer_value_is_never_read() {
 
 #[test]
 fn stale_read_is_a_realtime_anomaly() {
-    let history =
-        in_turn([vec![Write('x', 1)], vec![Read('x', Some(1)), Write('x', 2)], vec![Read('x', Some(1))]]);
+    let history = sequentially([
+        vec![Write('x', 1)],
+        vec![Read('x', Some(1)), Write('x', 2)],
+        vec![Read('x', Some(1))],
+    ]);
     assert_found(&history, &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
 }
 
 #[test]
-fn reads_that_go_back_and_forth_between_concurrent_writes_are_found() {
-    let reads = in_turn([
+fn reads_alternating_between_concurrent_writes_are_found() {
+    let reads = sequentially([
         vec![],
         vec![],
         vec![Read('x', Some(1))],
         vec![Read('x', Some(2))],
         vec![Read('x', Some(1))],
     ]);
-    let mut history = [&at_once([vec![Write('x', 1)], vec![Write('x', 2)]]), &reads[2..]].concat();
+    let mut history = [&concurrently([vec![Write('x', 1)], vec![Write('x', 2)]]), &reads[2..]].concat();
     assert_found(&history, &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
     history[2..].iter_mut().for_each(|read| read.client = 7);
     assert_found(&history, &["G-single-process"], &[Model::StrongSessionSnapshotIsolation]);
 }
 
 #[test]
-fn a_read_that_mixes_the_writes_of_two_transactions_is_found() {
+fn fractured_read_is_found() {
     let write = |value| vec![Write('x', value), Write('y', value)];
-    let history = at_once([write(1), write(2), vec![Read('x', Some(1)), Read('y', Some(2))]]);
+    let history = concurrently([write(1), write(2), vec![Read('x', Some(1)), Read('y', Some(2))]]);
     assert_found(&history, &["G-single"], &[Model::ConsistentView, Model::RepeatableRead]);
 }

@@ -12,14 +12,14 @@ fn is_ok(history: &[Operation<Action>]) -> bool {
 }
 
 #[test]
-fn a_read_after_a_write_sees_it() {
+fn read_sees_completed_write() {
     assert!(is_ok(&[]));
     assert!(is_ok(&[answered(1, 2, Write(1)), answered(3, 4, Read(1))]));
     assert!(!is_ok(&[answered(1, 2, Write(1)), answered(3, 4, Read(0))]));
 }
 
 #[test]
-fn a_read_during_a_write_sees_the_old_value_or_the_new_one() {
+fn concurrent_read_sees_old_or_new_value() {
     let history = |seen| [answered(1, 9, Write(1)), answered(3, 4, Read(seen))];
     assert!(is_ok(&history(0)));
     assert!(is_ok(&history(1)));
@@ -27,7 +27,7 @@ fn a_read_during_a_write_sees_the_old_value_or_the_new_one() {
 }
 
 #[test]
-fn a_value_that_was_seen_does_not_vanish_again() {
+fn observed_write_stays_visible() {
     let write = answered(1, 9, Write(1));
     assert!(!is_ok(&[write, answered(2, 3, Read(1)), answered(4, 5, Read(0))]));
     assert!(is_ok(&[write, answered(2, 3, Read(0)), answered(4, 5, Read(1))]));
@@ -40,18 +40,18 @@ fn only_one_of_two_swaps_of_the_same_value_succeeds() {
 }
 
 #[test]
-fn a_pending_write_takes_effect_late_or_never_but_not_early_or_twice() {
+fn pending_write_applies_at_most_once_after_invocation() {
     let write = pending(5, Write(1));
     assert!(is_ok(&[write, answered(6, 7, Read(0)), answered(60, 70, Read(1))]));
     assert!(is_ok(&[write, answered(60, 70, Read(0))]));
     assert!(!is_ok(&[answered(3, 4, Read(1)), write]));
     let twice = [answered(6, 7, Read(1)), answered(8, 9, Write(0)), answered(10, 11, Read(1))];
     assert!(!is_ok(&[&[write], &twice[..]].concat()));
-    assert!(is_ok(&[&[write, write], &twice[..]].concat()), "unless there were two");
+    assert!(is_ok(&[&[write, write], &twice[..]].concat()), "two pending writes may both take effect");
 }
 
 #[test]
-fn a_pending_swap_needs_the_value_that_it_replaces() {
+fn pending_swap_requires_expected_value() {
     assert!(is_ok(&[pending(1, Swap(0, 1)), answered(2, 3, Read(1))]));
     assert!(!is_ok(&[pending(1, Swap(5, 1)), answered(2, 3, Read(1))]));
     assert!(is_ok(&[pending(1, Swap(5, 1)), pending(1, Write(5)), answered(2, 3, Read(1))]));
@@ -64,7 +64,7 @@ fn operations_that_share_an_instant_are_concurrent() {
 }
 
 #[test]
-fn an_answer_before_its_call_counts_as_given_at_the_call() {
+fn response_time_is_clamped_to_invocation_time() {
     assert!(is_ok(&[answered(9, 5, Read(0))]));
     assert!(!is_ok(&[answered(9, 5, Read(1))]));
 }
@@ -77,16 +77,16 @@ fn error_shows_the_first_nonlinearizable_response_with_its_context() {
     history.extend([answered(150, 160, Read(99)), answered(112, 170, Read(5))]);
     let error = check::<Register>(&history, &0).unwrap_err();
     assert_eq!((error.unexplained, error.state), (stale, 7));
-    assert_eq!(error.operations.len(), 53, "and none that was called or read later");
+    assert_eq!(error.operations.len(), 53, "later invocations and pending reads are omitted");
     let text = error.to_string();
     assert!(text.contains("0.120000 s …     0.130000 s  Read(5)\n"), "{text}");
-    assert!(text.contains("the state is then 7"), "{text}");
-    assert!(text.contains("(41 earlier ones are left out)"), "{text}");
+    assert!(text.contains("the state is 7"), "{text}");
+    assert!(text.contains("(41 earlier ones omitted)"), "{text}");
     assert!(text.ends_with("0.125000 s … pending         Write(7)"), "{text}");
 }
 
 #[test]
-fn a_history_may_begin_in_one_of_several_states() {
+fn any_initial_state_may_match() {
     let history = [answered(1, 2, Read(3)), answered(3, 4, Swap(3, 4))];
     assert!(is_linearizable::<Register>(&history, &[0, 3]));
     assert!(!is_linearizable::<Register>(&history, &[0, 4]));

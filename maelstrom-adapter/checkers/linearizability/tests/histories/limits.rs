@@ -1,4 +1,4 @@
-//! A history that takes exponential time, and the limits that stop the search.
+//! Tests the search limits with a history that takes exponential time to check.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use linearizability::{Limits, Model, Operation, Verdict, check_by_key, check_wit
 
 use crate::ms;
 
-/// A set of numbers, stored as bits. An addition returns how many numbers were in the set before.
+/// A set of integers, stored as a bitset.
 struct Set;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -27,14 +27,14 @@ impl Model for Set {
     }
 }
 
-/// Returns so many additions at the same time, and then a wrong count.
+/// Returns a history of concurrent additions followed by an incorrect count.
 fn hard_history(additions: u32) -> Vec<Operation<Action>> {
     let additions = (0..additions).map(|number| Operation::answered(0, ms(0), ms(10), Action::Add(number)));
     additions.chain([Operation::answered(0, ms(20), ms(30), Action::Count(0))]).collect()
 }
 
 #[test]
-fn overlapping_changes_take_a_configuration_for_each_subset() {
+fn overlapping_writes_need_one_configuration_per_subset() {
     let verdict = |configurations| {
         check_within::<Set>(&hard_history(10), &0, Limits { configurations, ..Limits::default() })
     };
@@ -43,12 +43,12 @@ fn overlapping_changes_take_a_configuration_for_each_subset() {
 }
 
 #[test]
-fn a_search_that_takes_too_long_ends_without_a_verdict() {
+fn time_limit_yields_unknown_verdict() {
     let limits = Limits { time: Duration::from_millis(10), ..Limits::default() };
     assert!(matches!(check_within::<Set>(&hard_history(60), &0, limits), Verdict::Unknown));
 }
 
-/// Several sets. Each action begins with the name of its set.
+/// Several independent sets. Each action is tagged with its set's name.
 #[derive(Debug)]
 struct Sets;
 
@@ -85,18 +85,18 @@ fn check_sets(sets: &[(char, Vec<Operation<Action>>)], configurations: usize) ->
 }
 
 #[test]
-fn a_hard_key_does_not_hide_the_violation_of_another() {
+fn expensive_key_does_not_hide_other_violations() {
     let sets = [('a', hard_history(60)), ('b', hard_history(8)), ('c', hard_history(60))];
     assert_eq!(check_sets(&sets, usize::MAX), "b");
 }
 
 #[test]
-fn keys_share_the_limit_and_are_only_linearizable_if_all_are() {
+fn keys_share_configuration_limit_and_verdict() {
     let valid = || hard_history(5)[..5].to_vec();
     assert_eq!(check_sets(&[], 0), "Linearizable");
     assert_eq!(check_sets(&[('a', valid()), ('b', valid())], 300), "Linearizable");
     assert_eq!(check_sets(&[('a', hard_history(60)), ('b', valid())], 300), "Unknown");
-    // Together they have too many configurations. One of them is given up, and the other one still finds its
+    // Together, the searches exceed the configuration limit. One is abandoned, and the other still finds its
     // violation.
     assert!(["a", "b"].contains(&&*check_sets(&[('a', hard_history(8)), ('b', hard_history(8))], 300)));
 }

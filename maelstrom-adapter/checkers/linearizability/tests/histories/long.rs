@@ -1,4 +1,4 @@
-//! Long histories, as a load test records them.
+//! Long histories, like those recorded by a load test.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::{
     Random, Register, ms,
 };
 
-/// Returns the history of `clients` that have used a correct register, with `length` operations each. One in
-/// `pending_one_in` operations was not answered, and may have taken effect or not.
+/// Returns a linearizable register history with `length` operations per client. One in `pending_one_in`
+/// operations is pending, and may or may not have taken effect.
 fn correct_history(clients: usize, length: usize, pending_one_in: u64) -> Vec<Operation<Action>> {
     let mut random = Random(7);
     let mut calls: Vec<(u64, usize, u64, u64)> = Vec::new();
@@ -45,22 +45,22 @@ fn correct_history(clients: usize, length: usize, pending_one_in: u64) -> Vec<Op
 }
 
 fn is_linearizable(history: &[Operation<Action>]) -> bool {
-    // This is much more than necessary. A search without the rules would reach any limit.
+    // The limit is generous. Without the pruning rules, the search would exceed any limit.
     let limits = Limits { configurations: 2_000_000, ..Limits::default() };
     match check_within::<Register>(history, &0, limits) {
         Verdict::Linearizable => true,
         Verdict::NotLinearizable(_) => false,
-        Verdict::Unknown => panic!("the search has got lost"),
+        Verdict::Unknown => panic!("the search exceeded its configuration limit"),
     }
 }
 
 #[test]
-fn a_hundred_thousand_operations_are_ordered() {
+fn long_history_is_linearized() {
     assert!(is_linearizable(&correct_history(10, 10_000, u64::MAX)));
 }
 
 #[test]
-fn one_wrong_answer_among_many_operations_is_found() {
+fn single_wrong_response_in_long_history_is_found() {
     let mut history = correct_history(10, 1_000, u64::MAX);
     let read = history.iter().rposition(|operation| matches!(operation.action, Read(_))).unwrap();
     history[read].action = Read(5000);

@@ -1,10 +1,10 @@
-//! Histories of a register: small ones with known verdicts, random ones that are compared with the
-//! definition, and long ones.
+//! Tests the checker on register histories: small ones with known verdicts, random ones checked by brute
+//! force, and long ones.
 
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
-    reason = "a test should fail at once if an assumption is wrong"
+    reason = "a test should fail immediately if an assumption is wrong"
 )]
 
 mod known;
@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use linearizability::{Model, Operation};
 
-/// A register with the operations read, write, and compare-and-swap.
+/// A register that supports read, write and compare-and-swap.
 struct Register;
 
-/// Pending operations have no result, so only a read contains one.
+/// A register operation. Only reads carry a result, so that writes and swaps can be pending.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Action {
     Read(u32),
     Write(u32),
-    /// The register had the first value, and was set to the second.
+    /// A successful compare-and-swap from the first value to the second.
     Swap(u32, u32),
 }
 
@@ -61,13 +61,13 @@ fn pending(call: u64, action: Action) -> Operation<Action> {
     Operation::pending(0, ms(call), action)
 }
 
-/// Pseudorandom numbers that are the same in every run.
+/// A deterministic pseudorandom number generator.
 struct Random(u64);
 
 impl Random {
     /// Returns a number below `end`.
     fn below(&mut self, end: u64) -> u64 {
-        // This is Knuth's linear congruential generator. Its upper bits are good.
+        // Knuth's linear congruential generator. Use the high bits, which are the most random.
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
     }

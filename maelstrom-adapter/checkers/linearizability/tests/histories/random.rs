@@ -1,11 +1,11 @@
-//! Compares the results of the search with the definition, for small random histories: every order is tried.
+//! Compares the checker with a brute-force search on small random histories.
 
 use linearizability::{Model as _, Operation, check};
 
 use crate::{Action, Random, Register, answered, pending};
 
-/// Returns whether there is a valid order of all answered and some pending operations. An operation must come
-/// after all others that were answered before its call.
+/// Returns whether there is a valid order of all completed and some pending operations. An operation must
+/// follow every operation that completed before its invocation.
 fn has_order(history: &[Operation<Action>], state: u32, placed: &mut Vec<bool>) -> bool {
     let left = || history.iter().zip(placed.iter()).filter(|(_, is_placed)| !**is_placed);
     let Some(first_answer) = left().filter_map(|(operation, _)| operation.answer).min() else { return true };
@@ -46,7 +46,7 @@ fn any_history(random: &mut Random) -> Vec<Operation<Action>> {
 }
 
 #[test]
-fn the_search_agrees_with_the_definition() {
+fn search_agrees_with_brute_force() {
     let mut random = Random(1);
     let mut broken = 0;
     for number in 0..20_000 {

@@ -1,13 +1,12 @@
-//! Explains a conflict with the smallest window of operations that cannot be ordered.
+//! Explains a linearizability violation by finding the smallest window of operations that cannot be ordered.
 //!
-//! Each reduction only removes requirements, so the remaining operations are also a conflict in the whole
-//! history:
+//! Each reduction step only relaxes constraints, so a conflict among the remaining operations is also a
+//! conflict in the full history:
 //!
-//! 1. The end: the first answer that makes the history impossible, which the search has found. Operations
-//!    that were not answered by then count as pending.
-//! 2. The start: as late as possible. The register may have any value there.
-//! 3. The middle: reads are removed, and writes are allowed to have no effect, as long as the rest still
-//!    cannot be ordered.
+//! 1. End the window at the first response that makes the history non-linearizable, as found by the search.
+//!    Operations still in flight at that point count as pending.
+//! 2. Start the window as late as possible, allowing the register any initial value.
+//! 3. Within the window, remove reads and make writes optional as long as the rest still cannot be ordered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,25 +21,25 @@ mod tests;
 /// Operations that have no valid order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conflict {
-    /// The operations that contradict each other, ordered by their calls.
+    /// The conflicting operations, sorted by invocation time.
     pub(crate) core: Vec<Operation>,
-    /// The other operations of the window. They do not resolve the conflict, wherever they are in the order.
+    /// The remaining operations in the window. No ordering of them resolves the conflict.
     pub(crate) others: Vec<Operation>,
-    /// Whether the window begins at the start of the history, where the key does not exist.
+    /// Whether the window starts at the beginning of the history, when the key does not exist yet.
     pub(crate) from_start: bool,
 }
 
-/// The maximum number of the other operations in the description.
+/// The maximum number of `others` listed in a description.
 const OTHERS_LISTED: usize = 12;
 
 impl Conflict {
-    /// Describes the window. `line` describes an operation.
+    /// Describes the window, using `line` to format each operation.
     pub(crate) fn describe(&self, line: impl Fn(&Operation) -> String) -> String {
-        let start = if self.from_start { "the key is missing" } else { "the key may hold anything" };
+        let start = if self.from_start { "the key is missing" } else { "the key may hold any value" };
         let core: String = self.core.iter().map(&line).collect();
-        let mut text = format!("before the window {start}; these operations cannot be ordered:\n{core}");
+        let mut text = format!("before this window, {start}; these operations cannot be ordered:\n{core}");
         if !self.others.is_empty() {
-            text += "these overlap, and do not explain it wherever they are put:\n";
+            text += "these concurrent operations do not resolve the conflict in any order:\n";
         }
         text.extend(self.others.iter().take(OTHERS_LISTED).map(line));
         if self.others.len() > OTHERS_LISTED {
@@ -56,8 +55,7 @@ pub(super) fn conflict(operations: &[Operation], prefix: &[Operation]) -> Confli
     let (window, starts, from_start) = latest_start(prefix);
     let (core, mut others) = essential(window, &starts);
     for operation in &mut others {
-        // The reduction has made these pending. The description shows the answers that the client has
-        // received.
+        // The reduction marked these operations as pending. Restore their response times for the report.
         if let Some(original) = operations.iter().find(|o| is_same_call(o, operation)) {
             operation.answer = original.answer;
         }
@@ -69,8 +67,8 @@ fn is_same_call(left: &Operation, right: &Operation) -> bool {
     (left.client, left.call) == (right.client, right.call)
 }
 
-/// Returns the operations after `start`. An operation that was running at that time may have taken effect
-/// before.
+/// Returns the operations after `start`. Writes in flight at `start` become pending, because they may already
+/// have taken effect.
 fn since(operations: &[Operation], start: Duration) -> Vec<Operation> {
     let relevant = operations.iter().filter(|operation| operation.answer.is_none_or(|at| at > start));
     relevant
@@ -82,14 +80,14 @@ fn since(operations: &[Operation], start: Duration) -> Vec<Operation> {
         .collect()
 }
 
-/// Returns the window with the latest start, the possible states at its beginning, and whether it begins with
-/// the history.
+/// Returns the latest-starting window that still has a conflict, its possible initial states, and whether it
+/// starts at the beginning of the history.
 fn latest_start(prefix: &[Operation]) -> (Vec<Operation>, Vec<Register>, bool) {
     let anything = possible_states(prefix);
     let cuts: Vec<Duration> =
         prefix.iter().filter_map(|o| o.answer).collect::<BTreeSet<_>>().into_iter().collect();
-    // A later start has fewer requirements. So if there is a valid order for one start, there is one for
-    // every later start.
+    // A later start imposes fewer constraints, so if the window is linearizable from one start, it is
+    // linearizable from every later start.
     let good = cuts.partition_point(|cut| !is_linearizable::<Register>(&since(prefix, *cut), &anything));
     match good.checked_sub(1).and_then(|last_bad| cuts.get(last_bad)) {
         Some(cut) => (since(prefix, *cut), anything, false),
@@ -111,7 +109,7 @@ fn possible_states(operations: &[Operation]) -> Vec<Register> {
     std::iter::once(Register::MISSING).chain(holding).collect()
 }
 
-/// Divides the window into the operations that are necessary for the conflict, and the others.
+/// Splits the window into the operations needed to reproduce the conflict and the rest.
 fn essential(mut window: Vec<Operation>, starts: &[Register]) -> (Vec<Operation>, Vec<Operation>) {
     window.sort_by_key(|operation| operation.call);
     let mut index = 0;
@@ -129,8 +127,8 @@ fn essential(mut window: Vec<Operation>, starts: &[Register]) -> (Vec<Operation>
     window.into_iter().partition(|operation| operation.answer.is_some())
 }
 
-/// Returns the window with fewer requirements for one operation: a read is removed, and any other operation
-/// may have had no effect.
+/// Returns the window with one operation relaxed: a read is removed, and any other operation becomes
+/// optional.
 fn relaxed(window: &[Operation], index: usize) -> Vec<Operation> {
     let mut without = window.to_vec();
     if matches!(without[index].action, Action::Read(_)) {

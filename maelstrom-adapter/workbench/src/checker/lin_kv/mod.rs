@@ -1,8 +1,8 @@
-//! Checks `lin-kv`: every key must be a linearizable register.
+//! Checker for `lin-kv`: every key must behave as a linearizable register.
 //!
-//! The crate [`linearizability`] finds out whether the operations of a key can be ordered. It checks each key
-//! alone, which is correct because linearizability is local. If there is no order, `explain` finds the
-//! smallest window that shows it.
+//! The [`linearizability`] crate determines whether a key's operations can be ordered. It checks each key
+//! independently, which is sound because linearizability is a local property. If no valid order exists,
+//! `explain` finds the smallest window that demonstrates the violation.
 
 mod explain;
 mod model;
@@ -22,10 +22,10 @@ use crate::{
 use model::{Action, Register, Store};
 use values::Values;
 
-/// An operation of the model, with its key.
+/// A model operation and its key.
 type StoreOperation = linearizability::Operation<(u32, Action)>;
 
-/// Checks each key alone, and reports the first one that turns out not to be linearizable.
+/// Checks each key independently and reports the first one that is not linearizable.
 pub(crate) fn check(history: &[Operation<Request, Reply>], names: &Names) -> Findings {
     let mut values = Values::default();
     let all: Vec<_> =
@@ -64,14 +64,14 @@ fn describe(action: Action, values: &Values) -> String {
     }
 }
 
-/// Converts an operation to one of the model. Returns `None` if it has definitely failed.
+/// Converts a history operation to a model operation. Returns `None` if it definitely failed.
 fn store_operation(operation: &Operation<Request, Reply>, values: &mut Values) -> Option<StoreOperation> {
     let mut id = |number: u8| values.intern(&number.into());
     let action = match (operation.request, &operation.outcome) {
         (Request::Read { .. }, Outcome::Ok(Reply::ReadOk { value })) => {
             Action::Read(Some(values.intern(value)))
         }
-        // The error for a missing key is the result of a read.
+        // A key-does-not-exist error counts as a read result.
         (Request::Read { .. }, _) => Action::Read(None),
         (Request::Write { value, .. }, _) => Action::Write(id(value)),
         (Request::Cas { from, to, .. }, _) => Action::Cas { from: id(from), to: id(to) },
@@ -105,7 +105,7 @@ mod tests {
     const READ: Request = Request::Read { key: 0 };
 
     #[test]
-    fn a_read_of_a_written_key_that_finds_nothing_is_a_conflict() {
+    fn missing_key_after_write_is_a_conflict() {
         let written = operation(WRITE, 1, Outcome::Ok(Reply::WriteOk {}));
         let missing = |call| operation(READ, call, Outcome::Failed(KEY_DOES_NOT_EXIST));
         assert_eq!(check(&[missing(0), written.clone()], &names()).problems, []);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_operations_had_no_effect_and_unknown_ones_may() {
+    fn unknown_write_may_be_visible_but_failed_write_may_not() {
         let problems = |outcome| {
             let read = operation(READ, 3, Outcome::Ok(Reply::ReadOk { value: json!(1) }));
             check(&[operation(WRITE, 1, outcome), read], &names()).problems.len()

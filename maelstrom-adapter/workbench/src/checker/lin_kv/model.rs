@@ -1,4 +1,4 @@
-//! The model: a register with the operations read, write, and compare-and-swap.
+//! The model: a register that supports read, write and compare-and-swap.
 
 use linearizability::Model;
 
@@ -12,9 +12,8 @@ pub(crate) type Operation = linearizability::Operation<Action>;
 pub(crate) enum Action {
     /// A read and its result. `None` means that the key did not exist.
     Read(Option<ValueId>),
-    /// A write.
     Write(ValueId),
-    /// A compare-and-swap that replaced `from` by `to`.
+    /// A compare-and-swap that replaced `from` with `to`.
     Cas {
         /// The old value.
         from: ValueId,
@@ -31,7 +30,7 @@ impl Register {
     /// A key that was never written.
     pub(crate) const MISSING: Self = Self(None);
 
-    /// Returns a key with this value.
+    /// Returns a register that holds `value`.
     #[must_use]
     pub(crate) const fn holding(value: ValueId) -> Self {
         Self(Some(value))
@@ -61,7 +60,7 @@ impl Model for Register {
     }
 }
 
-/// Many registers. Each action begins with the key of its register.
+/// A map of registers. Each action is paired with its register's key.
 pub(super) struct Store;
 
 impl Model for Store {

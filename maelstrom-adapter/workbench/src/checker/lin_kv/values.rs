@@ -1,10 +1,10 @@
-//! The values of a history, as small numbers.
+//! Interns the JSON values in a history as small integers.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// A small number that stands for a JSON value. Within one [`Values`], equal values have equal numbers.
+/// The ID of an interned JSON value. Within one [`Values`], equal values have equal IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct ValueId(u32);
 
@@ -13,7 +13,7 @@ impl ValueId {
     pub(crate) const NULL: Self = Self(0);
 }
 
-/// The numbers and the texts of all values.
+/// An intern table that maps between IDs and serialized values.
 #[derive(Debug, Clone)]
 pub(crate) struct Values {
     ids: HashMap<String, ValueId>,
@@ -28,13 +28,13 @@ impl Default for Values {
 }
 
 impl Values {
-    /// Returns the number of `value`, or a new one if it was not seen before.
+    /// Returns the ID of `value`, assigning a new one on first use.
     pub(crate) fn intern(&mut self, value: &Value) -> ValueId {
         let text = value.to_string();
         if let Some(id) = self.ids.get(&text) {
             return *id;
         }
-        // More than 2³² different values do not fit into memory, so this never shares a number.
+        // More than 2³² distinct values would not fit in memory, so IDs never collide.
         let id = ValueId(u32::try_from(self.texts.len()).unwrap_or(u32::MAX));
         self.texts.push(text.clone());
         self.ids.insert(text, id);

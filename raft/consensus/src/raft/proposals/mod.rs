@@ -286,7 +286,7 @@ impl Raft {
     pub(crate) fn on_propose_accepted(&mut self, sequences: Vec<u64>, first: LogIndex) {
         // The driver must learn an entry's ID before the entry is committed.
         if first > self.log.committed().max(self.log.durable()) {
-            let ids = (first.0..LogIndex::LAST.0).map(|index| EntryId::new(self.term.0, index));
+            let ids = (first.0..LogIndex::MAX.0).map(|index| EntryId::new(self.term.0, index));
             self.forwards.on_answers(sequences.into_iter().zip(ids.map(ForwardOutcome::Appended)), self.now);
         }
     }

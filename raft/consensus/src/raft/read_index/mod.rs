@@ -71,7 +71,7 @@ impl Raft {
     /// to ReadIndex.
     pub(crate) fn read_lease(&mut self) -> Result<ReadId, ReadError> {
         if !self.config.lease_reads {
-            return Err(ReadError::LeaseReadsOff);
+            return Err(ReadError::LeaseReadsDisabled);
         }
         if !self.has_lease() {
             return self.read_index();
@@ -143,7 +143,10 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let first = leader.first_of_term;
         let committed = self.log.committed();
-        debug_assert!(committed >= first, "starting reads at commit index {committed}, before the term's first entry {first}");
+        debug_assert!(
+            committed >= first,
+            "starting reads at commit index {committed}, before the term's first entry {first}"
+        );
         if leader.reads.has_early() {
             for asked in leader.reads.take_early() {
                 self.begin_read(asked);

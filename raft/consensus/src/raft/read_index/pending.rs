@@ -169,7 +169,12 @@ impl LeaderReads {
             self.lease_since
         );
         let (Some(first), Some(last)) = (waiting.front(), waiting.back()) else { return };
-        assert!(first.round <= last.round, "reads are out of order: round {} precedes round {}", first.round, last.round);
+        assert!(
+            first.round <= last.round,
+            "reads are out of order: round {} precedes round {}",
+            first.round,
+            last.round
+        );
         assert!(last.round <= *round, "read waits for round {}, but the latest is {round}", last.round);
         assert!(first.asked.since <= now, "read started in the future: {:?} > {now:?}", first.asked.since);
     }
@@ -229,7 +234,10 @@ impl PendingReads {
 
     pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
         if let Some(AskedRead { id: before, since }) = self.asked.back() {
-            debug_assert!(*since <= now, "{id:?} started at {now:?}, before its predecessor {before:?} at {since:?}");
+            debug_assert!(
+                *since <= now,
+                "{id:?} started at {now:?}, before its predecessor {before:?} at {since:?}"
+            );
             debug_assert!(*before != id, "duplicate read ID {id:?}");
         }
         self.asked.push_back(AskedRead { id, since: now });

@@ -1,4 +1,4 @@
-//! Elections after a leader was reported as down, and reports that are false.
+//! Fast failover after a leader is reported down, including false reports.
 
 use harness::Cluster;
 use quorate_consensus::{Config, ForwardOutcome, NodeId, RawNode, ReadOutcome, StateRole};
@@ -22,7 +22,7 @@ fn report_n1(cluster: &mut Cluster, at: u64) {
     cluster.on(at, |raw| raw.report_down(NodeId(1)));
 }
 
-/// Returns all orders of these nodes.
+/// Returns all permutations of `nodes`.
 fn orders(nodes: &[u64]) -> Vec<Vec<u64>> {
     let beginning_with = |first: &u64| {
         let rest: Vec<_> = nodes.iter().copied().filter(|node| node != first).collect();
@@ -51,7 +51,7 @@ fn fail_over(order: &[u64], ahead: &[u64], delivers_between: bool) -> Cluster {
 /// A23: The leader's process had ended and its connections were closed, but the followers waited for an
 /// election timeout. Followers that react at once do so at the same moment, and split their votes.
 #[test]
-fn a23_three_nodes_fail_over_without_a_tick_in_any_order() {
+fn three_nodes_fail_over_without_a_tick_in_any_order() {
     for order in orders(&[2, 3]) {
         for (ahead, leader) in [(&[][..], 3), (&[2], 2), (&[3], 3), (&[2, 3], 3)] {
             for delivers_between in [false, true] {
@@ -63,8 +63,9 @@ fn a23_three_nodes_fail_over_without_a_tick_in_any_order() {
     }
 }
 
+/// Covers known bug A23.
 #[test]
-fn a23_five_nodes_fail_over_with_one_election() {
+fn five_nodes_fail_over_with_one_election() {
     // n5 asks first, and needs two of the others. If it is behind them, n4 has the next turn, and then n3.
     let cases = [(&[][..], 5, 0), (&[2], 5, 0), (&[2, 3, 4], 4, 2), (&[2, 3], 3, 4)];
     for order in orders(&[2, 3, 4, 5]) {
@@ -77,8 +78,9 @@ fn a23_five_nodes_fail_over_with_one_election() {
     }
 }
 
+/// Covers known bug A23.
 #[test]
-fn a23_overlapping_campaigns_do_not_split_the_vote() {
+fn overlapping_campaigns_do_not_split_the_vote() {
     let mut cluster = led_by_n1(3, |_| {});
     cluster.crash(1);
     for id in [2, 3] {
@@ -90,10 +92,10 @@ fn a23_overlapping_campaigns_do_not_split_the_vote() {
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));
 }
 
-/// A24: A broken connection was taken for the end of the leader. One follower could then depose a working
-/// leader, or the followers elected another one while its lease was valid.
+/// A24: A broken connection was mistaken for a leader crash. A single follower could then depose a healthy
+/// leader, or the followers elected a new leader while the old one's lease was still valid.
 #[test]
-fn a24_false_hint_of_a_minority_deposes_nobody() {
+fn false_down_hint_at_minority_does_not_depose_leader() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut cluster =
             led_by_n1(5, |config| (config.pre_vote, config.check_quorum) = (pre_vote, check_quorum));
@@ -106,8 +108,9 @@ fn a24_false_hint_of_a_minority_deposes_nobody() {
     }
 }
 
+/// Covers known bug A24.
 #[test]
-fn a24_hint_about_another_node_changes_nothing() {
+fn down_hint_about_non_leader_is_ignored() {
     let mut cluster = led_by_n1(3, |_| {});
     for (at, down) in [(1, 1), (1, 2), (3, 2), (3, 3), (3, 9)] {
         cluster.on(at, |raw| raw.report_down(NodeId(down)));
@@ -115,8 +118,9 @@ fn a24_hint_about_another_node_changes_nothing() {
     }
 }
 
+/// Covers known bug A24.
 #[test]
-fn a24_followers_respect_a_lease_despite_a_false_hint() {
+fn followers_respect_a_lease_despite_a_false_hint() {
     let mut cluster = led_by_n1(3, |config| config.lease_reads = true);
     cluster.isolate(1);
     [2, 3].into_iter().for_each(|id| report_n1(&mut cluster, id));
@@ -129,7 +133,7 @@ fn a24_followers_respect_a_lease_despite_a_false_hint() {
 }
 
 #[test]
-fn proposals_that_were_forwarded_to_a_leader_that_is_down_end_without_a_tick() {
+fn forwards_to_dead_leader_fail_without_a_tick() {
     let mut cluster = led_by_n1(3, |_| {});
     cluster.crash(1);
     cluster.propose(2, "lost");

@@ -21,7 +21,7 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
 /// vote for another candidate in the same term.
 /// <https://github.com/hazelcast/hazelcast/issues/16643>
 #[test]
-fn a7_vote_is_kept_after_stepping_down() {
+fn vote_is_kept_after_stepping_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
@@ -35,7 +35,7 @@ fn a7_vote_is_kept_after_stepping_down() {
 /// could vote twice in the same term.
 /// <https://github.com/hashicorp/raft/issues/661>
 #[test]
-fn a8_term_and_vote_are_one_write() {
+fn term_and_vote_are_written_atomically() {
     let mut cluster = Cluster::of(3);
     cluster.node(1).raw().step(vote_request(2, 5, EntryId::ZERO)).unwrap();
     cluster.node(1).take_ready(|ready| {
@@ -53,7 +53,7 @@ fn a8_term_and_vote_are_one_write() {
 /// vote or campaign again in a term that it had already used.
 /// <https://github.com/wenweihu86/raft-java/issues/57>
 #[test]
-fn a9_term_of_a_candidate_is_kept_after_a_restart() {
+fn candidate_term_survives_restart() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.tick(1, 4 * ELECTION);
     let term = cluster.term(1);
@@ -66,8 +66,10 @@ fn a9_term_of_a_candidate_is_kept_after_a_restart() {
 /// The simulation found this bug in an earlier version of this library: the only voter became the leader
 /// before its term was durable. After a crash, it led the same term again, and created different entries with
 /// the same ids.
+///
+/// Covers known bug A9.
 #[test]
-fn a9_sole_voter_leads_when_its_term_is_durable() {
+fn sole_voter_leads_when_its_term_is_durable() {
     let mut cluster = Cluster::with_learners(1, 1);
     cluster.hold_writes(1);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -83,7 +85,7 @@ fn a9_sole_voter_leads_when_its_term_is_durable() {
 /// <https://github.com/ktoso/akka-raft/issues/45>
 /// <https://github.com/ktoso/akka-raft/issues/47>
 #[test]
-fn a10_vote_that_comes_twice() {
+fn duplicate_vote_counts_once() {
     let mut cluster = Cluster::with_config(5, |config| config.pre_vote = false);
     cluster.on(1, RawNode::campaign).unwrap();
     let vote = |from| envelope(from, 1, 1, Message::VoteResponse { granted: true, committed: None });
@@ -97,7 +99,7 @@ fn a10_vote_that_comes_twice() {
 /// stored this vote as its own, in place of the vote for itself.
 /// <https://github.com/databendlabs/openraft/commit/b06cbb37>
 #[test]
-fn a12_rejections_change_no_vote() {
+fn vote_rejection_does_not_change_own_vote() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     let rejection =
         |from, term| envelope(from, 1, term, Message::VoteResponse { granted: false, committed: None });
@@ -122,7 +124,7 @@ fn a12_rejections_change_no_vote() {
 /// <https://github.com/databendlabs/openraft/commit/228077a6>
 /// <https://github.com/databendlabs/openraft/commit/ff9a9335>
 #[test]
-fn a14_restarted_nodes_elect_a_leader() {
+fn restarted_nodes_elect_a_leader() {
     let mut alone = Cluster::of(1);
     alone.pass(2 * ELECTION);
     alone.propose(1, "a");
@@ -149,7 +151,7 @@ fn a14_restarted_nodes_elect_a_leader() {
 /// <https://github.com/hashicorp/raft/issues/526>
 /// <https://github.com/canonical/raft/issues/137>
 #[test]
-fn a15_node_that_was_cut_off_does_not_depose_the_leader() {
+fn rejoining_node_does_not_depose_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -166,7 +168,7 @@ fn a15_node_that_was_cut_off_does_not_depose_the_leader() {
 /// in which it deposed the other as the leader (Cloudflare outage, November 2020).
 /// <https://decentralizedthoughts.github.io/2020-12-12-raft-liveness-full-omission/>
 #[test]
-fn a16_partial_connectivity_ends_with_a_stable_leader() {
+fn partial_connectivity_ends_with_a_stable_leader() {
     for first in 1..=5 {
         let mut cluster = Cluster::of(5);
         cluster.elect(first);
@@ -184,10 +186,12 @@ fn a16_partial_connectivity_ends_with_a_stable_leader() {
     }
 }
 
-/// Only n1 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader
-/// for ever.
+/// Only n2 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader
+/// forever.
+///
+/// Covers known bug A16.
 #[test]
-fn a16_leader_without_a_quorum_is_replaced() {
+fn leader_without_a_quorum_is_replaced() {
     let mut cluster = Cluster::of(5);
     cluster.elect(4);
     // From now on, every node can reach only n2.
@@ -205,7 +209,7 @@ fn a16_leader_without_a_quorum_is_replaced() {
 /// because its pre-vote requests were rejected.
 /// <https://github.com/hashicorp/raft/issues/605>
 #[test]
-fn a18_leader_that_was_cut_off_can_lead_again() {
+fn partitioned_leader_can_be_reelected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
@@ -223,7 +227,7 @@ fn a18_leader_that_was_cut_off_can_lead_again() {
 /// <https://github.com/hashicorp/raft/commit/32051c1>
 /// <https://github.com/hashicorp/raft/issues/74>
 #[test]
-fn a19_vote_is_granted_again_to_the_same_candidate() {
+fn vote_is_granted_again_to_the_same_candidate() {
     let mut cluster = Cluster::of(3);
     for _ in 0..2 {
         cluster.step(vote_request(2, 5, EntryId::ZERO));
@@ -236,7 +240,7 @@ fn a19_vote_is_granted_again_to_the_same_candidate() {
 /// <https://github.com/databendlabs/openraft/commit/5e15946d>
 /// <https://github.com/hashicorp/raft/commit/cda1ee8>
 #[test]
-fn a21_election_timeouts_stay_randomized() {
+fn election_timeouts_stay_randomized() {
     const NODES: u64 = 20;
     const TICKS: u32 = 5000;
     // The nodes have consecutive seeds, start in the same tick, and cannot reach each other.
@@ -267,7 +271,7 @@ fn a21_election_timeouts_stay_randomized() {
 /// every append from the current leader because of the leader's lower term.
 /// <https://github.com/etcd-io/etcd/issues/5468>
 #[test]
-fn a22_candidate_with_a_higher_term_and_an_old_log_rejoins() {
+fn candidate_with_a_higher_term_and_an_old_log_rejoins() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -280,8 +284,10 @@ fn a22_candidate_with_a_higher_term_and_an_old_log_rejoins() {
 
 /// An earlier version of this library had this bug: a learner whose election timer had expired still
 /// considered its dead leader to be alive, and so refused most requests for its vote.
+///
+/// Covers known bug A22.
 #[test]
-fn a22_learner_forgets_a_dead_leader() {
+fn learner_forgets_a_dead_leader() {
     let mut cluster = Cluster::with_learners(3, 1);
     cluster.elect(1);
     assert_eq!(cluster.status(4).leader, Some(NodeId(1)));

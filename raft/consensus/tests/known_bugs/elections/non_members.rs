@@ -1,4 +1,4 @@
-//! Messages from nodes that are not members, or not any more.
+//! Messages from unknown or removed nodes.
 
 use harness::{Cluster, add_voter, envelope, remove};
 use quorate_consensus::{Bytes, EntryId, LogIndex, Message, RawNode, Term};
@@ -19,7 +19,7 @@ fn vote_request(committed: Option<EntryId>) -> Message {
 ///
 /// An earlier version of this library had this bug.
 #[test]
-fn j31_term_near_the_maximum_does_not_stop_elections() {
+fn term_near_the_maximum_does_not_stop_elections() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for id in 1..=3 {
@@ -47,9 +47,11 @@ fn j31_term_near_the_maximum_does_not_stop_elections() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// A cluster that has already stored such a term works again.
+/// A cluster that has already persisted a near-maximum term can still elect a leader.
+///
+/// Covers known bug J31.
 #[test]
-fn j31_cluster_that_stored_a_term_near_the_maximum_recovers() {
+fn cluster_that_stored_a_term_near_the_maximum_recovers() {
     let mut cluster = Cluster::of(3);
     for id in 1..=3 {
         cluster.restart_with(id, HUGE, None, 0);
@@ -82,7 +84,7 @@ fn removed_node_gets_no_votes() {
     }
 }
 
-/// But a voter that this node does not know yet may be the only one that can become the leader (thesis 4.1).
+/// A node must vote for a voter that it does not know yet, which may be the only electable one (thesis 4.1).
 #[test]
 fn unknown_voter_with_a_longer_log_is_elected() {
     let mut cluster = Cluster::with_spares(3, 2);

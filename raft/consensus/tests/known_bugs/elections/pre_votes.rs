@@ -1,4 +1,4 @@
-//! Pre-votes, which must not prevent the election of a leader, or change a node's state.
+//! Pre-votes must neither block an election nor change a node's state.
 
 use harness::{Cluster, IoMode, Node, envelope, kind, log_of};
 use quorate_consensus::{
@@ -17,7 +17,7 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
 /// <https://github.com/etcd-io/etcd/issues/8243>
 /// <https://github.com/etcd-io/raft/commit/d4471b2>
 #[test]
-fn a1_pre_vote_of_a_node_with_an_older_term() {
+fn election_succeeds_with_voter_in_stale_term() {
     let mut cluster = Cluster::with_logs(&[&[1, 5], &[1, 5], &[1]]);
     cluster.isolate(3);
     cluster.elect(2);
@@ -32,7 +32,7 @@ fn a1_pre_vote_of_a_node_with_an_older_term() {
 /// being elected.
 /// <https://github.com/etcd-io/etcd/issues/8501>
 #[test]
-fn a2_only_some_nodes_use_pre_votes() {
+fn election_succeeds_with_mixed_pre_vote_settings() {
     for asks_first in [[true, false], [false, true], [false, false], [true, true]] {
         let of = |id: NodeId| id.0 > 2 || asks_first[usize::try_from(id.0).unwrap() - 1];
         let logs: [&[u64]; 3] = [&[1], &[1, 1, 1], &[1]];
@@ -49,7 +49,7 @@ fn a2_only_some_nodes_use_pre_votes() {
 /// <https://github.com/etcd-io/etcd/issues/8334>
 /// <https://github.com/tikv/raft-rs/issues/84>
 #[test]
-fn a3_pre_candidate_grants_pre_votes() {
+fn pre_candidate_grants_pre_votes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -64,7 +64,7 @@ fn a3_pre_candidate_grants_pre_votes() {
 /// round, and became a candidate or a leader without a majority.
 /// <https://github.com/tikv/raft-rs/issues/83>
 #[test]
-fn a4_each_round_counts_its_own_answers() {
+fn votes_do_not_carry_over_between_rounds() {
     let mut cluster = Cluster::of(5);
     let would =
         |from, term| envelope(from, 1, term, Message::PreVoteResponse { granted: true, committed: None });
@@ -85,10 +85,11 @@ fn a4_each_round_counts_its_own_answers() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2), "nor the other way round");
 }
 
-/// The same, but the late responses are for the node's current term, while it is asking for pre-votes for the
-/// next one.
+/// Late pre-vote responses for the node's current term do not count toward its pre-vote for the next term.
+///
+/// Covers known bug A4.
 #[test]
-fn a4_pre_votes_for_the_present_term_come_late() {
+fn late_pre_votes_for_current_term_are_ignored() {
     let mut cluster = Cluster::of(5);
     let would =
         |from, term| envelope(from, 1, term, Message::PreVoteResponse { granted: true, committed: None });
@@ -109,7 +110,7 @@ fn a4_pre_votes_for_the_present_term_come_late() {
 /// <https://github.com/databendlabs/openraft/issues/1796>
 /// <https://github.com/databendlabs/openraft/commit/d6a6d562>
 #[test]
-fn a5_pre_vote_between_a_long_log_and_a_high_term() {
+fn election_succeeds_when_longest_log_has_stale_term() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1], &[1]]);
     cluster.restart_with(2, 7, None, 0);
     cluster.crash(3);
@@ -118,10 +119,12 @@ fn a5_pre_vote_between_a_long_log_and_a_high_term() {
     assert!(cluster.term(1) > 7);
 }
 
-/// The same with six voters, one of which is being removed. Half of them have the latest log, and the other
-/// half the latest term. Neither half is a quorum.
+/// Of six voters, one of which is being removed, half have the latest log and the other half the latest term.
+/// Neither half is a quorum.
+///
+/// Covers known bug A5.
 #[test]
-fn a5_halves_of_a_joint_configuration() {
+fn joint_election_succeeds_when_longest_logs_have_stale_term() {
     let six = Membership::of_voters((1..=6).map(NodeId));
     let joint = six.after(&ConfChange::of([ChangeStep::Remove(NodeId(6))], Transition::Explicit)).unwrap();
     for membership in [six, joint] {
@@ -144,7 +147,7 @@ fn a5_halves_of_a_joint_configuration() {
 /// candidate in the same term.
 /// <https://github.com/canonical/raft/commit/98d8f51>
 #[test]
-fn a6_pre_candidate_keeps_its_vote() {
+fn pre_candidate_keeps_its_vote() {
     let mut cluster = Cluster::of(3);
     cluster.step(vote_request(2, 5, EntryId::ZERO));
     cluster.tick(1, 2 * ELECTION);
@@ -158,7 +161,7 @@ fn a6_pre_candidate_keeps_its_vote() {
 /// <https://github.com/databendlabs/openraft/commit/511f33c7>
 /// <https://github.com/databendlabs/openraft/commit/4490c678>
 #[test]
-fn a13_pre_votes_that_come_after_the_election() {
+fn leader_ignores_late_pre_votes() {
     let mut cluster = Cluster::of(3);
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.deliver(|m| kind(m) == "pre_vote_request");

@@ -8,7 +8,7 @@ use quorate_consensus::{
 
 const ELECTION: u32 = 10;
 
-fn hand_over(cluster: &mut Cluster, to: u64) {
+fn transfer_to(cluster: &mut Cluster, to: u64) {
     cluster.on(1, |raw| raw.transfer_leader(NodeId(to))).unwrap();
 }
 
@@ -20,14 +20,14 @@ fn outcomes(cluster: &mut Cluster) -> Vec<TransferOutcome> {
 /// and the leader rejected proposals until the transfer timed out.
 /// <https://github.com/etcd-io/etcd/issues/11326>
 #[test]
-fn g1_target_loses_its_vote() {
+fn transfer_aborts_when_target_is_demoted_or_removed() {
     for step in [ChangeStep::AddLearner(NodeId(2)), ChangeStep::Remove(NodeId(2))] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
         cluster.lose("timeout_now");
         let change = ConfChange::of([step], Transition::Implicit);
         cluster.on(1, |raw| raw.propose_conf_change(&change)).unwrap();
-        hand_over(&mut cluster, 2);
+        transfer_to(&mut cluster, 2);
         cluster.settle();
         assert_eq!(outcomes(&mut cluster), [TransferOutcome::NotVoter], "without a tick");
         cluster.propose(1, "a");
@@ -42,12 +42,12 @@ fn transfer_is_cancelled_or_redirected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(2);
-    hand_over(&mut cluster, 2);
-    hand_over(&mut cluster, 1);
+    transfer_to(&mut cluster, 2);
+    transfer_to(&mut cluster, 1);
     assert_eq!(outcomes(&mut cluster), [TransferOutcome::Cancelled]);
     assert!(cluster.on(1, |raw| raw.propose(command("a"))).is_ok(), "it leads as before");
-    hand_over(&mut cluster, 2);
-    hand_over(&mut cluster, 3);
+    transfer_to(&mut cluster, 2);
+    transfer_to(&mut cluster, 3);
     cluster.settle();
     assert_eq!(outcomes(&mut cluster), [TransferOutcome::Cancelled, TransferOutcome::Done]);
     assert!(cluster.leads(3));
@@ -58,7 +58,7 @@ fn transfer_is_cancelled_or_redirected() {
 /// <https://github.com/redpanda-data/redpanda/issues/2606>
 /// <https://github.com/hashicorp/raft/issues/581>
 #[test]
-fn g2_transfer_succeeds_while_clients_keep_writing() {
+fn transfer_succeeds_while_clients_keep_writing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(2);
@@ -68,7 +68,7 @@ fn g2_transfer_succeeds_while_clients_keep_writing() {
     }
     cluster.settle();
     cluster.heal();
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     let mut rejected = 0;
     // Clients propose a command after each delivery of messages, and after each tick.
     for number in 0..60 {
@@ -96,11 +96,11 @@ fn g2_transfer_succeeds_while_clients_keep_writing() {
 /// <https://github.com/databendlabs/openraft/issues/2088>
 /// <https://github.com/tikv/raft-rs/issues/144>
 #[test]
-fn g3_timeout_now_is_lost() {
+fn transfer_tolerates_lost_timeout_now() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     cluster.pass(ELECTION);
     assert_eq!(outcomes(&mut cluster), [TransferOutcome::TimedOut]);
     assert!(cluster.leads(1) && cluster.term(1) == 1);
@@ -109,19 +109,21 @@ fn g3_timeout_now_is_lost() {
     cluster.assert_agreement();
 
     cluster.heal();
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     cluster.lose_in_flight();
     cluster.pass(1);
     assert!(cluster.leads(2), "it is said again");
     assert_eq!(outcomes(&mut cluster), [TransferOutcome::Done]);
 }
 
-/// The same, but the target fails after it has received the message.
+/// The transfer target crashes after receiving `TimeoutNow`.
+///
+/// Covers known bug G3.
 #[test]
-fn g3_target_crashes_after_timeout_now() {
+fn cluster_recovers_when_transfer_target_crashes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     cluster.deliver(|m| kind(m) == "timeout_now");
     cluster.deliver(|m| kind(m) == "vote_request");
     cluster.crash(2);
@@ -139,7 +141,7 @@ fn g3_target_crashes_after_timeout_now() {
 /// <https://github.com/databendlabs/openraft/issues/1806>
 /// <https://github.com/tikv/raft-rs/issues/165>
 #[test]
-fn g4_target_was_promoted_just_now() {
+fn transfer_to_newly_promoted_voter_succeeds() {
     let mut cluster = Cluster::with_learners(3, 1);
     cluster.elect(1);
     let promote = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
@@ -149,7 +151,7 @@ fn g4_target_was_promoted_just_now() {
     cluster.lose_in_flight();
     let knows = |cluster: &Cluster, id| cluster.status(id).membership.voters.contains(NodeId(4));
     assert_eq!([1, 2, 3, 4].map(|id| knows(&cluster, id)), [true, false, false, false]);
-    hand_over(&mut cluster, 4);
+    transfer_to(&mut cluster, 4);
 
     // n4 knows that it is a voter when it receives the `TimeoutNow` message. n2 and n3 do not know it yet,
     // but vote for n4.
@@ -175,10 +177,10 @@ fn g4_target_was_promoted_just_now() {
 ///
 /// The late message must do no more harm than an unnecessary election.
 #[test]
-fn g5_timeout_now_arrives_late() {
+fn late_timeout_now_is_safe() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     let late = cluster.network.take(|m| kind(m) == "timeout_now").pop().unwrap();
     cluster.lose("timeout_now");
     cluster.pass(ELECTION);
@@ -205,11 +207,11 @@ fn g5_timeout_now_arrives_late() {
 /// answered.
 /// <https://github.com/rabbitmq/ra/issues/228>
 #[test]
-fn g6_proposals_during_a_transfer_are_rejected() {
+fn proposals_during_a_transfer_are_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     let rejected = cluster.on(1, |raw| raw.propose(command("here")));
     assert_eq!(rejected, Err(ProposeError::TransferringLeadership { to: NodeId(2) }));
     cluster.propose(3, "passed on");
@@ -227,10 +229,10 @@ fn g6_proposals_during_a_transfer_are_rejected() {
 /// hear from that leader. Two threads shared the flag, and an ordinary election used it by mistake.
 /// <https://github.com/hashicorp/raft/issues/570>
 #[test]
-fn g7_timeout_now_is_for_one_campaign() {
+fn transfer_flag_applies_to_one_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    hand_over(&mut cluster, 2);
+    transfer_to(&mut cluster, 2);
     cluster.deliver(|m| kind(m) == "timeout_now");
     let said = cluster.take_sent();
     assert!(

@@ -1,4 +1,4 @@
-//! Votes of nodes whose log or leader is changing at the same time.
+//! Voting while the voter's log or leader is changing.
 
 use harness::{Cluster, envelope, run_after};
 use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Message, RawNode, StateRole};
@@ -19,7 +19,7 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries) ->
 /// <https://github.com/microsoft/CCF/issues/8094>
 /// <https://github.com/nats-io/nats-server/issues/7698>
 #[test]
-fn j1_candidate_that_lost_remembers_its_vote() {
+fn candidate_that_lost_remembers_its_vote() {
     let mut cluster =
         Cluster::with_logs_and_config(&[&[1], &[1, 1, 1], &[1, 1]], |config| config.pre_vote = false);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -45,7 +45,7 @@ fn j1_candidate_that_lost_remembers_its_vote() {
 /// that did not have it.
 /// <https://github.com/nats-io/nats-server/issues/6072>
 #[test]
-fn j3_vote_and_append_come_together() {
+fn vote_considers_unpersisted_entries() {
     for append_comes_first in [true, false] {
         // Without CheckQuorum, a node votes even if it hears from a leader.
         let mut cluster = Cluster::with_logs_and_config(&[&[1, 1], &[1, 1, 1], &[1, 1]], |config| {
@@ -70,7 +70,7 @@ fn j3_vote_and_append_come_together() {
 /// sending pre-vote requests although the leader was healthy.
 /// <https://github.com/redpanda-data/redpanda/issues/30817>
 #[test]
-fn j4_rejected_appends_count_as_contact_with_the_leader() {
+fn rejected_appends_count_as_contact_with_the_leader() {
     let mut cluster = Cluster::of(3);
     for _ in 0..10 * ELECTION {
         cluster.tick(3, 1);

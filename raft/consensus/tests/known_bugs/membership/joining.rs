@@ -1,4 +1,4 @@
-//! Nodes that join a cluster without knowing its initial members, as they do in programs that use raft-rs.
+//! Nodes that join a cluster without knowing its initial members, as is usual in raft-rs applications.
 
 use harness::{Cluster, IoMode, Node, add_learner, add_voter, remove};
 use quorate_consensus::{Config, HardState, MemStorage, NodeId, ReadyError, StepError, UsageError};
@@ -8,7 +8,7 @@ const ELECTION: u32 = 10;
 /// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who
 /// the voters were. When n1 stopped, they elected nobody.
 #[test]
-fn nodes_that_join_with_empty_storage_survive_the_loss_of_the_first() {
+fn nodes_joining_with_empty_storage_survive_loss_of_initial_voter() {
     let mut cluster = Cluster::with_spares(1, 4);
     (2..=5).for_each(|id| cluster.start_empty(id));
     cluster.elect(1);
@@ -55,7 +55,7 @@ fn with_joiner(voters: &[u64]) -> Cluster {
 
 #[test]
 fn joining_node_that_has_elected_itself_rejects_the_leader() {
-    // A restart raises a term, so the leader's term is later, earlier, and the same.
+    // Restarting a node raises its term. The cases put the leader's term above, below and equal to n2's.
     for (restarted, has_snapshot) in
         [(Some(1), false), (Some(1), true), (Some(2), false), (None, false), (None, true)]
     {
@@ -95,7 +95,7 @@ fn joining_node_whose_voters_could_elect_a_leader_stops_at_the_first_change() {
 }
 
 #[test]
-fn single_voter_does_not_take_a_leader_of_its_own_cluster_for_a_stranger() {
+fn single_voter_recognizes_leader_of_own_cluster() {
     let mut cluster = Cluster::with_spares(1, 2);
     cluster.elect(1);
     cluster.change(1, [add_voter(2), add_voter(3)]);
@@ -121,7 +121,7 @@ fn single_voter_does_not_take_a_leader_of_its_own_cluster_for_a_stranger() {
 }
 
 #[test]
-fn founder_that_has_lost_its_changes_follows_the_leader() {
+fn initial_voter_follows_leader_after_losing_membership_entries() {
     let mut cluster = Cluster::with_spares(1, 2);
     cluster.elect(1);
     let hard_state = HardState { has_lost_entries: true, ..cluster.status(1).hard_state };

@@ -1,4 +1,4 @@
-//! Membership changes with a joint configuration.
+//! Membership changes through joint consensus.
 
 use harness::{Cluster, add_learner, add_voter, kind, remove};
 use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadOutcome, Term};
@@ -12,7 +12,7 @@ use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadOutcom
 /// <https://github.com/etcd-io/etcd/issues/12435>
 /// <https://github.com/tikv/raft-rs/issues/411>
 #[test]
-fn e5_successor_leaves_the_joint_configuration_once() {
+fn successor_leaves_the_joint_configuration_once() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.change(1, [add_voter(4), remove(3)]);
@@ -30,9 +30,11 @@ fn e5_successor_leaves_the_joint_configuration_once() {
     }
 }
 
-/// The same, but the leader steps down after the change was committed and before it has applied it.
+/// The leader steps down after committing the joint configuration, but before applying it.
+///
+/// Covers known bug E5.
 #[test]
-fn e5_leader_that_steps_down_before_it_could_leave() {
+fn joint_configuration_is_left_after_leader_steps_down() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -54,8 +56,10 @@ fn e5_leader_that_steps_down_before_it_could_leave() {
 
 /// In another implementation, a leader that was being removed still counted its own copy towards the majority
 /// of the new voters.
+///
+/// Covers known bug E6.
 #[test]
-fn e6_demoted_leader_counts_only_among_the_outgoing_voters() {
+fn demoted_leader_counts_only_among_the_outgoing_voters() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.enter_joint(1, [add_learner(1)]);
@@ -74,7 +78,7 @@ fn e6_demoted_leader_counts_only_among_the_outgoing_voters() {
 /// <https://github.com/scylladb/scylladb/issues/10618>
 /// <https://github.com/cowsql/raft/issues/150>
 #[test]
-fn e7_demoted_leader_votes_for_itself_while_it_is_joint() {
+fn demoted_leader_votes_for_itself_while_it_is_joint() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.isolate(2);
@@ -95,7 +99,7 @@ fn e7_demoted_leader_votes_for_itself_while_it_is_joint() {
 /// E8: During a joint configuration, the leader confirmed a read without a majority of the old voters.
 /// <https://github.com/scylladb/scylladb/issues/29226>
 #[test]
-fn e8_read_needs_both_majorities() {
+fn read_needs_both_majorities() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.enter_joint(1, [add_voter(4), add_voter(5), remove(2), remove(3)]);
@@ -116,7 +120,7 @@ fn e8_read_needs_both_majorities() {
 /// <https://github.com/microsoft/CCF/issues/5919>
 /// <https://github.com/microsoft/CCF/issues/5973>
 #[test]
-fn e9_leader_crashes_with_the_last_step_in_its_log() {
+fn replacing_sole_voter_survives_leader_crash() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.change(1, [add_voter(2), remove(1)]);
@@ -128,10 +132,12 @@ fn e9_leader_crashes_with_the_last_step_in_its_log() {
     assert_eq!((cluster.leader(), cluster.membership(2)), (Some(2), "voters=[n2]".to_owned()));
 }
 
-/// The same, but the old leader stops after it has finished. Its successor knows that it is the only voter,
-/// whichever commit notices are lost.
+/// The old leader stops after completing its own removal. Its successor knows that it is the only voter, even
+/// if commit notices are lost.
+///
+/// Covers known bug E9.
 #[test]
-fn e9_successor_of_a_removed_leader_knows_it_is_the_only_voter() {
+fn successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.lose("commit_notice");
@@ -149,7 +155,7 @@ fn e9_successor_of_a_removed_leader_knows_it_is_the_only_voter() {
 /// committing entries.
 /// <https://github.com/databendlabs/openraft/commit/6c0ccaf3>
 #[test]
-fn e19_nodes_start_again_in_a_joint_configuration() {
+fn restart_in_joint_configuration_requires_both_majorities() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.enter_joint(1, [add_voter(4), add_voter(5), remove(2), remove(3)]);
@@ -176,8 +182,10 @@ fn e19_nodes_start_again_in_a_joint_configuration() {
 /// Random schedules found this bug in an earlier version of this library: a leader had removed itself, and
 /// had more entries in its log after that. The only remaining voter did not know that the removal was
 /// committed. So it still needed the old leader's vote, and did not get it because its log was shorter.
+///
+/// Covers known bug E9.
 #[test]
-fn e9_removed_leader_has_a_longer_log_than_its_successor() {
+fn removed_leader_with_longer_log_does_not_block_election() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.change(1, [remove(1)]);
@@ -191,10 +199,12 @@ fn e9_removed_leader_has_a_longer_log_than_its_successor() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// The same, but the successor is in a later term. Pre-votes do not raise the old leader's term, so all of
-/// its refusals are of an older term.
+/// The removed leader has a longer log, but its successor has a later term. Pre-votes do not raise the old
+/// leader's term, so all its rejections carry a stale term.
+///
+/// Covers known bug E9.
 #[test]
-fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
+fn removed_leader_with_longer_log_and_stale_term_does_not_block_election() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.change(1, [remove(1)]);
@@ -206,7 +216,7 @@ fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
     cluster.settle();
     cluster.crash(1);
     cluster.node(1).restart_with_machine();
-    // A late message of a transfer that was given up.
+    // A delayed message from an abandoned leadership transfer.
     cluster.step(Envelope { from: NodeId(1), to: NodeId(2), term: Term(1), message: Message::TimeoutNow });
     cluster.settle();
     assert_eq!((cluster.term(1), cluster.term(2)), (1, 2));
@@ -217,8 +227,10 @@ fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
 
 /// The opposite case: the new voter has the longer log, but does not know that it is a voter. The other voter
 /// knows it, but cannot be elected without the new voter's vote.
+///
+/// Covers known bug E9.
 #[test]
-fn e9_new_voter_learns_of_its_promotion_from_a_candidate() {
+fn new_voter_learns_of_its_promotion_from_a_candidate() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.change_by(1, add_learner(2));

@@ -1,4 +1,4 @@
-//! Membership changes of a single node.
+//! Single-node membership changes.
 
 pub(crate) mod joining;
 pub(crate) mod joint;
@@ -26,7 +26,7 @@ fn single(step: quorate_consensus::ChangeStep) -> ConfChange {
 /// <https://github.com/AxonIQ/axon-server-se/issues/120>
 /// <https://github.com/databendlabs/openraft/issues/2051>
 #[test]
-fn e1_two_leaders_change_the_same_membership() {
+fn change_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::with_spares(4, 1);
     cluster.elect(1);
     cluster.isolate(1);
@@ -59,7 +59,7 @@ fn e1_two_leaders_change_the_same_membership() {
 /// <https://github.com/etcd-io/raft/issues/458>
 /// <https://github.com/etcd-io/raft/issues/469>
 #[test]
-fn e2_unapplied_committed_changes_prevent_a_campaign() {
+fn unapplied_committed_changes_prevent_a_campaign() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.hold_writes(3);
@@ -72,8 +72,7 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
     assert_eq!(cluster.committed(3), 4);
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
 
-    // In the membership of n3, n1 and n3 are two of three voters. In that of n2, n4 and n5, they are two of
-    // five.
+    // n1 and n3 are two of three voters in n3's view, but two of five in the view of n2, n4 and n5.
     cluster.crash(1);
     cluster.restart(1);
     cluster.partition(&[&[1, 3], &[2, 4, 5]]);
@@ -99,7 +98,7 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
 /// <https://github.com/etcd-io/etcd/issues/7625>
 /// <https://github.com/etcd-io/etcd/issues/5004>
 #[test]
-fn e3_second_change_waits_until_the_first_is_applied() {
+fn second_change_waits_until_the_first_is_applied() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -118,7 +117,7 @@ fn e3_second_change_waits_until_the_first_is_applied() {
 /// <https://github.com/etcd-io/etcd/issues/10998>
 /// <https://github.com/tikv/raft-rs/issues/58>
 #[test]
-fn e4_learner_that_does_not_know_of_its_promotion_votes() {
+fn learner_unaware_of_promotion_votes() {
     let mut cluster = Cluster::with_learners(2, 1);
     cluster.elect(1);
     cluster.isolate(3);
@@ -140,7 +139,7 @@ fn e4_learner_that_does_not_know_of_its_promotion_votes() {
 /// <https://github.com/canonical/raft/commit/7b500ab>
 /// <https://github.com/databendlabs/openraft/commit/0023cff1>
 #[test]
-fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
+fn leader_that_removed_itself_tells_the_others_and_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -171,7 +170,7 @@ fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
 /// <https://github.com/canonical/raft/issues/250>
 /// <https://github.com/canonical/raft/issues/323>
 #[test]
-fn e10_change_that_is_overwritten_has_no_effect() {
+fn overwritten_change_has_no_effect() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.change(1, [add_learner(4)]);
@@ -187,7 +186,7 @@ fn e10_change_that_is_overwritten_has_no_effect() {
     cluster.restart(1);
     cluster.pass(1);
     assert_eq!(cluster.membership(1), before_and_after().0);
-    // It does not prevent an election or another change either.
+    // The overwritten change blocks neither an election nor another change.
     cluster.succeed(2, 1);
     cluster.change(1, [add_voter(4)]);
     cluster.settle();
@@ -202,7 +201,7 @@ fn before_and_after() -> (String, String) {
 /// the old members even though the change was already in effect.
 /// <https://github.com/databendlabs/openraft/commit/a5064712>
 #[test]
-fn e11_command_behind_a_change_needs_the_new_quorum() {
+fn command_after_change_needs_new_quorum() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -225,7 +224,7 @@ fn e11_command_behind_a_change_needs_the_new_quorum() {
 /// <https://github.com/RedisLabs/redisraft/issues/44>
 /// <https://github.com/nats-io/nats-server/issues/7545>
 #[test]
-fn e12_both_sides_of_a_partition_change_the_membership() {
+fn change_in_minority_partition_has_no_effect() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.isolate(1);
@@ -255,7 +254,7 @@ fn e12_both_sides_of_a_partition_change_the_membership() {
 /// <https://github.com/cockroachdb/cockroach/issues/105797>
 /// <https://github.com/etcd-io/etcd/issues/8373>
 #[test]
-fn e13_rejected_change_returns_an_error_and_appends_nothing() {
+fn rejected_change_returns_an_error_and_appends_nothing() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.settle();
@@ -285,7 +284,7 @@ fn e13_rejected_change_returns_an_error_and_appends_nothing() {
 ///
 /// In this test, the last voter is removed, by a proposal or by an entry in the log.
 #[test]
-fn e14_last_voter_is_not_removed() {
+fn last_voter_is_not_removed() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     for step in [remove(1), add_learner(1)] {
@@ -307,8 +306,10 @@ fn e14_last_voter_is_not_removed() {
 
 /// In another implementation, the leader crashed when it received a response from a member that it had just
 /// removed.
+///
+/// Covers known bug E14.
 #[test]
-fn e14_removed_member_still_answers() {
+fn responses_from_removed_member_are_ignored() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -333,7 +334,7 @@ fn e14_removed_member_still_answers() {
 /// Elections are never affected, because no node starts one while a committed membership change is not
 /// applied yet (E2).
 #[test]
-fn e15_smaller_quorum_completes_waiting_operations() {
+fn smaller_quorum_completes_waiting_operations() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -354,7 +355,7 @@ fn e15_smaller_quorum_completes_waiting_operations() {
 /// <https://github.com/databendlabs/openraft/commit/bcc9ac2c>
 /// <https://github.com/databendlabs/openraft/commit/cd7ff90e>
 #[test]
-fn e18_operations_on_a_node_without_a_cluster_are_rejected() {
+fn operations_on_a_node_without_a_cluster_are_rejected() {
     let mut cluster = Cluster::of(1);
     let nowhere = MemStorage::with_membership(Membership::default());
     *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, IoMode::AtOnce);
@@ -373,7 +374,7 @@ fn e18_operations_on_a_node_without_a_cluster_are_rejected() {
 /// E20: A new leader did not notice that its predecessor had left a membership change in the log. It started
 /// another change at the same time.
 #[test]
-fn e20_new_leader_finds_a_change_in_its_log() {
+fn inherited_change_blocks_new_change() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.change(1, [add_voter(4)]);
@@ -390,7 +391,7 @@ fn e20_new_leader_finds_a_change_in_its_log() {
 }
 
 #[test]
-fn leader_that_loses_its_vote_hands_over_without_an_election_timeout() {
+fn removed_or_demoted_leader_transfers_leadership_immediately() {
     for steps in [vec![remove(1)], vec![add_learner(1)], vec![remove(1), add_learner(2)]] {
         for unreachable in 3..=5 {
             let mut cluster = Cluster::of(5);
@@ -404,7 +405,7 @@ fn leader_that_loses_its_vote_hands_over_without_an_election_timeout() {
 }
 
 #[test]
-fn removed_leader_hands_over_under_load() {
+fn removed_leader_transfers_leadership_under_load() {
     for size in 2..=5 {
         let mut cluster = Cluster::of(size);
         cluster.elect(1);

@@ -53,15 +53,16 @@ fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
 /// An earlier version of this library had this bug: n2 and n3 were two of three voters, but waited for n1 for
 /// ever.
 #[test]
-fn j30_third_voter_is_added_and_the_leader_dies() {
+fn settled_addition_survives_leader_crash() {
     let mut cluster = Cluster::with_spares(2, 1);
     cluster.elect(1);
     change_until_done(&mut cluster, &[add_voter(3)], "voters=[n1 n2 n3]");
     go_on_without(&mut cluster, &[1]);
 }
 
+/// Covers known bug J30.
 #[test]
-fn j30_dead_node_is_replaced_and_the_leader_dies() {
+fn settled_replacement_survives_leader_crash() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.crash(3);
@@ -69,16 +70,18 @@ fn j30_dead_node_is_replaced_and_the_leader_dies() {
     go_on_without(&mut cluster, &[1, 3]);
 }
 
+/// Covers known bug J30.
 #[test]
-fn j30_fourth_is_removed_and_switched_off_and_the_leader_dies() {
+fn settled_removal_survives_leader_crash() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     change_until_done(&mut cluster, &[remove(4)], "voters=[n1 n2 n3]");
     go_on_without(&mut cluster, &[1, 4]);
 }
 
+/// Covers known bug J30.
 #[test]
-fn j30_all_machines_are_replaced() {
+fn settled_full_replacement_survives_loss_of_old_voters() {
     let mut cluster = Cluster::with_spares(3, 3);
     cluster.elect(1);
     let steps = [remove(1), remove(2), remove(3), add_voter(4), add_voter(5), add_voter(6)];
@@ -86,8 +89,9 @@ fn j30_all_machines_are_replaced() {
     go_on_without(&mut cluster, &[1, 2, 3]);
 }
 
+/// Covers known bug J30.
 #[test]
-fn j30_leader_removes_itself_and_is_switched_off() {
+fn settled_self_removal_survives_leader_shutdown() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.lose("commit_notice");
@@ -97,8 +101,10 @@ fn j30_leader_removes_itself_and_is_switched_off() {
 
 /// As long as only the leader knows that the change is committed, it does not report the change as settled,
 /// although it has applied it.
+///
+/// Covers known bug J30.
 #[test]
-fn j30_change_that_nobody_else_knows_of_is_not_settled() {
+fn change_is_not_settled_while_only_leader_knows_commit() {
     let mut cluster = Cluster::with_spares(2, 1);
     cluster.elect(1);
     let change = cluster.change(1, [add_voter(3)]);
@@ -113,8 +119,10 @@ fn j30_change_that_nobody_else_knows_of_is_not_settled() {
 
 /// An earlier version of this library had this bug: a change counted as settled from the moment when it was
 /// handed out until it was applied. A leader that stepped down in between kept that answer for ever.
+///
+/// Covers known bug J30.
 #[test]
-fn j30_change_that_is_applied_after_stepping_down_is_not_settled() {
+fn change_applied_after_step_down_is_not_settled() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.hold_writes(1);

@@ -1,4 +1,4 @@
-//! The membership in a snapshot.
+//! Interactions between snapshots and membership changes.
 
 use harness::{Cluster, add_learner, add_voter, envelope, remove};
 use quorate_consensus::{
@@ -29,7 +29,7 @@ fn propose(cluster: &mut Cluster, leader: u64, text: &str) {
 ///
 /// In this test, there is no membership change between two snapshots.
 #[test]
-fn d7_membership_is_kept_across_two_snapshots() {
+fn membership_is_kept_across_two_snapshots() {
     let mut cluster = forgetful(1);
     cluster.elect(1);
     cluster.isolate(4);
@@ -49,8 +49,10 @@ fn d7_membership_is_kept_across_two_snapshots() {
 
 /// In another implementation, an uncommitted membership change stayed in effect although a snapshot had
 /// replaced the log.
+///
+/// Covers known bug D7.
 #[test]
-fn d7_snapshot_discards_an_uncommitted_change() {
+fn snapshot_discards_an_uncommitted_change() {
     let mut cluster = forgetful(1);
     cluster.elect(1);
     cluster.isolate(1);
@@ -70,7 +72,7 @@ fn d7_snapshot_discards_an_uncommitted_change() {
         "it was installed"
     );
     assert_eq!((cluster.changes(1), cluster.membership(1)), (vec![], "voters=[n1 n2 n3]".to_owned()));
-    // It does not prevent an election either, when the log is as long as before.
+    // The discarded change does not block an election once the log grows back to its index.
     ["b", "c"].into_iter().for_each(|text| propose(&mut cluster, 2, text));
     cluster.pass(1);
     cluster.succeed(2, 1);
@@ -78,8 +80,10 @@ fn d7_snapshot_discards_an_uncommitted_change() {
 }
 
 /// In another implementation, a snapshot from before a membership change reverted this change.
+///
+/// Covers known bug D7.
 #[test]
-fn d7_older_snapshot_reverts_no_change() {
+fn stale_snapshot_does_not_revert_membership() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.change(1, [add_voter(4)]);
@@ -94,8 +98,10 @@ fn d7_older_snapshot_reverts_no_change() {
 
 /// In another implementation, a node received a snapshot while it was still applying an earlier membership
 /// change. After a crash, it had the snapshot's membership together with its older state.
+///
+/// Covers known bug D7.
 #[test]
-fn d7_change_that_is_applied_after_a_snapshot_has_come() {
+fn membership_matches_state_after_crash_during_snapshot_install() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.hold_writes(3);
@@ -120,7 +126,7 @@ fn d7_change_that_is_applied_after_a_snapshot_has_come() {
 /// <https://github.com/etcd-io/raft/commit/e515a67>
 /// <https://github.com/tikv/raft-rs/issues/416>
 #[test]
-fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
+fn snapshot_preserves_joint_configuration() {
     let mut cluster = forgetful(1);
     cluster.elect(1);
     cluster.isolate(4);
@@ -147,7 +153,7 @@ fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
 /// <https://github.com/tikv/raft-rs/issues/269>
 /// <https://github.com/databendlabs/openraft/commit/39690593>
 #[test]
-fn d12_snapshot_that_promotes_one_learner_does_not_promote_another() {
+fn snapshot_that_promotes_one_learner_does_not_promote_another() {
     let mut cluster = forgetful(2);
     cluster.elect(1);
     for step in [add_learner(4), add_learner(5)] {

@@ -1,4 +1,4 @@
-//! What a follower may acknowledge, commit and apply if its log differs from the leader's.
+//! Limits on what a follower acknowledges, commits and applies when its log diverges from the leader's.
 
 use harness::{Cluster, envelope, run_after};
 use quorate_consensus::{Bytes, Entries, EntryId, Envelope, LogIndex, Message};
@@ -11,7 +11,7 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries, co
 /// its own.
 /// <https://github.com/microsoft/CCF/issues/6001>
 #[test]
-fn j6_follower_acknowledges_only_up_to_the_end_of_the_append() {
+fn follower_acknowledges_only_up_to_the_end_of_the_append() {
     // Only n3 has its entry. Then n2 leads term 2, elected by n1.
     let mut cluster = Cluster::with_logs(&[&[], &[], &[1]]);
     (1..=2).for_each(|id| cluster.restart_with(id, 1, None, 0));
@@ -29,7 +29,7 @@ fn j6_follower_acknowledges_only_up_to_the_end_of_the_append() {
 /// <https://github.com/rabbitmq/ra/issues/508>
 /// <https://github.com/apache/kafka/issues/13230>
 #[test]
-fn j7_follower_commits_only_up_to_the_end_of_the_append() {
+fn follower_commits_only_up_to_the_end_of_the_append() {
     let mut cluster = Cluster::with_logs(&[&[1; 8], &[1; 4], &[1; 4]]);
     cluster.step(append(2, 1, 2, EntryId::new(1, 4), Entries::EMPTY, 8));
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (4, 4));
@@ -39,7 +39,7 @@ fn j7_follower_commits_only_up_to_the_end_of_the_append() {
 /// progress, and sent the same entries again. It never sent the next entry, at which the logs differed.
 /// <https://github.com/yugabyte/yugabyte-db/issues/32876>
 #[test]
-fn j8_append_of_known_entries_is_followed_by_the_next() {
+fn append_of_known_entries_is_followed_by_the_next() {
     let logs: [&[u64]; 3] = [&[1; 6], &[1; 6], &[1, 1, 1, 1, 1, 1, 2]];
     // One entry for each message.
     let mut cluster = Cluster::with_logs_and_config(&logs, |config| config.max_message_bytes = 1);
@@ -59,7 +59,7 @@ fn j8_append_of_known_entries_is_followed_by_the_next() {
 /// <https://github.com/rabbitmq/ra/commit/39490978>
 /// <https://github.com/ClickHouse/ClickHouse/issues/102629>
 #[test]
-fn j10_truncation_lowers_the_durable_index() {
+fn truncation_lowers_the_durable_index() {
     let mut cluster = Cluster::with_logs(&[&[1; 10], &[1; 5], &[1; 5]]);
     cluster.hold_writes(1);
     let replace = append(2, 1, 2, EntryId::new(1, 5), run_after(5, &[2; 5]), 5);
@@ -86,7 +86,7 @@ fn j10_truncation_lowers_the_durable_index() {
 /// <https://github.com/aeron-io/aeron/issues/1898>
 /// <https://github.com/goraft/raft/issues/69>
 #[test]
-fn j13_restart_applies_only_what_is_committed() {
+fn restart_applies_only_what_is_committed() {
     let mut cluster = Cluster::with_logs(&[&[1; 10], &[1; 5], &[1; 5]]);
     cluster.restart_with(1, 1, None, 5);
     cluster.isolate(1);

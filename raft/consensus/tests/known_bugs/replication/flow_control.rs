@@ -1,11 +1,10 @@
-//! Flow control, and followers that get stuck.
+//! Flow control and stalled followers.
 //!
 //! One bug has no test:
 //!
-//! - H8: The limit for messages in flight was reduced at runtime while more messages than that were in
-//!   flight, and the node panicked. By design: the `Config` of a running node cannot be changed. A smaller
-//!   limit requires a restart, after which no messages are in flight.
-//!   <https://github.com/tikv/raft-rs/issues/452>
+//! - H8: The in-flight message limit was lowered at runtime below the current number of in-flight messages,
+//!   and the node panicked. Prevented by design: a running node's `Config` is immutable. Lowering the limit
+//!   requires a restart, after which no messages are in flight. <https://github.com/tikv/raft-rs/issues/452>
 
 use harness::{Cluster, command, envelope, kind};
 use quorate_consensus::{
@@ -25,7 +24,7 @@ fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
 /// <https://github.com/etcd-io/etcd/issues/10199>
 /// <https://github.com/cockroachdb/cockroach/issues/31618>
 #[test]
-fn h1_uncommitted_bytes_return_to_zero() {
+fn uncommitted_bytes_return_to_zero() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
     cluster.elect(1);
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
@@ -40,7 +39,7 @@ fn h1_uncommitted_bytes_return_to_zero() {
 }
 
 #[test]
-fn batch_of_commands_is_accepted_completely_or_not_at_all() {
+fn batch_is_accepted_atomically() {
     let mut cluster = Cluster::with_config(3, |config| {
         config.max_uncommitted_bytes = 100;
         config.max_entry_bytes = 1_000;
@@ -64,8 +63,10 @@ fn batch_of_commands_is_accepted_completely_or_not_at_all() {
 
 /// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term
 /// was subtracted without having been added.
+///
+/// Covers known bug H1.
 #[test]
-fn h1_noop_entry_does_not_count_as_uncommitted_bytes() {
+fn noop_entry_does_not_count_as_uncommitted_bytes() {
     let mut cluster = Cluster::of(3);
     cluster.lose("append_request");
     cluster.elect(1);
@@ -109,9 +110,12 @@ fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
 
-/// For a membership change, or if it was refused, the added size was different from the subtracted one.
+/// For accepted or rejected membership changes, the size added to the counter differed from the size
+/// subtracted.
+///
+/// Covers known bug H1.
 #[test]
-fn h1_uncommitted_bytes_return_to_zero_after_membership_changes() {
+fn uncommitted_bytes_return_to_zero_after_membership_changes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let there = ConfChange::of([ChangeStep::AddLearner(NodeId(4))], Transition::Implicit);
@@ -132,7 +136,7 @@ fn h1_uncommitted_bytes_return_to_zero_after_membership_changes() {
 /// sent.
 /// <https://github.com/etcd-io/raft/issues/54>
 #[test]
-fn h2_window_of_bytes_is_empty_after_a_reset() {
+fn inflight_bytes_are_cleared_on_reset() {
     let mut cluster = Cluster::with_config(3, |config| {
         config.max_inflight_bytes = 100;
         config.max_message_bytes = 1;
@@ -159,7 +163,7 @@ fn h2_window_of_bytes_is_empty_after_a_reset() {
 /// Replication became very slow.
 /// <https://github.com/etcd-io/raft/commit/dcd623a>
 #[test]
-fn h3_and_h10_full_window_opens_after_losses() {
+fn full_window_opens_after_losses() {
     let mut cluster = Cluster::with_config(3, |config| {
         config.max_inflight_messages = 2;
         config.max_message_bytes = 1;
@@ -180,7 +184,7 @@ fn h3_and_h10_full_window_opens_after_losses() {
 /// H4: The leader kept probing a follower that already had all entries.
 /// <https://github.com/etcd-io/raft/issues/52>
 #[test]
-fn h4_follower_that_has_everything_leaves_probing() {
+fn caught_up_follower_leaves_probe_state() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("append_request");
@@ -195,7 +199,7 @@ fn h4_follower_that_has_everything_leaves_probing() {
 /// proposals, so without any the follower stayed behind.
 /// <https://github.com/etcd-io/etcd/issues/13951>
 #[test]
-fn h5_lost_appends_are_sent_again() {
+fn lost_appends_are_retransmitted() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("append_request");
@@ -209,8 +213,10 @@ fn h5_lost_appends_are_sent_again() {
 /// The simulation found this bug in an earlier version of this library: every heartbeat response was taken as
 /// a sign that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries
 /// were sent again and again to followers that were only busy writing.
+///
+/// Covers known bug H5.
 #[test]
-fn h5_heartbeats_for_reads_cause_no_retransmission() {
+fn heartbeats_for_reads_cause_no_retransmission() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     (2..=3).for_each(|id| cluster.hold_writes(id));
@@ -229,8 +235,10 @@ fn h5_heartbeats_for_reads_cause_no_retransmission() {
 }
 
 /// When the leader began to probe, a delayed acknowledgement from before opened the whole window at once.
+///
+/// Covers known bug H5.
 #[test]
-fn h5_late_acknowledgement_does_not_end_probing() {
+fn late_acknowledgement_does_not_end_probing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -251,8 +259,10 @@ fn h5_late_acknowledgement_does_not_end_probing() {
 }
 
 /// An earlier version of this library sent every entry several times to a follower with a slow disk.
+///
+/// Covers known bug H5.
 #[test]
-fn h5_slow_disk_is_sent_each_entry_once() {
+fn slow_follower_disk_causes_no_retransmission() {
     for sync_ticks in [2, 5, 10] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
@@ -307,8 +317,10 @@ fn lost_acknowledgements_cost_one_heartbeat() {
 }
 
 /// Whichever kind of message is lost for a while, the followers catch up afterwards.
+///
+/// Covers known bug H5.
 #[test]
-fn h5_any_kind_of_message_is_lost_for_a_while() {
+fn replication_recovers_from_loss_of_any_message_type() {
     for lost in [
         "append_request",
         "append_accepted",
@@ -335,7 +347,7 @@ fn h5_any_kind_of_message_is_lost_for_a_while() {
 /// H9: After a series of errors, the leader kept sending slowly even though the follower had recovered.
 /// <https://github.com/databendlabs/openraft/issues/1723>
 #[test]
-fn h9_burst_of_errors_does_not_slow_later_replication() {
+fn burst_of_errors_does_not_slow_later_replication() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.network.cut(NodeId(1), NodeId(2));

@@ -1,4 +1,4 @@
-//! Limits for the entries in memory.
+//! Memory limits for log entries.
 
 use std::sync::{
     Arc,
@@ -52,7 +52,7 @@ impl Storage for WatchedDisk {
 /// <https://github.com/etcd-io/raft/issues/32>
 /// <https://github.com/tikv/raft-rs/issues/530>
 #[test]
-fn h7_campaign_before_a_long_log_is_applied() {
+fn campaign_scans_unapplied_log_in_pages() {
     const COMMITTED: u64 = 40;
     let (disk, most) = (MemStorage::with_voters([1, 2, 3].map(NodeId)), Arc::new(AtomicUsize::new(0)));
     let large = vec![0; 256 << 10];
@@ -82,7 +82,7 @@ fn h7_campaign_before_a_long_log_is_applied() {
 /// entries per follower used up all memory.
 /// <https://github.com/cockroachdb/cockroach/issues/90314>
 #[test]
-fn h11_window_of_large_entries() {
+fn inflight_window_limits_bytes() {
     let mut cluster = Cluster::with_config(3, |config| {
         config.max_inflight_bytes = 100_000;
         config.max_message_bytes = 1;
@@ -131,6 +131,7 @@ fn backlog_of_a_slow_state_machine_is_read_back_from_storage() {
         node.advance(ready);
     }
     assert_eq!(dispatched, 500);
-    // The state machine has had 64 MiB, and the log as much. Only one read counts for each `Ready`.
+    // The state machine's backlog and the in-memory log each held 64 MiB. Only one read is counted per
+    // `Ready`.
     assert!(read_back >= 500 - 2 * 68, "{read_back}");
 }

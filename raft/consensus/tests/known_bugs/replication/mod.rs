@@ -36,7 +36,7 @@ fn cluster_with(commands: &[&str]) -> Cluster {
 /// <https://github.com/logcabin/logcabin/issues/44>
 /// <https://github.com/canonical/raft/commit/524f735>
 #[test]
-fn b1_entry_of_an_earlier_term_on_a_majority() {
+fn entry_from_earlier_term_is_not_committed_by_counting() {
     let mut cluster = Cluster::with_logs(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     cluster.restart_with(1, 3, None, 0);
     cluster.network.cut(NodeId(1), NodeId(5));
@@ -58,7 +58,7 @@ fn b1_entry_of_an_earlier_term_on_a_majority() {
 /// <https://github.com/redpanda-data/redpanda/issues/17895>
 /// <https://github.com/redpanda-data/redpanda/issues/29849>
 #[test]
-fn b2_duplicate_append_does_not_truncate_the_log() {
+fn duplicate_append_does_not_truncate_the_log() {
     let mut cluster = cluster_with(&[]);
     cluster.propose(1, "a");
     let old: Vec<_> = cluster.network.in_flight.iter().filter(|m| m.to == NodeId(2)).cloned().collect();
@@ -80,9 +80,11 @@ fn b2_duplicate_append_does_not_truncate_the_log() {
     );
 }
 
-/// The same for every earlier append, including one that begins with the first entry of the log.
+/// No stale append truncates the log, not even one that starts at the first entry.
+///
+/// Covers known bug B2.
 #[test]
-fn b2_no_old_append_removes_anything() {
+fn stale_append_never_truncates_log() {
     let log = [1, 1, 2, 2];
     for (first, last) in (0..4).flat_map(|first| (first..=4).map(move |last| (first, last))) {
         let mut cluster = Cluster::with_logs(&[&log, &[], &[]]);
@@ -99,7 +101,7 @@ fn b2_no_old_append_removes_anything() {
 /// <https://github.com/etcd-io/raft/issues/31>
 /// <https://github.com/etcd-io/raft/commit/76f1249>
 #[test]
-fn b3_probe_after_compaction_matches_nothing() {
+fn probe_after_compaction_matches_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.step(append(2, 1, 3, EntryId::new(0, 7), Entries::EMPTY, 7));
     assert_eq!(cluster.take_sent(), ["n1@3 → n2 AppendRejected rejected=7 hint=0@0"]);
@@ -127,7 +129,7 @@ fn b3_probe_after_compaction_matches_nothing() {
 /// <https://github.com/etcd-io/etcd/issues/11964>
 /// <https://github.com/tikv/raft-rs/issues/367>
 #[test]
-fn b4_and_b17_last_common_entry_is_found_in_few_round_trips() {
+fn last_common_entry_is_found_in_few_round_trips() {
     let (mut old, mut new) = (vec![1], vec![1]);
     old.extend([2; 100]);
     new.extend([3; 100]);
@@ -148,7 +150,7 @@ fn b4_and_b17_last_common_entry_is_found_in_few_round_trips() {
 /// <https://github.com/databendlabs/openraft/issues/1500>
 /// <https://github.com/databendlabs/openraft/commit/2bdfae5d>
 #[test]
-fn b6_answer_to_a_heartbeat_comes_late() {
+fn late_heartbeat_response_does_not_regress_progress() {
     let mut cluster = cluster_with(&[]);
     cluster.tick(1, 1);
     cluster.deliver(|m| kind(m) == "heartbeat");
@@ -165,7 +167,7 @@ fn b6_answer_to_a_heartbeat_comes_late() {
 /// <https://github.com/databendlabs/openraft/commit/cecb5de8>
 /// <https://github.com/databendlabs/openraft/commit/fbbf37b1>
 #[test]
-fn b7_acknowledgement_from_before_a_reset() {
+fn late_acknowledgement_after_reset_covers_only_its_entries() {
     let mut cluster = cluster_with(&["a"]);
     cluster.network.cut(NodeId(1), NodeId(3));
     cluster.propose(1, "b");
@@ -184,8 +186,10 @@ fn b7_acknowledgement_from_before_a_reset() {
 
 /// The acknowledgement is even older: it was sent when the same node led an earlier term. The follower has
 /// lost the entry since then.
+///
+/// Covers known bug B7.
 #[test]
-fn b7_acknowledgement_from_an_earlier_term() {
+fn acknowledgement_from_earlier_term_is_ignored() {
     // n1 and n2 had the entry 3@1, which n2 has acknowledged. Then n3 became the leader, and replaced it on
     // n2.
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1, 1, 2], &[1, 1, 2], &[1, 1], &[1, 1]]);
@@ -200,7 +204,7 @@ fn b7_acknowledgement_from_an_earlier_term() {
 /// B9: A leader became a follower and let the new leader overwrite entries that were already committed.
 /// <https://github.com/microsoft/CCF/issues/5674>
 #[test]
-fn b9_committed_entries_are_kept_after_stepping_down() {
+fn committed_entries_are_kept_after_stepping_down() {
     let mut cluster = cluster_with(&["a"]);
     cluster.step(append(2, 1, 2, EntryId::ZERO, run_after(0, &[2, 2, 2]), 0));
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 1], 2));
@@ -212,7 +216,7 @@ fn b9_committed_entries_are_kept_after_stepping_down() {
 /// message.
 /// <https://github.com/etcd-io/etcd/issues/13603>
 #[test]
-fn b11_arbitrary_append_causes_no_panic() {
+fn arbitrary_append_causes_no_panic() {
     let mut cluster = Cluster::of(3);
     let runs: [&[u64]; 7] = [&[], &[1], &[2], &[3], &[1, 1], &[1, 2, 3, 3], &[9]];
     for previous in (0..=5).chain([u64::MAX]) {
@@ -246,7 +250,7 @@ fn follower() -> Node {
 /// B12: A follower crashed when it received an append that began before the first entry in its compacted log.
 /// <https://github.com/etcd-io/raft/issues/36>
 #[test]
-fn b12_append_from_below_the_first_entry() {
+fn append_below_compacted_index_is_harmless() {
     let mut cluster = cluster_with(&["a", "b"]);
     cluster.compact(2);
     cluster.step(append(1, 2, 1, EntryId::ZERO, run_after(0, &[1]), 0));
@@ -260,7 +264,7 @@ fn b12_append_from_below_the_first_entry() {
 /// <https://github.com/tikv/raft-rs/issues/555>
 /// <https://github.com/tikv/raft-rs/issues/557>
 #[test]
-fn b13_acknowledgements_in_the_wrong_order() {
+fn reordered_acknowledgements_do_not_regress_progress() {
     let mut cluster = cluster_with(&[]);
     for text in ["a", "b", "c"] {
         cluster.propose(1, text);
@@ -279,7 +283,7 @@ fn b13_acknowledgements_in_the_wrong_order() {
 /// <https://github.com/etcd-io/raft/issues/137>
 /// <https://github.com/etcd-io/raft/issues/171>
 #[test]
-fn b16_lost_commit_index_is_sent_again() {
+fn lost_commit_index_is_retransmitted() {
     let mut cluster = cluster_with(&[]);
     cluster.lose("commit_notice");
     cluster.lose("heartbeat");
@@ -296,7 +300,7 @@ fn b16_lost_commit_index_is_sent_again() {
 /// leader never got any further.
 /// <https://github.com/apache/ratis/issues/1132>
 #[test]
-fn b18_follower_that_lost_its_log_causes_no_endless_retries() {
+fn follower_that_lost_its_log_causes_no_endless_retries() {
     let mut cluster = cluster_with(&["a", "b"]);
     cluster.crash(3);
     // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange
@@ -311,7 +315,7 @@ fn b18_follower_that_lost_its_log_causes_no_endless_retries() {
 
 /// The second case of B18: the append ends before the first conflicting entry.
 #[test]
-fn b18_logs_differ_beyond_the_first_message() {
+fn conflict_beyond_first_append_is_repaired() {
     let logs: [&[u64]; 3] = [&[1, 1, 1, 1, 3], &[1, 1, 1, 1, 3], &[1, 1, 1, 2]];
     let mut cluster = Cluster::with_logs_and_config(&logs, |config| config.max_message_bytes = 1);
     cluster.elect(1);

@@ -5,10 +5,10 @@ use quorate_consensus::{Entries, EntryId, Message, RawNode, StateRole};
 
 use crate::messages::{append, empty_append, no_pre_vote, vote_request};
 
-/// Either RPC, 1: a request with an old term is refused, and the response contains the newer term. Deviation:
-/// an append is refused with a response to a heartbeat.
+/// Either RPC, 1: a request with a stale term is rejected, and the response carries the newer term.
+/// Deviation: a stale append is rejected with a heartbeat response.
 #[test]
-fn request_of_an_older_term_is_rejected() {
+fn request_with_stale_term_is_rejected() {
     for request in [
         empty_append(),
         vote_request(EntryId::new(9, 9)),
@@ -25,7 +25,7 @@ fn request_of_an_older_term_is_rejected() {
 
 /// RequestVote, arguments: the candidate's term and itself, and the index and term of its last entry.
 #[test]
-fn vote_request_names_term_candidate_and_last_entry() {
+fn vote_request_carries_term_candidate_and_last_entry() {
     let mut cluster = Cluster::with_logs_and_config(&[&[1, 3], &[]], |config| config.pre_vote = false);
     cluster.on(1, RawNode::campaign).unwrap();
     assert_eq!(cluster.take_sent(), ["n1@4 → n2 VoteRequest last=2@3"]);
@@ -70,7 +70,7 @@ fn vote_is_granted_to_the_first_candidate_only() {
 
 /// AppendEntries, arguments: the entry before the new ones, the new ones, and the leader's commit index.
 #[test]
-fn append_names_previous_entries_and_commit() {
+fn append_carries_previous_id_entries_and_commit() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -138,7 +138,7 @@ fn only_conflicting_entries_are_deleted() {
 /// AppendEntries 4: the follower acknowledges only entries up to the last one in the request, even if its own
 /// log is longer.
 #[test]
-fn acknowledgement_names_the_last_new_entry() {
+fn acknowledgement_stops_at_last_new_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1, 1], &[], &[]]);
     cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1]), 0));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);

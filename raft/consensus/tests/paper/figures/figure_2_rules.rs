@@ -193,7 +193,7 @@ fn rejected_append_is_retried_with_a_lower_next_index() {
 
 /// Leaders: an entry of the leader's own term is committed as soon as a majority has it, and not earlier.
 #[test]
-fn entry_of_the_own_term_on_a_majority_is_committed() {
+fn current_term_entry_on_majority_is_committed() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.propose(1, "a");

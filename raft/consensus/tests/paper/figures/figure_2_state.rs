@@ -1,4 +1,4 @@
-//! Figure 2, State: the data of a server, which of it survives a crash, and its initial values.
+//! Figure 2, State: a server's persistent and volatile state, and its initial values.
 
 use harness::{Cluster, envelope, kind, run_after};
 use quorate_consensus::{EntryId, LogIndex, Message, NodeId, RawNode};
@@ -7,7 +7,7 @@ use crate::messages::{accepted, agreement, append, heartbeat, no_pre_vote, vote_
 
 /// currentTerm: starts at 0, and never decreases.
 #[test]
-fn term_begins_at_zero_and_only_grows() {
+fn term_starts_at_zero_and_is_monotonic() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.term(1), 0);
     for (said, expected) in [(2, 2), (7, 7), (3, 7)] {
@@ -54,7 +54,7 @@ fn entries_are_durable_before_they_are_acknowledged() {
 /// Persistent state is also written before a request: a candidate's vote for itself is durable before it asks
 /// others.
 #[test]
-fn candidates_own_vote_is_durable_before_it_asks() {
+fn candidate_persists_vote_before_requesting_votes() {
     let mut cluster = no_pre_vote(3);
     cluster.hold_writes(1);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -74,7 +74,7 @@ fn first_entry_has_index_1() {
 
 /// commitIndex: starts at 0, and never decreases.
 #[test]
-fn commit_index_begins_at_zero_and_only_grows() {
+fn commit_index_starts_at_zero_and_is_monotonic() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[], &[]]);
     assert_eq!(cluster.committed(1), 0);
     cluster.step(agreement(3));
@@ -100,7 +100,7 @@ fn applied_index_never_exceeds_the_commit_index() {
 
 /// nextIndex[]: starts just after the leader's last entry, so the first append follows this entry.
 #[test]
-fn next_index_begins_after_the_leaders_last_entry() {
+fn next_index_starts_after_leaders_last_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);
     cluster.on(1, RawNode::campaign).unwrap();
     while cluster.deliver(|m| kind(m).contains("vote")) > 0 {}
@@ -114,7 +114,7 @@ fn next_index_begins_after_the_leaders_last_entry() {
 
 /// matchIndex[]: starts at 0, and never decreases.
 #[test]
-fn match_index_begins_at_zero_and_only_grows() {
+fn match_index_starts_at_zero_and_is_monotonic() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1, 1], &[1, 1]]);
     cluster.lose("append_accepted");
     cluster.elect(1);

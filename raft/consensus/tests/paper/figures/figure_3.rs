@@ -1,4 +1,4 @@
-//! Figure 3: the five guarantees that hold at any time.
+//! Figure 3: the five properties that Raft guarantees at all times.
 
 use harness::{Cluster, kind, run_after};
 use quorate_consensus::{EntryId, RawNode};

@@ -1,4 +1,4 @@
-//! Figure 4: the states of a server, and the transitions between them.
+//! Figure 4: server states and their transitions.
 
 use harness::{Cluster, envelope};
 use quorate_consensus::{Message, RawNode, StateRole};

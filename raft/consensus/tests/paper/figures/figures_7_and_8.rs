@@ -1,5 +1,5 @@
-//! Figure 7: followers whose logs differ from that of a new leader. Figure 8: why entries of earlier terms
-//! are not committed by counting copies.
+//! Figure 7: follower logs that diverge from a new leader's. Figure 8: why entries from earlier terms are not
+//! committed by counting replicas.
 
 use harness::{Cluster, envelope, kind, run_after};
 use quorate_consensus::{EntryId, LogIndex, Message, RawNode};
@@ -27,44 +27,44 @@ fn becomes_equal(follower: &[u64]) {
 
 /// (a): the last entry is missing.
 #[test]
-fn figure_7_a_follower_that_lacks_one_entry_gets_it() {
+fn figure_7a_missing_entry_is_replicated() {
     becomes_equal(A);
 }
 
 /// (b): many entries of several terms are missing.
 #[test]
-fn figure_7_b_follower_that_lacks_many_gets_them() {
+fn figure_7b_missing_terms_are_replicated() {
     becomes_equal(B);
 }
 
 /// (c): there is one more entry of the leader's last term, which was not committed.
 #[test]
-fn figure_7_c_follower_with_one_too_many_loses_it() {
+fn figure_7c_extra_entry_is_truncated() {
     becomes_equal(C);
 }
 
 /// (d): there are two entries of a term that the leader does not know.
 #[test]
-fn figure_7_d_follower_with_a_later_term_loses_it() {
+fn figure_7d_extra_term_is_truncated() {
     becomes_equal(D);
 }
 
 /// (e): entries are missing, and there are others in their place.
 #[test]
-fn figure_7_e_follower_with_missing_and_extra_entries_is_repaired() {
+fn figure_7e_missing_and_extra_entries_are_repaired() {
     becomes_equal(E);
 }
 
 /// (f): the follower was the leader of two terms, and committed nothing.
 #[test]
-fn figure_7_f_former_leader_of_two_terms_is_repaired() {
+fn figure_7f_former_leader_of_two_terms_is_repaired() {
     becomes_equal(F);
 }
 
 /// All six at once: the followers whose logs are not more recent elect the leader, and (c) and (d) refuse to
 /// vote.
 #[test]
-fn figure_7_leader_is_elected_by_those_not_ahead_of_it() {
+fn figure_7_only_followers_with_newer_logs_reject_vote() {
     let logs = [LEADER, A, B, C, D, E, F];
     let mut cluster = Cluster::with_logs_and_config(&logs, |config| config.pre_vote = false);
     cluster.restart_with(1, 7, None, 0);
@@ -132,7 +132,7 @@ fn stand(cluster: &mut Cluster, id: u64) {
 
 /// (a): the leader's entry on two of five servers is not committed.
 #[test]
-fn figure_8_a_entry_on_a_minority_is_not_committed() {
+fn figure_8a_entry_on_minority_is_not_committed() {
     let cluster = frame_a();
     assert_eq!((cluster.terms(1), cluster.terms(2), cluster.terms(3)), (vec![1, 2], vec![1, 2], vec![1]));
     assert_eq!((cluster.term(1), cluster.committed(1)), (2, 0));
@@ -140,7 +140,7 @@ fn figure_8_a_entry_on_a_minority_is_not_committed() {
 
 /// (b): a server without that entry is elected by others that do not have it either.
 #[test]
-fn figure_8_b_server_without_the_entry_is_elected() {
+fn figure_8b_server_without_entry_is_elected() {
     let cluster = frame_b();
     assert_eq!((cluster.terms(5), cluster.term(5)), (vec![1, 3], 3));
     assert!(cluster.leads(5));
@@ -148,7 +148,7 @@ fn figure_8_b_server_without_the_entry_is_elected() {
 
 /// (c): now a majority has the old entry, but the leader of a later term does not treat it as committed.
 #[test]
-fn figure_8_c_old_entry_on_a_majority_is_not_committed() {
+fn figure_8c_old_entry_on_majority_is_not_committed() {
     let cluster = frame_c();
     assert_eq!(
         (cluster.terms(1), cluster.terms(2), cluster.terms(3)),
@@ -159,7 +159,7 @@ fn figure_8_c_old_entry_on_a_majority_is_not_committed() {
 
 /// (d): the reason is that S5 can still be elected, and replace the entry everywhere.
 #[test]
-fn figure_8_d_old_entry_on_a_majority_may_be_replaced() {
+fn figure_8d_old_entry_on_majority_may_be_replaced() {
     let mut cluster = frame_c();
     cluster.crash(1);
     cluster.restart_with(5, 4, None, 0);
@@ -175,7 +175,7 @@ fn figure_8_d_old_entry_on_a_majority_may_be_replaced() {
 /// (e): as soon as a majority also has an entry of the leader's own term, both are committed, and S5 cannot
 /// be elected.
 #[test]
-fn figure_8_e_entry_of_the_own_term_protects_the_old_one() {
+fn figure_8e_current_term_entry_protects_old_entry() {
     let mut cluster = frame_c();
     cluster.isolate(4);
     cluster.pass(5);

@@ -1,5 +1,5 @@
-//! Chapter 3, as far as it adds something to §5: persistence and restarts (3.8), timing (3.9), leadership
-//! transfers (3.10).
+//! Chapter 3, where it goes beyond §5: persistence and restarts (3.8), timing (3.9), and leadership transfers
+//! (3.10).
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{EntryId, Message, NodeId, ProposeError, StateRole, TransferError};
@@ -23,7 +23,7 @@ fn leader_counts_itself_when_its_write_is_done() {
 
 /// 3.8: the log survives a restart, and with it all acknowledged entries.
 #[test]
-fn log_survives_a_restart_of_all() {
+fn log_survives_full_cluster_restart() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -157,7 +157,7 @@ fn transfer_target_campaigns_immediately() {
     assert_eq!(cluster.network.take(|m| kind(m) == "vote_request").len(), 2);
 }
 
-/// 3.10 and 4.2.3: voters grant this vote even though they still hear from the leader.
+/// 3.10 and 4.2.3: voters vote for a transfer target even though they still hear from the leader.
 #[test]
 fn transfer_vote_is_granted_despite_an_active_leader() {
     for transfer in [true, false] {

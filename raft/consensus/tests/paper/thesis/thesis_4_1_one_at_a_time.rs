@@ -1,4 +1,4 @@
-//! Chapter 4.1: membership changes of one server at a time.
+//! Chapter 4.1: single-server membership changes.
 
 use harness::{Cluster, envelope, run_after};
 use quorate_consensus::{
@@ -10,7 +10,7 @@ use crate::messages::{ELECTION, append, vote_request};
 
 /// 4.1: a change of one server needs no joint configuration, because the old and new majorities overlap.
 #[test]
-fn change_of_one_voter_is_made_at_once() {
+fn single_voter_change_skips_joint_consensus() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     for (step, expected) in [
@@ -66,7 +66,7 @@ fn second_change_waits_for_the_first() {
 /// 4.1, as corrected after publication: a leader makes no change before it has committed an entry of its own
 /// term.
 #[test]
-fn change_waits_for_a_commit_in_the_own_term() {
+fn change_waits_for_commit_in_current_term() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.lose("append_accepted");
     cluster.elect(1);
@@ -77,7 +77,7 @@ fn change_waits_for_a_commit_in_the_own_term() {
     assert!(cluster.try_change(1, &change).is_ok());
 }
 
-/// 4.1: so two successive leaders cannot make two different changes to the same configuration.
+/// 4.1: two successive leaders cannot make different changes to the same configuration.
 #[test]
 fn change_of_a_deposed_leader_is_replaced() {
     let mut cluster = Cluster::with_spares(4, 1);
@@ -105,7 +105,7 @@ fn follower_rejects_a_change() {
 /// 4.1: a server accepts appends from a leader that is not in its configuration. Otherwise, no server could
 /// ever be added.
 #[test]
-fn append_of_an_unknown_leader_is_accepted() {
+fn append_from_unknown_leader_is_accepted() {
     let mut cluster = Cluster::of(1);
     cluster.step(append(1, 3, EntryId::ZERO, run_after(0, &[3]), 0));
     assert_eq!((cluster.terms(1), cluster.status(1).leader), (vec![3], Some(NodeId(2))));
@@ -136,7 +136,7 @@ fn server_outside_its_configuration_votes_when_asked() {
     assert_eq!(cluster.take_sent(), ["n3@1 → n2 VoteResponse granted=true"]);
 }
 
-/// 4.1: but it does not start elections by itself.
+/// 4.1: a server that is not in its own configuration does not start elections.
 #[test]
 fn server_outside_its_configuration_does_not_campaign() {
     let mut cluster = Cluster::of(3);
@@ -166,7 +166,7 @@ fn node_with_an_unapplied_change_does_not_campaign() {
 
 /// 4.1: after all servers were restarted, they find the membership in their logs.
 #[test]
-fn membership_survives_a_restart_of_all() {
+fn membership_survives_full_cluster_restart() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.change_by(1, AddVoter(NodeId(4)));

@@ -56,7 +56,7 @@ fn removed_leader_leads_until_the_change_is_committed() {
 /// 4.2.2: alternatively, leadership is transferred first, and then the former leader is removed like any
 /// other server.
 #[test]
-fn leader_may_hand_over_before_it_is_removed() {
+fn leader_can_transfer_leadership_before_removal() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
@@ -75,7 +75,7 @@ fn nobody_votes_while_the_leader_is_alive() {
     assert_eq!((cluster.term(2), cluster.take_sent().len()), (1, 0));
 }
 
-/// 4.2.3: the leader itself also ignores such a request, as long as a majority responds to it.
+/// 4.2.3: the leader also ignores disruptive vote requests, as long as a majority responds to it.
 #[test]
 fn leader_ignores_vote_requests_of_a_disruptive_server() {
     let mut cluster = Cluster::of(3);

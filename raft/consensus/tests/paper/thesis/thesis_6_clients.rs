@@ -1,5 +1,5 @@
-//! Chapter 6, Client interaction: finding the leader (6.2), and reads (6.4). Sessions (6.3) are in the crate
-//! `quorate`.
+//! Chapter 6, Client interaction: finding the leader (6.2) and reads (6.4). Sessions (6.3) are in the
+//! `quorate` crate.
 
 use harness::{Cluster, envelope};
 use quorate_consensus::{
@@ -29,7 +29,7 @@ fn leader_without_a_quorum_steps_down() {
     assert_eq!((cluster.role(1), cluster.status(1).leader), (StateRole::Follower, None));
 }
 
-/// 6.2: it does not matter if a minority does not respond.
+/// 6.2: an unresponsive minority does not make the leader step down.
 #[test]
 fn leader_with_a_quorum_stays() {
     let mut cluster = Cluster::of(5);
@@ -62,7 +62,7 @@ fn follower_learns_the_outcome_of_a_forwarded_proposal() {
     assert!(matches!(outcome, ForwardOutcome::Appended(id) if id.index == LogIndex(2)));
 }
 
-/// 6.2: if it learns nothing in time, it reports an unknown outcome.
+/// 6.2: if a forwarded proposal times out, the follower reports an unknown outcome.
 #[test]
 fn forwarded_proposal_times_out_with_an_unknown_outcome() {
     let mut cluster = Cluster::of(3);
@@ -73,7 +73,7 @@ fn forwarded_proposal_times_out_with_an_unknown_outcome() {
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
 }
 
-/// 6.2: when a new leader has committed its log without the proposal, that can never take effect.
+/// 6.2: once a new leader commits a log that lacks the proposal, the proposal can never take effect.
 #[test]
 fn forwarded_proposal_is_rejected_if_the_next_leader_lacks_it() {
     let mut cluster = Cluster::of(3);
@@ -88,7 +88,7 @@ fn forwarded_proposal_is_rejected_if_the_next_leader_lacks_it() {
 /// 6.4, step 1: a leader that has not committed an entry of its own term does not know the commit index yet,
 /// so reads wait.
 #[test]
-fn read_of_a_new_leader_waits() {
+fn reads_wait_for_new_leaders_first_commit() {
     let mut cluster = Cluster::of(3);
     cluster.lose("append_accepted");
     cluster.elect(1);
@@ -115,7 +115,7 @@ fn read_index_is_the_commit_index_at_the_request() {
 
 /// 6.4, step 3: a round of heartbeats makes sure that nobody has replaced the leader.
 #[test]
-fn leader_that_was_replaced_answers_nothing() {
+fn deposed_leader_serves_no_reads() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -179,7 +179,7 @@ fn reads_share_a_round() {
 /// 6.4: a follower answers a read after it has asked its leader for the index. The leader takes the same
 /// steps as for its own reads.
 #[test]
-fn follower_asks_its_leader() {
+fn follower_gets_read_index_from_leader() {
     for (voters, followers) in [(5, 4), (4, 3)] {
         let mut cluster = Cluster::of(voters);
         cluster.elect(1);
@@ -196,7 +196,7 @@ fn follower_asks_its_leader() {
 /// 6.4: the round shows that a majority still follows the leader. The follower that asks is one of them, so
 /// with three voters no other one has to be asked.
 #[test]
-fn follower_and_leader_are_a_majority_of_three() {
+fn follower_read_with_three_voters_needs_no_heartbeats() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -211,7 +211,7 @@ fn follower_and_leader_are_a_majority_of_three() {
 /// 6.4.1: with a lease, a leader answers without sending a message, as long as a majority has responded
 /// recently.
 #[test]
-fn leader_with_a_lease_answers_at_once() {
+fn lease_read_needs_no_messages() {
     let mut cluster = with_leases(3);
     let leader = cluster.leader().unwrap();
     cluster.take_sent();
@@ -257,8 +257,8 @@ fn lease_ends_with_a_transfer() {
 
 /// 6.4.1: leases depend on clocks, so they are disabled by default.
 #[test]
-fn leases_are_off_unless_asked_for() {
+fn leases_are_disabled_by_default() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    assert_eq!(cluster.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsOff));
+    assert_eq!(cluster.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsDisabled));
 }

@@ -36,7 +36,7 @@ fn pre_vote_is_rejected_while_the_leader_is_alive() {
 /// 10.2.1: the leader sends entries to its followers while it is still writing them, and may commit them
 /// before its own write is finished.
 #[test]
-fn leader_writes_while_its_followers_do() {
+fn leader_writes_in_parallel_with_followers() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);

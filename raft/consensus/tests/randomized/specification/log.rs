@@ -1,4 +1,4 @@
-//! The log of a specified server: the terms of its entries, and how much of it is durable.
+//! The specification's log: entry terms and the durable index.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The configuration that a change of membership leads to (§6).
+//! Computes the configuration that results from a membership change (§6).
 
 use std::collections::BTreeSet;
 

@@ -1,42 +1,42 @@
 //! Raft as an executable specification: what a server must do at each step.
 //!
-//! The code follows the TLA+ specification in Ongaro's thesis (appendix B) and etcd's version of it,
-//! `etcdraft.tla`. It does not follow the code of this project, so that a mistake there is not repeated here.
-//! Fields and functions have the names that these texts give them. [`tracer`] runs the specification beside
-//! every node, and compares the two after each call.
+//! The code follows the TLA+ specification in Ongaro's thesis (appendix B) and etcd's variant,
+//! `etcdraft.tla`, and uses their names. It is deliberately independent of this project's implementation, so
+//! that the two do not share bugs. [`tracer`] runs the specification alongside every node and compares them
+//! after each call.
 //!
-//! The invariants of `oracle.rs` accept every state that is not harmful yet. The specification also requires
-//! the exact vote, commit index and acknowledgements. It does not cover disks that lose entries, because none
-//! does in this test.
+//! The invariants in `oracle.rs` accept any state that is still safe. The specification also prescribes the
+//! exact vote, commit index and acknowledgements. It does not model disks that lose entries, which never
+//! happens in this test.
 //!
 //! # Amendments
-//! The published text does not cover everything that a correct server may do, or that a real server needs.
-//! These are the differences. The code refers to them by their numbers.
+//! The original specification does not cover everything that a correct server may do or a real server needs.
+//! The code refers to the following differences by number.
 //!
-//! 1. **A message with a newer term may be ignored**, as if the network had lost it. A server that hears its
-//!    leader does so with vote requests (thesis §4.2.3).
-//! 2. **A term is adopted in steps** of [`Term::STEP_MAX`], so that one damaged message cannot use up all
+//! 1. **A message with a newer term may be ignored**, as if the network had dropped it. A server with a live
+//!    leader ignores vote requests this way (thesis §4.2.3).
+//! 2. **A term is adopted in steps** of [`Term::STEP_MAX`], so that one corrupt message cannot exhaust the
 //!    terms.
-//! 3. **A vote may be refused although the text grants it**: to keep the promise on which a leader's lease
-//!    rests, or to a candidate of lower priority. A refusal never does harm.
-//! 4. **Only a voter's first answer counts** for a candidate. The text counts a grant that follows a refusal.
-//! 5. **A candidate's own vote counts when it is durable**, not at once. Otherwise a crash could make it
-//!    stand twice in a term.
-//! 6. **Appends and heartbeats of an older term get a heartbeat response.** It tells the old leader the newer
-//!    term, which is all that the refusal in the text is for.
-//! 7. **A heartbeat commits only what appends have shown to be equal** in this term. The text takes the
-//!    leader's word, which is wrong for a server whose disk was restored from an older copy.
-//! 8. **Refused votes teach the commit index.** Without that, two servers that need each other's votes could
-//!    wait for ever.
-//! 9. **The leader's own copy counts when it is durable** (thesis §10.2.1). The text has the leader
-//!    acknowledge its own entries at once.
-//! 10. **A second leader of a term is refused.** Only a stray message can cause one. The text has no such
-//!     messages. The same goes for a later leader of a single voter that has voted for itself.
-//! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint
-//!     configurations, which its text leaves out.
-//! 12. **The answer to a read tells the commit index**, as a heartbeat does. The text has no reads.
-//! 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In
-//!     the text, all servers know it.
+//! 3. **A vote may be rejected where the original grants it**, to honor a leader's lease or because the
+//!    candidate has a lower priority. Rejecting a vote is always safe.
+//! 4. **Only a voter's first response counts.** The original counts a grant that follows a rejection.
+//! 5. **A candidate's own vote counts only once it is durable.** Otherwise a crash could let it campaign
+//!    twice in one term.
+//! 6. **Appends and heartbeats with a stale term get a heartbeat response.** This tells the old leader the
+//!    new term, which is the only purpose of the original's rejection.
+//! 7. **A heartbeat commits only entries that appends have matched** in this term. The original trusts the
+//!    leader, which is unsafe if the server's disk was restored from an older copy.
+//! 8. **Vote rejections carry the commit index.** Otherwise two servers that need each other's votes could
+//!    wait forever.
+//! 9. **The leader's own copy counts only once it is durable** (thesis §10.2.1). In the original, the leader
+//!    acknowledges its own entries immediately.
+//! 10. **A second leader in the same term is rejected.** Only a stray message can cause this, and the
+//!     original has none. A sole voter that voted for itself also rejects leaders of later terms.
+//! 11. **A membership change takes effect when it is applied**, as in etcd. Joint configurations are
+//!     included, although etcd's specification omits them.
+//! 12. **A read index response carries the commit index**, like a heartbeat. The original has no reads.
+//! 13. **A change includes its base configuration**, for servers that do not know the initial one. In the
+//!     original, all servers know it.
 
 mod log;
 mod membership;
@@ -69,7 +69,7 @@ enum Reply {
     Vote { granted: Option<bool> },
     /// A successful `AppendEntriesResponse`.
     Accepted { matched: LogIndex },
-    /// A failed one.
+    /// A failed `AppendEntriesResponse`.
     Rejected { rejected: LogIndex, hint: EntryId },
     /// The answer to a heartbeat.
     Heartbeat,
@@ -132,7 +132,7 @@ impl Server {
         }
     }
 
-    /// `HandleRequestVoteRequest`. Returns whether the text grants the vote.
+    /// `HandleRequestVoteRequest`. Returns whether the original specification grants the vote.
     fn handle_vote_request(&mut self, candidate: NodeId, last: EntryId) -> bool {
         // An `EntryId` is ordered by its term, then by its index, as `logOk` demands.
         let log_ok = last >= self.log.last();
@@ -174,13 +174,12 @@ impl Server {
             return self.accept(leader, self.commit_index);
         }
         if !is_committed && !self.log.holds(previous) {
-            // The leader has no entry of a later term than `previous` up to there, so the logs part no later
-            // than at this hint (§5.3).
+            // The leader has no later term up to `previous`, so the logs cannot match beyond this hint
+            // (§5.3).
             let hint = self.log.last_at_most(previous);
             return self.reply(leader, Reply::Rejected { rejected: previous.index, hint });
         }
-        // `HasNoConflict`: the log keeps what it has as long as nothing differs, also if the message names
-        // less.
+        // `HasNoConflict`: truncate only on a conflict, even if the log extends beyond the message.
         if let Some(first) =
             entries.iter().find(|entry| entry.id.index > self.commit_index && !self.log.holds(entry.id))
         {
@@ -197,9 +196,9 @@ impl Server {
         self.reply(leader, Reply::Accepted { matched });
     }
 
-    /// A heartbeat, or a notice without an answer, says that this much is committed.
+    /// Handles the commit index in a heartbeat or commit notice.
     fn handle_commit(&mut self, leader: NodeId, commit: LogIndex) {
-        // Amendment 7. The server has the leader send an append that shows more.
+        // Amendment 7. The rejection prompts the leader to send an append that matches more of the log.
         if commit > self.shown.max(self.commit_index) && commit <= self.log.last().index {
             let hint = self.log.last();
             self.reply(leader, Reply::Rejected { rejected: hint.index.next(), hint });
@@ -209,7 +208,8 @@ impl Server {
         }
     }
 
-    /// A snapshot, which the text sends as an append of all entries up to its last one.
+    /// Handles a snapshot, which the original specification models as an append of all entries that it
+    /// covers.
     fn handle_snapshot(&mut self, leader: NodeId, snapshot: &Snapshot) {
         let last = snapshot.last;
         if last.index <= self.commit_index {

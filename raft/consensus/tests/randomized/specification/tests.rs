@@ -1,4 +1,4 @@
-//! The specification against the figures of the paper.
+//! Tests the specification against the paper's figures.
 
 use bytes::Bytes;
 use quorate_consensus::{ChangeStep, ConfChange, Entry, Transition};
@@ -21,7 +21,7 @@ fn append(server: &mut Server, previous: EntryId, terms: &[u64], commit: u64) ->
 }
 
 #[test]
-fn a_vote_goes_to_one_candidate_whose_log_is_up_to_date() {
+fn vote_is_granted_to_one_up_to_date_candidate() {
     let mut voter = server(1, 3, &[1, 1, 2]);
     assert!(!voter.handle_vote_request(NodeId(2), EntryId::new(1, 9)), "§5.4.1: the last term decides");
     assert!(!voter.handle_vote_request(NodeId(2), EntryId::new(2, 2)), "and then the length");
@@ -41,13 +41,13 @@ fn figure_7_follower_removes_only_conflicting_entries() {
         Reply::Accepted { matched: LogIndex(10) }
     );
     assert_eq!((follower.log.last(), follower.commit_index), (EntryId::new(6, 10), LogIndex(5)));
-    // A late message, which names less than the log holds.
+    // A delayed append that ends before the end of the log.
     assert_eq!(append(&mut follower, EntryId::new(4, 5), &[5], 0), Reply::Accepted { matched: LogIndex(6) });
     assert_eq!(follower.log.last(), EntryId::new(6, 10));
 }
 
 #[test]
-fn figure_8_only_an_entry_of_the_own_term_is_committed_by_counting() {
+fn figure_8_only_current_term_entries_are_committed_by_counting() {
     let mut leader = server(1, 5, &[1, 2]);
     leader.current_term = Term(4);
     leader.state = State::Leader;
@@ -63,7 +63,7 @@ fn figure_8_only_an_entry_of_the_own_term_is_committed_by_counting() {
 }
 
 #[test]
-fn a_joint_configuration_needs_both_majorities_and_can_be_left() {
+fn joint_configuration_needs_both_majorities_and_can_be_left() {
     let config = Membership::of_voters([1, 2, 3].map(NodeId));
     let steps = [ChangeStep::AddVoter(NodeId(4)), ChangeStep::AddLearner(NodeId(1))];
     let joint = changed(&config, &ConfChange::of(steps, Transition::Auto));

@@ -1,4 +1,4 @@
-//! Runs the specification beside a node, and panics at the first difference.
+//! Runs the specification alongside a node, and panics at the first divergence.
 //!
 //! The node decides when it starts an election, which proposals it accepts, and when it sends something.
 //! Everything else follows from its inputs. The specification computes it from the same inputs, and the
@@ -61,7 +61,7 @@ impl SpecificationTracer {
     fn follow(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId) -> Result<(), String> {
         match call {
             Call::Step { envelope, is_valid: false }
-                if envelope.message.shows_leader() && self.is_alone() => {}
+                if envelope.message.is_from_leader() && self.is_alone() => {}
             Call::Step { envelope, .. } => self.receive(envelope, node)?,
             Call::Change(change) => {
                 let server = &mut self.server;
@@ -95,7 +95,7 @@ impl SpecificationTracer {
     fn receive(&mut self, envelope: &Envelope, node: &RawNode) -> Result<(), String> {
         let Envelope { from, to, term, message } = envelope;
         let is_request_to_leader = matches!(message, Message::Propose { .. } | Message::ReadIndex { .. });
-        if *to != self.server.id || *from == self.server.id || *term > Term::LAST || is_request_to_leader {
+        if *to != self.server.id || *from == self.server.id || *term > Term::MAX || is_request_to_leader {
             return Ok(());
         }
         if *term < self.server.current_term {
@@ -110,7 +110,7 @@ impl SpecificationTracer {
         if *term > self.server.current_term && !is_pre_vote && !self.adopt(*term, node.hard_state().term)? {
             return Ok(());
         }
-        if message.shows_leader() {
+        if message.is_from_leader() {
             if self.leader.is_some_and(|leader| leader != *from) {
                 return Ok(()); // Amendment 10.
             }

@@ -130,7 +130,11 @@ fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
         cluster.node(1).context.counters.snapshots_created > made + 5,
         "the leader takes newer snapshots during the transfer"
     );
-    assert_eq!(cluster.snapshot_in_flight(), Some(snapshot.last.index), "newer snapshots do not replace the one in flight");
+    assert_eq!(
+        cluster.snapshot_in_flight(),
+        Some(snapshot.last.index),
+        "newer snapshots do not replace the one in flight"
+    );
     cluster.deliver(&snapshot);
     assert_eq!(cluster.lines(3), cluster.lines(1));
     assert_eq!(cluster.restored(), 1, "the entries after the snapshot are still in the log");

@@ -66,7 +66,7 @@ fn new_leader_gives_members_time_to_respond() {
     cluster.node(1).transfer_leader(2).on_done(drop);
     cluster.settle();
     let status = cluster.node(2).status();
-    assert_eq!((status.core.role, status.silent_members), (StateRole::Leader, vec![]));
+    assert_eq!((status.core.role, status.unresponsive_members), (StateRole::Leader, vec![]));
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn new_member_gets_time_to_respond() {
     cluster.cut_off.insert(4);
     let _ticket = cluster.change(1, &ConfChange::single(ChangeStep::AddLearner(NodeId(4))));
     cluster.tick(5);
-    assert_eq!(cluster.node(1).status().silent_members, []);
+    assert_eq!(cluster.node(1).status().unresponsive_members, []);
     cluster.tick(40);
-    assert_eq!(cluster.node(1).status().silent_members, [NodeId(4)]);
+    assert_eq!(cluster.node(1).status().unresponsive_members, [NodeId(4)]);
 }
 
 #[test]

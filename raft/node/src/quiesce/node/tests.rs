@@ -202,10 +202,7 @@ fn deposed_quiesced_leader_serves_no_stale_lease_read() {
     servers.cuts = vec![(leader, one), (leader, other), (one, leader), (other, leader)];
     let mut ticket = servers.query(leader, Consistency::Lease);
     servers.apply("later");
-    assert!(
-        !matches!(ticket.try_take(), Some(Outcome::Applied(lines)) if lines.is_empty()),
-        "stale read"
-    );
+    assert!(!matches!(ticket.try_take(), Some(Outcome::Applied(lines)) if lines.is_empty()), "stale read");
 }
 
 /// After any sequence of faults, commands are applied again and the group quiesces again. No lease read ever

@@ -84,7 +84,7 @@ impl<'de> Deserializer<'de> {
 
     #[inline]
     pub(super) fn peek(&mut self) -> Result<u8, Error> {
-        self.input.fill(1)?.as_ref().first().copied().ok_or_else(|| Error::custom("they end too early"))
+        self.input.fill(1)?.as_ref().first().copied().ok_or_else(|| Error::custom("unexpected end of input"))
     }
 
     #[inline]
@@ -109,7 +109,7 @@ impl<'de> Deserializer<'de> {
         let value = read(&mut elements);
         elements.deserializer.depth.leave(Level::Container);
         if value.is_ok() && elements.has_next()? {
-            return Err(Error::custom("there are more elements than the type has"));
+            return Err(Error::custom("too many elements for the type"));
         }
         value
     }
@@ -310,9 +310,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
                 visitor.visit_none()
             }
             // Other tags have a shorter head and belong to the inner value.
-            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => {
-                Err(Error::custom("unknown CBOR tag"))
-            }
+            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => Err(Error::custom("unknown CBOR tag")),
             _ => self.wrapped(|inner| visitor.visit_some(inner)),
         }
     }
@@ -327,7 +325,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         }
         self.container(|entries| {
             if !entries.has_next()? {
-                return Err(Error::custom("the name of a variant is missing"));
+                return Err(Error::custom("missing enum variant name"));
             }
             visitor.visit_enum(Variant { deserializer: entries.deserializer, has_data: true })
         })
@@ -390,11 +388,7 @@ struct Variant<'d, 'de> {
 
 impl<'d, 'de> Variant<'d, 'de> {
     fn data(self) -> Result<&'d mut Deserializer<'de>, Error> {
-        if self.has_data {
-            Ok(self.deserializer)
-        } else {
-            Err(Error::custom("the data of a variant are missing"))
-        }
+        if self.has_data { Ok(self.deserializer) } else { Err(Error::custom("missing enum variant data")) }
     }
 }
 
@@ -411,7 +405,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        if self.has_data { Err(Error::custom("a variant has data, and its type has none")) } else { Ok(()) }
+        if self.has_data { Err(Error::custom("unexpected data for a unit variant")) } else { Ok(()) }
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {

@@ -16,10 +16,8 @@ pub enum EncodingError {
     UnknownFormat(u8),
     /// The bytes are not a valid value of the type: either the type has changed since they were encoded, or
     /// they are corrupt. The string describes the mismatch.
-    #[error(
-        "the data does not match the expected type ({0}) and may be from another version"
-    )]
-    OtherType(Arc<str>),
+    #[error("the data does not match the expected type ({0}) and may be from another version")]
+    TypeMismatch(Arc<str>),
     /// There are trailing bytes after the value.
     #[error("trailing bytes after the value, which may be from another version")]
     TrailingBytes,
@@ -31,18 +29,18 @@ pub enum EncodingError {
     #[error("the command has too many fields that this version encodes differently; send smaller commands")]
     TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
-    #[error("the value is nested more than 128 levels deep: store its parts in a list or a map instead")]
+    #[error("the value is nested more than 128 levels deep; flatten it into a list or map")]
     TooDeep,
     /// The value's `Serialize` implementation failed with this message.
-    #[error("the value's own implementation of `Serialize` has failed: {0}")]
+    #[error("the value's `Serialize` implementation failed: {0}")]
     NotSerialized(Arc<str>),
     /// Decoding the value would fail or return [a different value](crate::typed#which-types). The string says
     /// which.
     #[error(
-        "the value would not be the same after decoding ({0}): check the serde attributes of its type, \
-         such as `untagged`, or `skip_serializing_if` without `default`"
+        "the value does not survive an encoding round trip ({0}); check its type for serde attributes such \
+         as `untagged`, or `skip_serializing_if` without `default`"
     )]
-    NotPreserved(Arc<str>),
+    RoundTripMismatch(Arc<str>),
     /// The state is stored on other servers' disks and is too large to send in full.
     #[error(
         "cannot send an entire on-disk state machine to a process without a replica; read part of it with \
@@ -62,8 +60,8 @@ pub enum EncodingError {
 }
 
 quorate_consensus::debug_with_message! {
-    EncodingError: UnknownFormat, OtherType, TrailingBytes, UnknownField, TooComplex, TooDeep, NotSerialized,
-    NotPreserved, StaysOnDisk, TooLarge
+    EncodingError: UnknownFormat, TypeMismatch, TrailingBytes, UnknownField, TooComplex, TooDeep, NotSerialized,
+    RoundTripMismatch, StaysOnDisk, TooLarge
 }
 
 /// The serializer and deserializer error: either an I/O error from a snapshot stream, or an [`EncodingError`]
@@ -86,7 +84,7 @@ impl From<EncodingError> for Error {
 
 impl From<Error> for EncodingError {
     fn from(error: Error) -> Self {
-        error.0.downcast().unwrap_or_else(|error| Self::OtherType(reason(error)))
+        error.0.downcast().unwrap_or_else(|error| Self::TypeMismatch(reason(error)))
     }
 }
 
@@ -111,7 +109,7 @@ impl From<DecodeError<Self>> for Error {
     fn from(error: DecodeError<Self>) -> Self {
         match error {
             DecodeError::Read(error) => error,
-            DecodeError::Eof { .. } => serde::de::Error::custom("they end too early"),
+            DecodeError::Eof { .. } => serde::de::Error::custom("unexpected end of input"),
             error => serde::de::Error::custom(format_args!("invalid CBOR: {error}")),
         }
     }
@@ -125,6 +123,6 @@ impl serde::ser::Error for Error {
 
 impl serde::de::Error for Error {
     fn custom<T: Display>(message: T) -> Self {
-        EncodingError::OtherType(reason(message)).into()
+        EncodingError::TypeMismatch(reason(message)).into()
     }
 }

@@ -73,7 +73,10 @@ fn fault_tolerance_is_minimum_over_groups() {
     let mut servers = cluster(5, 5);
     servers[0].quorums.push(quorum("a", &[1, 2, 3], &[1]));
     servers[1].quorums.push(quorum("b", &[1, 2, 3], &[2]));
-    assert_eq!(health(&servers).to_string(), "The cluster can tolerate no more failures, because of the group a");
+    assert_eq!(
+        health(&servers).to_string(),
+        "The cluster can tolerate no more failures, because of the group a"
+    );
     servers[2].quorums.push(quorum("b", &[1, 2, 3], &[3]));
     assert_eq!(health(&servers).to_string(), "There is no majority of healthy servers in the group b");
 }

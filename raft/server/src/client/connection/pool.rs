@@ -183,8 +183,7 @@ pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, Rpc
         Response::NoReplica | Response::GroupRemoved => "server runs no replica of the group".to_owned(),
         Response::NoMember => "server does not belong to a cluster yet".to_owned(),
         Response::Unknown => "could not reach a majority of the servers".to_owned(),
-        _ => "server runs an incompatible release; use the same release on client and server"
-            .to_owned(),
+        _ => "server runs an incompatible release; use the same release on client and server".to_owned(),
     }))
 }
 

@@ -416,10 +416,7 @@ impl Requests {
             self.sent_bytes += caller.bytes;
             self.sent_watches += usize::from(caller.is_watch);
             let earlier = self.sent.insert(id, caller);
-            assert!(
-                earlier.is_none(),
-                "duplicate request ID {id} on one connection"
-            );
+            assert!(earlier.is_none(), "duplicate request ID {id} on one connection");
             // Avoid copying the first frame.
             if bytes.is_empty() { bytes = frame } else { bytes.extend(frame) }
         }

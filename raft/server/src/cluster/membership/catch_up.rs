@@ -73,7 +73,10 @@ impl CatchUp {
             let Some(committed) = commit_index(replicas) else {
                 let since = self.unavailable_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() / UNAVAILABLE_TIMEOUTS < election_timeout {
-                    unavailable = Some(format!("{server} is waiting for {} to become available", metadata.describe(group)));
+                    unavailable = Some(format!(
+                        "{server} is waiting for {} to become available",
+                        metadata.describe(group)
+                    ));
                 }
                 continue;
             };

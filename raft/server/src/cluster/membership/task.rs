@@ -289,7 +289,10 @@ impl<'a> MembershipTask<'a> {
     /// Changes the membership and waits until the change is settled.
     async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), Blocker> {
         debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
-        debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a new voter must be a learner first");
+        debug_assert!(
+            voters.iter().all(|voter| from.contains(*voter)),
+            "a new voter must be a learner first"
+        );
         result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
     }
 

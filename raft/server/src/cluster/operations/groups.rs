@@ -61,10 +61,9 @@ impl Operations {
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
-            Some(_) => rejected(
-                RejectionCause::Conflict,
-                "a concurrent operation moved the replica elsewhere",
-            ),
+            Some(_) => {
+                rejected(RejectionCause::Conflict, "a concurrent operation moved the replica elsewhere")
+            }
             None => self.metadata.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
@@ -186,9 +185,7 @@ impl Operations {
             0 => Ok(()),
             failed => rejected(
                 RejectionCause::Unhealthy,
-                format!(
-                    "leadership transfer failed for {failed} groups; retry when all servers are running"
-                ),
+                format!("leadership transfer failed for {failed} groups; retry when all servers are running"),
             ),
         }
     }

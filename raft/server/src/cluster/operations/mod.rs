@@ -137,7 +137,10 @@ impl Operations {
         match self.metadata.retry(OPERATION_TIMEOUT, attempt) {
             Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => rejected(
                 RejectionCause::TooSlow,
-                format!("the operation is taking too long but continues in the background: {}", blocked_on.get()),
+                format!(
+                    "the operation is taking too long but continues in the background: {}",
+                    blocked_on.get()
+                ),
             ),
             end => end,
         }

@@ -61,8 +61,7 @@ pub(super) fn check_removal(
     let check_majority = |what: &str, group: &str, voters: BTreeSet<ServerId>| {
         health.check(group, &Vec::from_iter(voters.into_iter().map(ServerId::node_id))).map_err(
             |(server, problem)| {
-                let consequence =
-                    format!("without {node}, {what} would lack a healthy majority");
+                let consequence = format!("without {node}, {what} would lack a healthy majority");
                 check_failed(&consequence, ServerId::of(server), problem)
             },
         )

@@ -23,9 +23,7 @@ impl Operations {
     /// Describes what a server's join or promotion is waiting for.
     pub(super) fn describe_join(&self, node: ServerId) -> String {
         block_on(CatchUp::default().blocker(&self.metadata, &self.peers, self.replicas.config(), node))
-            .unwrap_or_else(|| {
-                format!("waiting for {node} to catch up and for its new role to be committed")
-            })
+            .unwrap_or_else(|| format!("waiting for {node} to catch up and for its new role to be committed"))
     }
 
     /// Waits until every group with a desired voter on `server` has its desired members.
@@ -100,10 +98,13 @@ impl Operations {
         let end = self.wait_for(blocked_on, || {
             let metadata = self.metadata.snapshot();
             let in_metadata = || {
-                format!("{node} is still leaving the metadata group; check that a majority of the other \
-                     servers is running")
+                format!(
+                    "{node} is still leaving the metadata group; check that a majority of the other \
+                     servers is running"
+                )
             };
-            Ok((!metadata.members.was_removed(node)).then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
+            Ok((!metadata.members.was_removed(node))
+                .then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
         });
         // A server that removes itself stops, and receives no further updates from the cluster.
         let has_left =
@@ -190,10 +191,7 @@ impl Operations {
         self.wait_for(blocked_on, || {
             let member = self.member(node)?;
             if !member.is_learner {
-                return rejected(
-                    RejectionCause::Conflict,
-                    format!("a concurrent operation promoted {node}"),
-                );
+                return rejected(RejectionCause::Conflict, format!("a concurrent operation promoted {node}"));
             }
             if member.state == MemberState::Changing {
                 return Ok(Some(format!(

@@ -117,8 +117,8 @@ impl Repairs {
                 }
             }
         }
-        self.next_round =
-            Instant::now() + if is_in_progress || waiting.is_empty() { Duration::ZERO } else { CHECK_INTERVAL };
+        self.next_round = Instant::now()
+            + if is_in_progress || waiting.is_empty() { Duration::ZERO } else { CHECK_INTERVAL };
         self.report(&waiting);
         is_in_progress
     }
@@ -163,9 +163,7 @@ impl Repairs {
         } else if blocks_commit && self.corrupt[&group].elapsed() >= STUCK_TIMEOUT {
             self.stop_for_repair(&replica, index);
         }
-        format!(
-            "no reachable server has a copy, and a snapshot must wait until entry {index} is applied"
-        )
+        format!("no reachable server has a copy, and a snapshot must wait until entry {index} is applied")
     }
 
     /// Stops a replica whose corruption can only be repaired offline. It stays stopped until it is repaired.
@@ -195,11 +193,8 @@ impl Repairs {
     fn report(&self, waiting: &[(GroupId, String)]) {
         self.repairer.metrics.corrupt_groups.store(self.corrupt.len() as u64, Ordering::Relaxed);
         let message = waiting.split_first().map(|((group, reason), others)| {
-            let more = if others.is_empty() {
-                String::new()
-            } else {
-                format!(" and {} more groups", others.len())
-            };
+            let more =
+                if others.is_empty() { String::new() } else { format!(" and {} more groups", others.len()) };
             format!(
                 "the data of {}{more} on this server is corrupt: {reason}",
                 self.metadata.describe(*group)

@@ -130,8 +130,10 @@ impl Rebuilder {
             (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
                 rejected(
                     RejectionCause::Unhealthy,
-                    format!("{server} is not responding or knows no leader; make sure that it is running, then \
-                         retry"),
+                    format!(
+                        "{server} is not responding or knows no leader; make sure that it is running, then \
+                         retry"
+                    ),
                 )
             })
         })

@@ -83,8 +83,10 @@ impl RepairSource {
         output: &mut dyn Write,
     ) -> io::Result<()> {
         if is_chosen {
-            let replica =
-                self.replicas.running(group).ok_or_else(|| io::Error::other("the source replica is not running"))?;
+            let replica = self
+                .replicas
+                .running(group)
+                .ok_or_else(|| io::Error::other("the source replica is not running"))?;
             store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
         let stored = self.stored_snapshot(group);
@@ -94,7 +96,9 @@ impl RepairSource {
         {
             export_of(stored)
         } else {
-            copy_state(&*replica.ok_or_else(|| io::Error::other("the requested state is no longer available"))?)?
+            copy_state(
+                &*replica.ok_or_else(|| io::Error::other("the requested state is no longer available"))?,
+            )?
         };
         state_copy::write(export, output)
     }
@@ -112,6 +116,7 @@ fn copy_state(replica: &Replica) -> io::Result<Export> {
         let is_slow = matches!(&outcome, Outcome::Rejected(it) if it.reason == RejectionReason::ReadTimeout);
         if is_slow { None } else { Some(Ok(outcome)) }
     });
-    let outcome = outcome.map_err(|_| io::Error::other("the source's state machine is hung or slow; retry later"))?;
+    let outcome =
+        outcome.map_err(|_| io::Error::other("the source's state machine is hung or slow; retry later"))?;
     outcome.into_result().map_err(io::Error::other)
 }

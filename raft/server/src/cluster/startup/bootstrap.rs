@@ -239,8 +239,8 @@ impl Bootstrap {
         }
         let (address, conflict) = self.given_up_on.clone()?;
         Some(match conflict {
-            Conflict::Emptied => JoinError::MemberEmptied { address },
-            Conflict::Joins => JoinError::MemberJoins { address },
+            Conflict::Emptied => JoinError::MemberDataLost { address },
+            Conflict::Joins => JoinError::InitialMemberJoining { address },
         })
     }
 

@@ -45,7 +45,8 @@ impl Reporter {
                 following += 1;
             }
         }
-        let help = "Replicas of named groups on this server, by state; stopped replicas need operator attention";
+        let help =
+            "Replicas of named groups on this server, by state; stopped replicas need operator attention";
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
         let help = "Log entries applied by the group replicas on this server";

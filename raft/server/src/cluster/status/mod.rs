@@ -192,7 +192,7 @@ impl Reporter {
             // entries.
             let committed = status.core.hard_state.commit.max(replica.node.last_applied());
             let has_quorum = if replica.leads() {
-                voters.is_quorum(|node| !status.silent_members.contains(&node))
+                voters.is_quorum(|node| !status.unresponsive_members.contains(&node))
             } else {
                 // A leader without a majority would have stepped down.
                 status.core.leader.is_some() && self.replicas.config().raft.check_quorum

@@ -486,7 +486,7 @@ impl Check<'_> {
             let matched = progress.matched.0;
             let commit = core.hard_state.commit.0;
             let is_late = follower.lag.observe(matched, commit, self.time);
-            let is_silent = status.silent_members.contains(node);
+            let is_silent = status.unresponsive_members.contains(node);
             // Advice to check the disk would be misleading for a follower that is down, receiving a snapshot,
             // or catching up. In the last two cases, the follower raises its own warning if it takes too
             // long.

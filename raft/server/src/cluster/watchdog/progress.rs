@@ -75,7 +75,11 @@ mod tests {
     fn follower_is_late_if_stalled_or_too_slow_but_not_if_slightly_behind() {
         assert_eq!(late(|second| (second - 1) * 1_000), [0; 0]);
         assert_eq!(late(|_| 0), Vec::from_iter(6..60));
-        assert_eq!(late(|second| second * 100), Vec::from_iter(6..60), "the follower advances, but too slowly");
+        assert_eq!(
+            late(|second| second * 100),
+            Vec::from_iter(6..60),
+            "the follower advances, but too slowly"
+        );
     }
 
     #[test]

@@ -143,7 +143,10 @@ fn lost_range_with_torn_write_causes_no_silent_loss() {
         let [before, after] = [&pair[0].0, &pair[1].0];
         let allowed = [before, after].map(|image| structure(&Server::open(image)));
         for (number, image) in torn(before, after).iter().enumerate() {
-            assert!(allowed.contains(&structure(&Server::open(image))), "a torn write alone is not corruption");
+            assert!(
+                allowed.contains(&structure(&Server::open(image))),
+                "a torn write alone is not corruption"
+            );
             for ((name, range), (kind, fault)) in
                 ranges(image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
             {

@@ -49,6 +49,10 @@ fn snapshots_of_this_version_hold_the_sessions_before_the_state() {
             (SystemState::new(300, 2), &replica.table.contents(), &b"state"[..])
         );
         replica.table.restore(sessions);
-        assert_eq!(replica.apply(&apply(SESSION, 2, 1, "x")), applied(2), "{name}: the command was already applied");
+        assert_eq!(
+            replica.apply(&apply(SESSION, 2, 1, "x")),
+            applied(2),
+            "{name}: the command was already applied"
+        );
     }
 }

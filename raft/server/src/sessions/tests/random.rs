@@ -159,11 +159,7 @@ impl World {
         self.steady.applied.iter().for_each(|(_, command)| *times.entry(command.clone()).or_default() += 1);
         for (command, times) in times.iter().filter(|(command, _)| *command != "plain") {
             prop_assert_eq!(*times, 1, "{:?}", command);
-            prop_assert!(
-                self.answers.contains_key(command),
-                "{:?} took effect without a response",
-                command
-            );
+            prop_assert!(self.answers.contains_key(command), "{:?} took effect without a response", command);
         }
         for command in self.answers.keys() {
             prop_assert!(times.contains_key(command), "{:?} got a response but did not take effect", command);

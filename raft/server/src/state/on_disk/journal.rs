@@ -84,7 +84,8 @@ impl Journal {
 
 /// Splits a value into its generation and its metadata.
 fn split(value: &[u8]) -> Result<(u64, &[u8]), DatabaseError> {
-    let (generation, metadata) =
-        value.split_first_chunk().ok_or("`metadata` returned different bytes than were passed to `commit`")?;
+    let (generation, metadata) = value
+        .split_first_chunk()
+        .ok_or("`metadata` returned different bytes than were passed to `commit`")?;
     Ok((u64::from_le_bytes(*generation), metadata))
 }

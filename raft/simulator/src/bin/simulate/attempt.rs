@@ -1,4 +1,4 @@
-//! One simulation, with everything that can go wrong: a violation, or a second run that differs.
+//! Runs one simulation, and optionally runs it again to check determinism.
 
 use std::time::Duration;
 
@@ -7,10 +7,9 @@ use quorate_simulator::{Report, Violation, plan::Plan};
 /// Executes a plan with the tested workload. The second argument says whether to record a trace.
 pub(crate) type Simulate = fn(Plan, bool) -> Report;
 
-/// How often a plan is run.
+/// How many times to run a plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Times {
-    /// Once.
     Once,
     /// Twice, and both runs must be identical.
     Twice,
@@ -40,7 +39,7 @@ fn difference(first: &Report, again: &Report) -> Option<Violation> {
         let (hash, requests, simulated) = (report.trace.hash(), report.requests, report.simulated);
         format!("{hash:016x} after {requests} requests and {:.6} s", simulated.as_secs_f64())
     };
-    let message = format!("the traces of two runs are {} and {}", words(first), words(again));
+    let message = format!("two runs produced different traces: {} vs. {}", words(first), words(again));
     let is_same = first.trace.hash() == again.trace.hash() && again.violation.is_none();
     (!is_same).then_some(Violation {
         guarantee: Violation::DETERMINISM,

@@ -1,5 +1,5 @@
-//! Runs many simulations in several threads. Each simulation uses a single thread, so the results do not
-//! depend on the number of threads.
+//! Runs simulations in parallel. Each simulation is single-threaded, so the results do not depend on the
+//! thread count.
 
 use std::{
     io::{self, Write},
@@ -24,15 +24,14 @@ use crate::{
 
 /// One seed in this many is run twice, to check that both runs are identical.
 const TWICE: u64 = 50;
-/// After this number of violations, no more seeds are begun.
+/// No new seeds are started after this many violations.
 const VIOLATIONS_MAX: u64 = 20;
-/// How often the progress is updated while no simulation ends.
+/// Progress refresh interval while waiting for a simulation to finish.
 const PERIOD: Duration = Duration::from_millis(200);
 
 /// The simulations to run.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
-    /// The cases.
     pub(crate) cases: Cases,
     /// When to stop.
     pub(crate) limits: Limits,
@@ -45,9 +44,9 @@ pub(crate) struct Batch {
 /// When a batch ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
-    /// After this number of seeds.
+    /// The maximum number of seeds.
     pub(crate) seeds: Option<u64>,
-    /// After this time, no more seeds are begun.
+    /// No new seeds are started after this time.
     pub(crate) time: Option<Duration>,
 }
 
@@ -135,11 +134,11 @@ struct Store<'a> {
 }
 
 impl Store<'_> {
-    /// Searches for a smaller plan and stores it, for the first violation of each guarantee. Others are only
+    /// Shrinks and stores the plan for the first violation of each guarantee. Later violations are only
     /// printed.
     fn keep(self, case: Case, violation: Violation, is_news: bool, out: &mut dyn Write) -> io::Result<()> {
         if !is_news {
-            return writeln!(out, "\n{case}: {violation}\n  once more: {}", case.replay());
+            return writeln!(out, "\n{case}: {violation}\n  run it again: {}", case.replay());
         }
         let finding = Finding::explain(self.simulate, case, violation);
         let directory = self.path.join(case.seed.to_string());

@@ -1,28 +1,26 @@
-//! Defines the simulation for each seed.
+//! Maps each seed to a profile and a voter count.
 
 use std::fmt;
 
 use quorate_simulator::plan::{Plan, Profile};
 
-/// The seeds, with the profiles and numbers of voters that they use in turn.
+/// A sequence of seeds that cycles through profiles and voter counts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Cases {
     /// The first seed.
     pub(crate) from: u64,
     /// The profiles. If there are none, the profile `mixed` is used.
     pub(crate) profiles: Vec<Profile>,
-    /// The numbers of voters. If there are none, the seed decides.
+    /// The voter counts. If empty, the count is derived from the seed.
     pub(crate) voters: Vec<u64>,
 }
 
 /// One simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Case {
-    /// The seed.
     pub(crate) seed: u64,
-    /// The profile.
     pub(crate) profile: Profile,
-    /// The number of voters, unless the seed decides.
+    /// The voter count, or `None` to derive it from the seed.
     pub(crate) voters: Option<u64>,
 }
 
@@ -31,7 +29,7 @@ impl Cases {
     #[must_use]
     pub(crate) fn of_seed(&self, seed: u64) -> Case {
         let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Mixed);
-        // With the quotient, all combinations of profiles and numbers of voters occur.
+        // Divide first, so that every combination of profile and voter count occurs.
         let round = seed / (self.profiles.len() as u64).max(1);
         Case { seed, profile, voters: in_turn(&self.voters, round) }
     }
@@ -44,13 +42,12 @@ impl Cases {
 }
 
 impl Case {
-    /// Returns its plan.
     #[must_use]
     pub(crate) fn plan(&self) -> Plan {
         self.profile.draw(self.seed, self.voters)
     }
 
-    /// Returns the command that runs it again.
+    /// Returns the command that reproduces this case.
     #[must_use]
     pub(crate) fn replay(&self) -> String {
         let Self { seed, profile, voters } = self;
@@ -66,7 +63,7 @@ impl fmt::Display for Case {
     }
 }
 
-/// Returns the element for this turn, if there is any.
+/// Picks an element round-robin. Returns `None` if `all` is empty.
 fn in_turn<T: Copy>(all: &[T], turn: u64) -> Option<T> {
     let index = turn.checked_rem(all.len() as u64)?;
     all.get(usize::try_from(index).ok()?).copied()

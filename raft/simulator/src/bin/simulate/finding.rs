@@ -1,4 +1,4 @@
-//! Handles violations: finds the smallest plan that causes them, and writes files that show them.
+//! Shrinks the plan that caused a violation and writes the failure artifacts.
 
 use std::{fs, io, path::Path};
 
@@ -12,23 +12,23 @@ use crate::{
 
 /// The smallest plan.
 pub(crate) const PLAN: &str = "plan.json";
-/// Everything that happens in it, as a web page.
+/// The trace of the smallest plan, as a web page.
 pub(crate) const PAGE: &str = "trace.html";
 /// The violated guarantee, as JSON.
 const VIOLATION: &str = "violation.json";
-/// A description of the violation, and how to repeat it.
+/// A description of the violation and how to reproduce it.
 const REPLAY: &str = "replay.txt";
 
-/// A violation, with a small plan that shows it.
+/// A violation and a shrunk plan that reproduces it.
 #[derive(Debug)]
 pub(crate) struct Finding {
-    /// The case in which it was found.
+    /// The case that caused the violation.
     pub(crate) case: Case,
     /// The violation, and the smallest plan that causes it.
     pub(crate) failure: Failure,
 }
 
-/// The description of a violation, which is stored beside its plan.
+/// A violation's description, stored next to its plan.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Known {
     /// The name of the guarantee.
@@ -61,17 +61,14 @@ impl Finding {
         fs::write(directory.join(REPLAY), self.words(directory) + "\n")
     }
 
-    /// Describes the violation. `folder` is the directory where it is stored.
+    /// Describes the violation, whose files are stored in `directory`.
     #[must_use]
     pub(crate) fn words(&self, directory: &Path) -> String {
         let Failure { violation, original, plan, runs, .. } = &self.failure;
         let (case, sizes) = (&self.case, sizes(original, plan));
         format!(
-            "VIOLATION in {case}: {violation}\n  \
-             shrunk in {runs} runs: {sizes}\n  \
-             look at it: {}\n  \
-             run it again: cargo simulate --plan {}\n  \
-             run the original: {}",
+            "VIOLATION in {case}: {violation}\n  shrunk in {runs} runs: {sizes}\n  trace: {}\n  run it \
+             again: cargo simulate --plan {}\n  run the original: {}",
             directory.join(PAGE).display(),
             directory.join(PLAN).display(),
             case.replay()

@@ -1,13 +1,13 @@
-//! Runs simulated clusters from seeds. This is `cargo simulate`.
+//! The `cargo simulate` command, which runs seeded cluster simulations.
 //!
 //! | module | |
 //! |---|---|
 //! | [`options`] | the command line |
 //! | [`cases`] | the simulation for each seed |
-//! | [`attempt`] | one simulation, with everything that can go wrong |
-//! | [`batch`], [`progress`] | many simulations in several threads; the progress line |
-//! | [`summary`] | what the simulations have exercised |
-//! | [`finding`] | violations: a smaller plan, and files that show them |
+//! | [`attempt`] | one simulation, with an optional determinism check |
+//! | [`batch`], [`progress`] | parallel simulations and the progress bar |
+//! | [`summary`] | coverage statistics |
+//! | [`finding`] | shrinking and failure artifacts |
 //! | [`replay`] | executes a plan from a file |
 
 mod attempt;
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Executes a plan with the simulator's own state.
+/// Executes a plan with the simulator's built-in state machine.
 fn simulate(plan: Plan, keeps_records: bool) -> Report {
     quorate_simulator::run(plan, None, keeps_records)
 }
@@ -69,7 +69,7 @@ fn simulate(plan: Plan, keeps_records: bool) -> Report {
 /// Runs the program. Returns whether there were no violations.
 fn run(options: &CommandLine) -> io::Result<bool> {
     let stop = Arc::new(AtomicBool::new(false));
-    // The second Ctrl-C ends the program at once, without waiting for the running simulations.
+    // A second Ctrl-C exits immediately, without waiting for running simulations.
     signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&stop))?;
     signal_hook::flag::register(SIGINT, Arc::clone(&stop))?;
     let (batch, mut out) = (options.batch(), io::stdout());

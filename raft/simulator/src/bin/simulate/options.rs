@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line options.
 
 use std::{num::NonZeroUsize, path::PathBuf, thread, time::Duration};
 
@@ -13,38 +13,38 @@ use crate::{
 /// The default number of seeds.
 const SEEDS: u64 = 500;
 
-/// Each job is a thread.
+/// Upper bound for `--jobs`, because each job needs a thread.
 const JOBS_MAX: usize = 1024;
 
-/// Simulates clusters with faults of every kind, and checks the guarantees of Raft.
+/// Simulates clusters under fault injection and checks Raft's guarantees.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "cargo simulate", bin_name = "cargo simulate", long_about = None)]
 pub(crate) struct CommandLine {
-    /// The number of seeds [default: 500, or as many as --minutes allows].
+    /// Number of seeds to run [default: 500, or as many as --minutes allows].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: Option<u64>,
-    /// The first seed. The others follow it.
+    /// First seed to run; seeds are consecutive.
     #[arg(long, value_name = "SEED", default_value_t = 1)]
     pub(crate) from: u64,
-    /// After this time, no more seeds are begun.
+    /// Stop starting new seeds after this many minutes.
     #[arg(long, value_parser = minutes)]
     pub(crate) minutes: Option<f64>,
-    /// The number of voters, used in turn [default: the seed decides].
+    /// Voter counts to cycle through [default: derived from the seed].
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=15))]
     pub(crate) nodes: Vec<u64>,
-    /// The profiles, used in turn [default: all].
+    /// Profiles to cycle through [default: all].
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) profile: Vec<Profile>,
-    /// The number of concurrent simulations [default: one for each core].
+    /// Number of parallel simulations [default: one per core].
     #[arg(long, value_name = "J")]
     pub(crate) jobs: Option<NonZeroUsize>,
-    /// Execute this plan instead: `plan.json` of a violation.
+    /// Replay a saved `plan.json` instead of running seeds.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "from", "minutes", "nodes", "profile", "jobs"])]
     pub(crate) plan: Option<PathBuf>,
-    /// Print everything that happens. Only for a plan or a single seed.
+    /// Print the full trace. Requires --plan or --seeds 1.
     #[arg(long)]
     pub(crate) trace: bool,
-    /// Only print each violation: do not make its plan smaller, and do not stop after twenty.
+    /// Print violations without shrinking their plans, and do not stop after 20.
     #[arg(long)]
     pub(crate) keep_going: bool,
 }
@@ -53,10 +53,10 @@ impl CommandLine {
     /// Checks whether the options can be combined, beyond what the argument parser checks.
     ///
     /// # Errors
-    /// Returns which options cannot be combined.
+    /// Returns an error that names the conflicting options.
     pub(crate) fn check(&self) -> Result<(), clap::Error> {
         if self.trace && self.plan.is_none() && self.seeds != Some(1) {
-            let advice = "--trace prints millions of lines: give it with --seeds 1, or with --plan";
+            let advice = "--trace prints millions of lines, so it requires --seeds 1 or --plan";
             return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
         }
         Ok(())
@@ -81,7 +81,7 @@ impl CommandLine {
 
 fn minutes(text: &str) -> Result<f64, String> {
     let minutes = text.parse().ok().filter(|minutes| (0.01..=100_000.0).contains(minutes));
-    minutes.ok_or_else(|| "give a number of minutes from 0.01 to 100000".to_owned())
+    minutes.ok_or_else(|| "must be a number between 0.01 and 100000".to_owned())
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Shows the progress of simulations. A terminal has a line that is updated. Otherwise, a new line is printed
-//! from time to time.
+//! Shows a progress bar on a terminal, or prints periodic progress lines otherwise.
 
 use std::{
     fmt::Write as _,

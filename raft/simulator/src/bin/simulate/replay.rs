@@ -17,41 +17,26 @@ use crate::{
     finding::{self, Known},
 };
 
-/// Why a plan was not executed.
+/// An error from replaying a plan.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum ReplayError {
     /// The file cannot be read.
-    #[error("{path} cannot be read ({source}): give --plan the plan.json of a violation")]
-    Unreadable {
-        /// The path.
-        path: PathBuf,
-        /// The error.
-        source: io::Error,
-    },
+    #[error("cannot read {path} ({source}); pass the path of a saved plan.json to --plan")]
+    Unreadable { path: PathBuf, source: io::Error },
     /// The file does not contain a plan.
-    #[error("{path} is no plan ({source}): mend it, or have it written again from its seed")]
-    NotAPlan {
-        /// The path.
-        path: PathBuf,
-        /// The error.
-        source: serde_json::Error,
-    },
+    #[error("cannot parse plan {path} ({source}); regenerate it from its seed")]
+    NotAPlan { path: PathBuf, source: serde_json::Error },
     /// The plan in the file cannot be executed.
-    #[error("the plan of {path} cannot be carried out: {source}")]
-    Unsound {
-        /// The path.
-        path: PathBuf,
-        /// The error.
-        source: PlanError,
-    },
+    #[error("invalid plan {path}: {source}")]
+    Unsound { path: PathBuf, source: PlanError },
     /// The result cannot be printed or stored.
-    #[error("what happened cannot be stored: {0}")]
+    #[error("cannot write simulation results: {0}")]
     Output(#[from] io::Error),
 }
 
-/// Executes the plan in a file, prints the result to `out`, and stores the trace beside the plan. If
-/// `is_traced` is true, also prints everything that happens. Returns whether there was no violation.
+/// Executes the plan in a file, prints the result to `out`, and stores the trace next to the plan. If
+/// `is_traced` is true, also prints the trace. Returns `true` if there was no violation.
 ///
 /// # Errors
 /// Fails if the file does not contain a valid plan, or if the result cannot be printed or stored.
@@ -71,20 +56,17 @@ pub(crate) fn replay(
         write!(out, "{}", report.trace)?;
     }
     writeln!(out, "{}", report.counts)?;
-    writeln!(out, "look at it: {}", directory.join(finding::PAGE).display())?;
+    writeln!(out, "trace: {}", directory.join(finding::PAGE).display())?;
     writeln!(out, "{}", verdict(report.violation.as_ref(), known))?;
     Ok(report.violation.is_none())
 }
 
 fn verdict(violation: Option<&Violation>, known: Option<Known>) -> String {
     match (violation, known) {
-        (None, None) => "no guarantee is violated".to_owned(),
-        (None, Some(known)) => format!("no guarantee is violated any more; before: {}", known.message),
+        (None, None) => "no violations".to_owned(),
+        (None, Some(known)) => format!("the violation no longer reproduces; previously: {}", known.message),
         (Some(violation), Some(known)) if known.guarantee != violation.guarantee => {
-            format!(
-                "VIOLATION, but of another guarantee than before: {violation}\n  before: {}",
-                known.message
-            )
+            format!("VIOLATION of a different guarantee: {violation}\n  previously: {}", known.message)
         }
         (Some(violation), Some(_)) => format!("VIOLATION of the same guarantee: {violation}"),
         (Some(violation), None) => format!("VIOLATION: {violation}"),

@@ -1,4 +1,4 @@
-//! What the simulations have exercised and found.
+//! Coverage and violation statistics for a batch of simulations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,10 @@ use crate::cases::Case;
 /// After this number of seeds, a profile should have exercised everything that it tests.
 pub(crate) const SEEDS_ENOUGH: u64 = 30;
 
-/// After so many actions of a kind, no more than half of them may have been skipped.
+/// Once an action kind has occurred this many times, at most half of its occurrences may be skipped.
 const ACTIONS_ENOUGH: u64 = 100;
 
-/// What the simulations have exercised and found.
+/// Coverage and violation statistics for a batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     groups: BTreeMap<Profile, Group>,
@@ -25,7 +25,7 @@ pub(crate) struct Summary {
     violations: u64,
 }
 
-/// What the simulations of one profile have exercised.
+/// Coverage statistics for one profile.
 #[derive(Clone, Debug, Default)]
 struct Group {
     seeds: u64,
@@ -41,7 +41,7 @@ impl Summary {
         Self::default()
     }
 
-    /// Adds a simulation. Returns whether it has violated a guarantee that no earlier one has violated.
+    /// Adds a simulation's report. Returns whether it contains the first violation of a guarantee.
     pub(crate) fn add(&mut self, case: Case, report: &Report) -> bool {
         let group = self.groups.entry(case.profile).or_default();
         group.seeds += 1;
@@ -59,13 +59,13 @@ impl Summary {
         self.groups.values().map(|group| group.seeds).sum()
     }
 
-    /// Returns how many of them had a violation.
+    /// Returns the number of simulations with a violation.
     #[must_use]
     pub(crate) fn violations(&self) -> u64 {
         self.violations
     }
 
-    /// Returns the simulated time of all of them together.
+    /// Returns the total simulated time.
     #[must_use]
     pub(crate) fn simulated(&self) -> Duration {
         self.groups.values().map(|group| group.simulated).sum()
@@ -81,15 +81,17 @@ impl Summary {
         self.groups.values().map(|group| group.requests).sum()
     }
 
-    /// Returns a sentence for each event that a profile should have caused and has not, and for each kind of
-    /// action that is mostly skipped. Profiles with few seeds, and kinds with few actions, are left out.
+    /// Returns one message per coverage gap: an expected event that a profile never caused, or an action kind
+    /// that was mostly skipped. Ignores profiles and action kinds with too few samples.
     #[must_use]
     pub(crate) fn not_exercised(&self) -> Vec<String> {
         let enough = self.groups.iter().filter(|(_, group)| group.seeds >= SEEDS_ENOUGH);
         let missing = enough.flat_map(|(profile, group)| {
             let missing = profile.expected().into_iter().filter(|what| group.counts.of(*what) == 0);
             let seeds = group.seeds;
-            missing.map(move |what| format!("{profile} did not exercise in {seeds} seeds: {}", what.name()))
+            missing.map(move |what| {
+                format!("missing coverage in profile {profile} after {seeds} seeds: {}", what.name())
+            })
         });
         missing.chain(mostly_skipped(self.counts().actions())).collect()
     }
@@ -180,7 +182,7 @@ mod tests {
         summary.add(case(Profile::Bugs), &report(None));
         let told = summary.not_exercised();
         assert_eq!(told.len(), Profile::Bugs.expected().len());
-        let line = "bugs did not exercise in 30 seeds: failed commands skipped";
+        let line = "missing coverage in profile bugs after 30 seeds: failed commands skipped";
         assert!(told.iter().any(|told| told == line), "{told:?}");
     }
 

@@ -1,4 +1,4 @@
-//! Draws the actions that a profile is about.
+//! Generates profile-specific actions.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub(super) enum Kind {
     CatchUp,
 }
 
-/// Draws one action at one time.
+/// Generates one action at a given time.
 pub(super) struct Drawing<'a> {
     pub(super) plan: &'a Plan,
     pub(super) random: &'a mut Random,
@@ -229,7 +229,7 @@ impl Drawing<'_> {
         self.fault(self.at, target, fault);
     }
 
-    /// Restarts one process again and again, while messages of its earlier runs are still on their way.
+    /// Restarts one process repeatedly while messages from its earlier runs are still in flight.
     fn crash_loop(&mut self) {
         let target = Target::Machine(1 + self.random.below(self.plan.voters));
         let network = NetworkConditions { overtaken: 300, ..self.plan.network };
@@ -271,8 +271,8 @@ impl Drawing<'_> {
         self.add(self.at, Action::Renumber { rotates, informs_all, has_latecomer, again });
     }
 
-    /// Makes a read replica early, so that other actions meet it. Often it is promoted later, and a process
-    /// fails meanwhile.
+    /// Creates a read replica early, so that other actions interact with it. Often promotes it later, with a
+    /// concurrent process fault.
     fn change_roles(&mut self, target: Target) {
         let (early, demote) = (self.random.duration(Duration::ZERO, self.at), AdminOp::Demote(target));
         let first = self.pick(&[AdminOp::JoinLearner, AdminOp::JoinLearner, demote, demote]);
@@ -356,8 +356,8 @@ impl Drawing<'_> {
     /// Moves replicas of the group several times, without waiting for the move before. Some return to their
     /// old servers.
     fn move_replicas(&mut self) {
-        // A move takes some round trips, and perhaps an election. The next one often begins just before its
-        // end is recorded, especially if the leader of the main group is slow to hear of that.
+        // A move takes a few round trips and possibly an election. The next move often starts just before the
+        // previous one is recorded as complete, especially if the main group's leader has slow links.
         let (moves, mut at) = (self.pick(&[4, 10]), self.random.duration(Duration::ZERO, self.at / 2));
         let mut usual = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
         let group = std::mem::take(&mut self.group);
@@ -367,7 +367,7 @@ impl Drawing<'_> {
             at = at.max(Duration::from_secs(3));
             self.add(at, Action::Fault { target, fault, lasts });
         }
-        // A group with one replica is lost if that is deleted too early.
+        // Prefer a single-replica group, which loses its data if the replica is deleted too early.
         let single = self.plan.groups.iter().position(|group| group.voters.len() == 1);
         self.group = single.filter(|_| self.random.per_mille(900)).map_or(group, |index| index + 1);
         for _ in 0..moves {
@@ -405,7 +405,7 @@ impl Drawing<'_> {
         self.pick(&[CreateGroup, RemoveGroup, RemoveGroup, moved, moved, moved, transfer, BalanceLeaders])
     }
 
-    /// Creates a group again that is removed now. Often a server misses the removal.
+    /// Recreates the group that is being removed. Often makes one server miss the removal.
     fn create_again(&mut self) {
         let latest = if self.random.per_mille(500) { self.at } else { self.plan.fault_phase };
         let (later, target) = (self.random.duration(self.at, latest), self.machine());
@@ -420,7 +420,7 @@ impl Drawing<'_> {
         let choice = self.random.number();
         self.fault(at, target, Fault::CorruptDirectory { choice });
         if self.random.per_mille(500) {
-            // The power fails again while the server starts with the damaged files.
+            // The power fails again while the server starts with the corrupt files.
             let operation = 1 + self.random.below(200);
             self.fault(at, target, Fault::CrashInWrite(operation));
         }
@@ -438,8 +438,8 @@ impl Drawing<'_> {
     }
 
     fn outage(&mut self, target: Target, via: Via) {
-        // A cluster needs three servers to survive an outage. With four, it can also do without one of two
-        // that are removed.
+        // Surviving an outage takes three servers. With four, one of two concurrent removals can also
+        // succeed.
         let removes_two = self.random.per_mille(250);
         let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
         let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
@@ -476,7 +476,7 @@ impl Drawing<'_> {
     fn restore_backup(&mut self, target: Target) {
         let (earlier, is_fresh) = (self.random.duration(Duration::ZERO, self.at), self.random.per_mille(200));
         self.admin(earlier, AdminOp::Backup);
-        // Often the new cluster begins where a small group was. Old servers that come back look for that
+        // Often restore onto a machine that hosted a small group, because returning old servers look for that
         // group there.
         let mut small = self.plan.groups.iter().filter(|group| matches!(group.voters.len(), 1 | 2));
         let place =
@@ -487,8 +487,8 @@ impl Drawing<'_> {
     fn disaster(&mut self, target: Target) {
         let (chance, machines) = (self.pick(&[200, 400, 600, 800]), 1..=self.plan.voters + self.plan.spares);
         let lost: Vec<_> = machines.clone().filter(|_| self.random.per_mille(chance)).collect();
-        // Most survivors are cut off before. So they lack committed entries, or have some that the others
-        // have replaced.
+        // Isolate most survivors beforehand, so that they lack committed entries or keep entries that the
+        // others overwrote.
         for machine in machines.filter(|machine| *machine <= self.plan.voters && !lost.contains(machine)) {
             if self.random.per_mille(600) {
                 let before =

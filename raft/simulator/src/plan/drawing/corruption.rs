@@ -1,4 +1,4 @@
-//! Draws the damage that servers must repair by themselves.
+//! Generates disk corruption that servers must repair automatically.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Drawing<'_> {
         self.add(self.at, Action::Corrupt(corruption));
     }
 
-    /// Damages one server, some, or all. Often the power of one fails during its repair.
+    /// Corrupts files on one, some or all servers. Often cuts one server's power during its repair.
     fn scatter(&mut self, target: Target, choice: u64) {
         let (chance, machines) = (self.pick(&[0, 400, 1_000]), 1..=self.plan.voters + self.plan.spares);
         let others = machines.filter(|_| self.random.per_mille(chance)).map(Target::Machine);

@@ -1,7 +1,7 @@
-//! Draws the faults of networks, processes, disks and clocks that all profiles have.
+//! Generates the network, process, disk and clock faults that the profiles share.
 //!
-//! Each seed turns on a random subset of them (Groce and others, "Swarm Testing", 2012). With all of them in
-//! every seed, some would always hide the effects of others.
+//! Each seed enables a random subset of the faults (Groce et al., "Swarm Testing", 2012). If all were always
+//! enabled, some would mask the effects of others.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::{
     random::Random,
 };
 
-/// How many of a thousand seeds turn on each fault.
+/// The per-mille probability that a seed enables each fault.
 const SHARE: u32 = 300;
 
-/// The greatest difference of a clock from the true rate without leases, in millionths.
+/// The maximum clock drift when leases are disabled, in parts per million.
 const RATE_MAX: i32 = 400_000;
 
 type Draw = fn(&Plan, &mut Random) -> Option<Fault>;
@@ -47,7 +47,7 @@ pub(super) fn draw(profile: Profile, plan: &Plan) -> Vec<Planned> {
     let subset: Vec<_> = FAULTS.iter().filter(|_| random.per_mille(SHARE)).collect();
     let count = match profile {
         Profile::Mixed | Profile::Nodes => 8 + random.below(24),
-        // The next fault would hide that the cluster never recovers from an action, so many plans have none.
+        // A later fault could mask a failure to recover from an action, so many plans have no extra faults.
         _ => random.below(12).saturating_sub(3),
     };
     let draw_one = |_| {
@@ -76,7 +76,7 @@ fn degraded(usual: NetworkConditions, random: &mut Random) -> NetworkConditions 
     }
 }
 
-/// Draws the rate of a clock. Half of them are extreme, because leases are most at risk there.
+/// Picks a clock drift. Half of the results are at the limit, where leases are most at risk.
 ///
 /// A lease lasts for 3/4 of the election timeout E, and the leader's last tick may be two ticks old. A
 /// voter's first tick may come at once. So with leases, rates of 1 ± r must keep `(3/4 E + 2) / (1 - r)`

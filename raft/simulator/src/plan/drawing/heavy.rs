@@ -1,4 +1,4 @@
-//! Draws the plans of the profile [`Heavy`](Profile::Heavy).
+//! Generates plans for the [`Heavy`](Profile::Heavy) profile.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::{
     random::Random,
 };
 
-/// What a command needs beside its data, in bytes.
+/// Per-command overhead in bytes.
 const COMMAND_OVERHEAD: usize = 200;
 
 pub(super) fn draw(seed: u64, voters: u64) -> Plan {
     let random = &mut Random::new(seed, "heavy");
-    // The number by which all limits in bytes are divided, and how much clients send. The real limits need
-    // much data, and so much time.
+    // The divisor for all byte limits, and the amount of data that clients send. Unscaled limits are rare
+    // because they take a long time to reach.
     let (scale, mebibytes) = match random.below(16) {
         0 => (1, 160),
         1 => (8, 40),

@@ -1,11 +1,11 @@
-//! Draws a plan from a seed.
+//! Generates a plan from a seed.
 //!
 //! | file | |
 //! |---|---|
-//! | `actions`, `corruption` | the actions that a profile is about |
-//! | `faults` | the faults that all profiles have: each seed turns a random subset on |
+//! | `actions`, `corruption` | profile-specific actions |
+//! | `faults` | shared faults, of which each seed enables a random subset |
 //! | `heavy` | the profile with large data |
-//! | `settings` | the configuration of the nodes |
+//! | `settings` | node configuration |
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
 
@@ -27,11 +27,11 @@ use crate::{
     random::Random,
 };
 
-/// The numbers of initial members. Each is as likely as it is often in this list.
+/// Initial cluster sizes, weighted by repetition.
 const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
-/// The time in which servers must settle when nothing fails any more. They wait up to ten seconds for each
-/// other's answers, and operators may need several attempts.
+/// How long servers have to settle after the last fault. They wait up to ten seconds for each other's
+/// responses, and operators may need several attempts.
 const LIVENESS_PHASE: Duration = Duration::from_secs(120);
 
 /// Returns the kinds of actions of a profile, each with its weight.
@@ -95,12 +95,12 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ReadReplicasJoined,
             Count::Promotions,
             Count::Demotions,
-            Count::OperationsRepeated,
+            Count::OperationsRetried,
         ],
         Profile::Clients => &[
             Count::CommandsUnknown,
             Count::ConnectionsBroken,
-            Count::ChangesTold,
+            Count::ChangesDelivered,
             Count::RequestsForbidden,
             Count::ForeignServers,
             Count::GreedyClients,
@@ -119,7 +119,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::WaitsForCopy,
         ],
         Profile::Nodes => {
-            &[Count::MessagesLost, Count::MessagesDoubled, Count::MessagesOvertaken, Count::ConfChanges]
+            &[Count::MessagesLost, Count::MessagesDuplicated, Count::MessagesReordered, Count::ConfChanges]
         }
     };
     [&[Count::Leaders, Count::Commits, Count::Commands], own].concat()
@@ -130,8 +130,8 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
     draw_with(profile, seed, initial_members, |_| true)
 }
 
-/// Does the same for a user's workload. The default profile then leaves out what tests only the library, and
-/// takes much of the time: encrypted connections, and the actions that measure progress or damage files.
+/// Like [`draw`], but for a user's workload. The default profile omits expensive features that test only the
+/// library: encrypted connections, and actions that measure progress or corrupt files.
 pub(crate) fn draw_for_workload(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
     if profile != Profile::Mixed {
         return draw(profile, seed, initial_members);
@@ -199,7 +199,7 @@ fn draw_with(
     plan
 }
 
-/// Draws the actions that a profile is about, in any order.
+/// Generates the profile-specific actions, unsorted.
 fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Planned> {
     let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
     let mut actions = Vec::new();
@@ -216,7 +216,7 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
         };
         Drawing { plan, random, actions: &mut actions, at, group }.draw(kind);
     }
-    // CorruptDirectory meets the actions of every profile.
+    // Combine corruption with every profile's actions.
     if random.per_mille(300) && !plan.bare_nodes {
         let at = random.duration(Duration::ZERO, plan.fault_phase);
         Drawing { plan, random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
@@ -242,8 +242,8 @@ fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
     }
 }
 
-/// Draws a longer route, a foreign transfer or both, for some of the seeds. Together, they delay a heartbeat
-/// by less than an election timeout.
+/// Generates extra latency, cross traffic or both for some seeds. The total heartbeat delay stays below an
+/// election timeout.
 fn draw_congestion(plan: &Plan) -> Option<Planned> {
     let mut random = Random::new(plan.seed, "congestion");
     if !random.per_mille(150) {

@@ -1,14 +1,14 @@
-//! Draws the configuration of the nodes: every setting that a user has, and the limits that only tests
-//! change.
+//! Generates the node configuration: all user-facing settings, plus limits that only tests change.
 
 use std::time::Duration;
 
 use crate::{plan::NodeSettings, random::Random};
 
-/// How many of a thousand clusters keep the defaults, except for leases and for when logs are compacted.
+/// The per-mille probability that a cluster keeps the defaults, except for leases and the compaction
+/// threshold.
 const UNCHANGED: u32 = 300;
 
-/// How many of a thousand other clusters change each setting.
+/// The per-mille probability of changing each setting in the remaining clusters.
 const CHANGED: u32 = 300;
 
 /// The lengths of a tick in milliseconds, each with an election timeout that is long enough for every
@@ -109,7 +109,7 @@ mod tests {
         let drawn: Vec<_> =
             (1..=100).map(|seed| to_value(Profile::Clients.draw(seed, None).nodes).unwrap()).collect();
         let Ok(Value::Object(defaults)) = to_value(NodeSettings::default()) else {
-            panic!("they have names")
+            panic!("settings must serialize to a JSON object")
         };
         for (name, usual) in defaults {
             assert!(drawn.iter().any(|nodes| nodes[&name] != usual), "{name} is {usual} in every plan");

@@ -1,4 +1,4 @@
-//! Finds out what the disks of the servers have, and whether the servers can repair each other with that.
+//! Inspects the servers' disks to determine whether enough intact copies remain for a repair.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ pub(in crate::servers) fn read_log(disk: &SimulatedFileSystem) -> Result<LogCont
     read_log_with(disk, Unsynced::Lost)
 }
 
-/// Returns what a server would find after a restart that does this to unsynced data.
+/// Returns the log that a server would find after a restart, with unsynced data handled as specified.
 pub(in crate::servers) fn read_log_with(
     disk: &SimulatedFileSystem,
     unsynced: Unsynced,
@@ -49,7 +49,7 @@ pub(in crate::servers) enum Item {
 
 /// The logs of all servers.
 pub(in crate::servers) struct Copies {
-    /// By the indexes of their hosts.
+    /// The logs, keyed by host index.
     pub(in crate::servers) logs: BTreeMap<usize, LogContents>,
     /// The hosts of the voters. Empty if they may be changing.
     pub(in crate::servers) voters: Vec<usize>,
@@ -58,7 +58,7 @@ pub(in crate::servers) struct Copies {
 }
 
 impl Copies {
-    /// Returns everything that is damaged, with its host.
+    /// Returns all corrupt items with their hosts.
     pub(in crate::servers) fn corrupt(&self) -> BTreeSet<(usize, Item)> {
         let mut corrupt = BTreeSet::new();
         for (at, log) in &self.logs {
@@ -73,7 +73,7 @@ impl Copies {
         corrupt
     }
 
-    /// Returns what is damaged, may be committed, and is intact on no server.
+    /// Returns the corrupt items that may be committed and have no intact copy on any server.
     pub(in crate::servers) fn lost(&self) -> BTreeSet<(usize, Item)> {
         self.corrupt().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
     }
@@ -108,7 +108,7 @@ impl Copies {
         let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
         id.index <= snapshot
             || match item {
-                // If the entries in between are damaged, they are items of their own.
+                // Corrupt entries in between are tracked as separate items.
                 Item::Snapshot(..) => copies.any(|(replica, _)| replica.report.first <= snapshot.next()),
                 Item::Entry(..) | Item::Copy => {
                     copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)

@@ -1,5 +1,5 @@
-//! Checks that no counter of a server falls while its process runs. Prometheus would take that for a restart,
-//! and show a spike.
+//! Checks that a server's counters never decrease while its process runs. Prometheus would treat a decrease
+//! as a restart and show a spike.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,14 +9,14 @@ use crate::{
     violation::{BrokenGuarantee, ensure},
 };
 
-/// The time between two pages of metrics.
+/// The metrics scrape interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The counters that one process has shown.
 #[derive(Default)]
 pub(in crate::servers) struct Counters {
     due: Duration,
-    /// The latest value of each series, also of one that the page no longer has.
+    /// The latest value of each series, including series that are no longer exported.
     values: BTreeMap<String, f64>,
 }
 
@@ -41,7 +41,7 @@ impl Counters {
             } else if is_counter && let Some((series, value)) = line.rsplit_once(' ') {
                 let value = value.parse().unwrap_or(f64::NAN);
                 let before = self.values.insert(series.to_owned(), value).unwrap_or_default();
-                let message = || format!("{series} has fallen from {before} to {value}");
+                let message = || format!("{series} decreased from {before} to {value}");
                 ensure(value >= before, "monotonicity of counters", message)?;
             }
         }

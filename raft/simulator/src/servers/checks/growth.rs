@@ -1,14 +1,14 @@
-//! Checks that no group keeps the shared log from shrinking, not even one that has failed or is damaged.
+//! Checks that no group prevents the shared log from shrinking, even if the group has failed or is corrupt.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use super::copies::read_log;
 use crate::servers::{api::DIRECTORY, hosts::Hosts, names, shared::Context};
 
-/// A log may have this many times the size of its entries. It tries to stay below half of that.
+/// The maximum ratio of log size to live entry size. The log aims to stay below half of this.
 const BYTES_PER_NEEDED_BYTE: u64 = 8;
 
-/// What is known about the sizes of the logs.
+/// Tracks log sizes.
 pub(in crate::servers) struct Growth {
     context: Context,
     due: Duration,
@@ -22,7 +22,7 @@ impl Growth {
         Self { context: context.clone(), due: Duration::ZERO, too_large: BTreeMap::new() }
     }
 
-    /// A log that is too large must free its oldest segment before it has twice as many.
+    /// Checks that an oversized log frees its oldest segment before its segment count doubles.
     pub(in crate::servers) fn tick(&mut self, hosts: &Hosts) {
         if self.context.now() < self.due {
             return;
@@ -57,7 +57,7 @@ impl Growth {
                     names::server(at),
                     segments.len()
                 );
-                self.context.violate(0, "the log shrinks", message);
+                self.context.violate(0, "bounded log size", message);
             }
             self.too_large.insert(at, (oldest, count));
         }

@@ -55,7 +55,7 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
 
 /// Waits until each group is led by a voter with its highest priority. Nothing may fail meanwhile.
 pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -> Step {
-    // Leadership may pass a server with a medium priority, and each step may have the longest backoff.
+    // Leadership may move via a medium-priority server, and each transfer may incur the maximum backoff.
     const BACKOFFS: Duration = Duration::from_secs(2 * 360);
     let trouble = |ServerCluster { hosts, context, .. }: &ServerCluster| {
         context.wanted_groups().into_iter().find_map(|group| {
@@ -69,7 +69,7 @@ pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -
             let highest = hosts.wanted().into_iter().filter(votes).map(priority).max()?;
             let actual = hosts.leader_of(group).map_or(0, priority);
             (actual < highest)
-                .then(|| format!("the leader of group {group} has priority {actual} of {highest}"))
+                .then(|| format!("the leader of group {group} has priority {actual}, expected {highest}"))
         })
     };
     cluster.run_until(BACKOFFS, |cluster| trouble(cluster).is_none())?;
@@ -98,12 +98,12 @@ pub(in crate::servers) fn why_group_unsettled(
         && overview.servers.len() >= replicas_min
         && overview.servers.iter().all(is_voter)
         && learners == overview.learners.iter().collect();
-    (!is_settled).then(|| format!("{overview:?}, and has started {:?}", status.started))
+    (!is_settled).then(|| format!("{overview:?} (started groups: {:?})", status.started))
 }
 
-/// Returns how long the commands may take that clients have abandoned. With the smallest limits, a server
-/// executes one command of a connection at a time, in up to two round trips, and reads no later request
-/// before its queue is short.
+/// Returns how long it may take to drain abandoned commands. With the smallest limits, a server executes one
+/// command per connection at a time, in up to two round trips, and reads no further requests until its queue
+/// is short.
 pub(in crate::servers) fn backlog_time(hosts: &Hosts) -> Duration {
     4 * hosts.context.plan.network.delay_max * hosts.context.lock().abandoned_commands
 }
@@ -125,7 +125,7 @@ pub(in crate::servers) fn unserved(cluster: &ServerCluster) -> Option<String> {
             let result = shared.probe_results.get(&ClientId { number, host: *host });
             let waits_for = result.map_or(Some("an earlier request"), Option::as_deref)?;
             let place = host.map_or(String::new(), |at| format!(" on {}", names::server(at)));
-            Some(format!("client {number}{place} ({program:?}) still waits for {waits_for}"))
+            Some(format!("client {number}{place} ({program:?}) is still waiting for {waits_for}"))
         })
     })
 }
@@ -161,7 +161,8 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
         let view = sample.map(|sample| &sample.contents.view);
         (!is_right).then(|| {
             format!(
-                "{} has {view:?} in {name} of {servers:?}; clients saw {latest}, and another has {first:?}",
+                "{} has {view:?} in group {name} on {servers:?}; clients saw position {latest}, and \
+                 another replica has {first:?}",
                 names::server(at)
             )
         })

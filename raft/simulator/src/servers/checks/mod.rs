@@ -1,5 +1,5 @@
-//! The checks that look at the whole cluster. The [checker](crate::checker) has those of Raft, and the
-//! [history](super::history) those of replies.
+//! Cluster-wide checks. Raft invariants are in the [checker](crate::checker), and client replies are checked
+//! against the [history](super::history).
 
 pub(super) mod copies;
 pub(super) mod counters;

@@ -1,4 +1,4 @@
-//! Checks that servers repair their damaged data, and takes damage back that has become too much.
+//! Checks that servers repair corrupt data, and reverts injected corruption that has become unrecoverable.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -22,33 +22,33 @@ use crate::{
     },
 };
 
-pub(in crate::servers) const REPAIR: &str = "repair of damaged data";
+pub(in crate::servers) const REPAIR: &str = "repair of corrupt data";
 
-/// The interval at which the disks are read, while there is damage.
+/// The interval between disk scans while corruption exists.
 pub(in crate::servers) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If all servers have run for this long without any fault, none of them may still wait for a repair before
 /// it starts.
 const REPAIR_MAX: Duration = Duration::from_secs(15);
 
-/// What the simulation knows about the repairs.
+/// Tracks injected corruption and its repair.
 pub(in crate::servers) struct Repairs {
     context: Context,
-    /// When the disks are read next. `None` if no damage was found last time.
+    /// The time of the next disk scan, or `None` if the last scan found no corruption.
     check_at: Option<Duration>,
-    /// What was damaged at that time.
+    /// The corrupt items found by the last scan.
     corrupt: BTreeSet<(usize, Item)>,
     /// The last time at which a server was down, or may have been unable to reach another one or to give it a
     /// copy.
     incomplete_at: Duration,
-    /// The same without the servers that have no usable data. While these cannot join, they give up and start
-    /// again all the time.
+    /// Like `incomplete_at`, but ignores servers without usable data, which restart continually until they
+    /// can join.
     copies_incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
     removed: BTreeSet<usize>,
-    /// The hosts that had damage, and have to show that they start again.
+    /// The hosts that had corruption and must be checked for a successful restart.
     hit: BTreeSet<usize>,
-    /// Whether a scenario has damaged the last copy of an entry on purpose.
+    /// Whether a scenario deliberately corrupted the last copy of an entry.
     pub(in crate::servers) is_loss_intended: bool,
 }
 
@@ -95,7 +95,8 @@ impl Repairs {
     pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let is_down = |host: &Host| host.is_wanted && host.running.is_none();
         let has_faults = !hosts.is_without_faults() || hosts.network.has_foreign_servers();
-        // A state on disk that has failed makes no snapshot, which may be the only copy of compacted entries.
+        // A failed on-disk state machine creates no snapshots, yet it may hold the only copy of compacted
+        // entries.
         let withholds_state =
             self.context.is_on_disk() && hosts.statuses().any(|status| status.failures.contains_key(&0));
         if has_faults || withholds_state || hosts.iter().any(is_down) {
@@ -119,15 +120,15 @@ impl Repairs {
         }
     }
 
-    /// Finds out what is damaged now. If the damage has taken the last copy of something, takes it back.
+    /// Scans the disks for corruption, and reverts any that destroyed the last copy of an item.
     pub(in crate::servers) fn check_copies(&mut self, hosts: &mut Hosts) {
         let copies = self.copies(hosts);
         let (corrupt, lost) = (copies.corrupt(), copies.lost());
         for (at, item) in self.corrupt.difference(&corrupt) {
-            self.context.note(format!("{} no longer has damage in {item:?}", names::server(*at)));
+            self.context.note(format!("{} no longer has corruption in {item:?}", names::server(*at)));
         }
         for (at, item) in corrupt.difference(&self.corrupt) {
-            self.context.note(format!("{} has damage in {item:?}", names::server(*at)));
+            self.context.note(format!("{} has corruption in {item:?}", names::server(*at)));
             match item {
                 Item::Entry(..) => self.context.count(Count::EntriesCorrupt),
                 Item::Snapshot(..) => self.context.count(Count::SnapshotsCorrupt),
@@ -136,26 +137,26 @@ impl Repairs {
         }
         self.check_at = (!corrupt.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
         self.corrupt = corrupt;
-        // The entries of a torn write are lost without any damage, and the servers must cope with that. They
-        // cannot if the damage has destroyed the placeholder which says that the write was torn.
+        // A torn write loses entries without any injected corruption, and servers must tolerate that. They
+        // cannot if corruption destroyed the placeholder that marks the write as torn.
         if !lost.is_empty() {
             let intact = self.copies_on(hosts, uncorrupted);
             let mut torn = intact.lost();
             torn.retain(|(at, item)| copies.is_unconfirmed(*at, *item) || !intact.is_unconfirmed(*at, *item));
             for (at, item) in lost.difference(&torn) {
-                undo_corruption(hosts, *at, &format!("no server has {item:?} intact"));
+                undo_corruption(hosts, *at, &format!("no server has an intact copy of {item:?}"));
             }
         }
     }
 
-    /// Returns whether another server has damage or a torn write that it cannot repair without this one.
+    /// Returns whether another server needs this one to repair corruption or a torn write.
     pub(in crate::servers) fn needs(&self, hosts: &Hosts, at: usize) -> bool {
         let mut copies = Copies { voters: Vec::new(), ..self.copies(hosts) };
         copies.logs.remove(&at);
         !copies.lost().is_empty()
     }
 
-    /// Returns whether a server may have waited in vain for a repair until now.
+    /// Returns whether a server may legitimately still be waiting for a repair.
     pub(in crate::servers) fn may_wait(&self) -> bool {
         self.is_loss_intended || self.context.now() < self.incomplete_at + REPAIR_MAX
     }
@@ -177,8 +178,8 @@ impl Repairs {
     }
 }
 
-/// Takes back the damage on a server that is about to start, if its log cannot tell any more what the damaged
-/// places held.
+/// Reverts the corruption on a server that is about to start, if its log can no longer identify the lost
+/// data.
 pub(in crate::servers) fn check_log_before_start(hosts: &mut Hosts, at: usize) {
     let (host, disk) = (&hosts[at], hosts[at].machine.disk());
     if !matches!(host.directory, Directory::Corrupt(_))
@@ -195,7 +196,7 @@ fn undo_corruption(hosts: &mut Hosts, at: usize, reason: &str) {
     if disk.corrupt_files().is_empty() {
         return;
     }
-    hosts.context.note(format!("the damage on {} is taken back, because {reason}", names::server(at)));
+    hosts.context.note(format!("reverting the corruption on {} because {reason}", names::server(at)));
     hosts.context.count(Count::CorruptionUndone);
     if hosts[at].running.is_some() {
         hosts.crash(at, PowerLoss::None, RESTART_AFTER);
@@ -204,10 +205,10 @@ fn undo_corruption(hosts: &mut Hosts, at: usize, reason: &str) {
     disk.undo_corruption();
 }
 
-/// Waits until no entry or snapshot is damaged. All servers must be running, without faults.
+/// Waits until no entry or snapshot is corrupt. All servers must be running, with no active faults.
 pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
-    // A server may have been killed between rewriting a record and syncing it. Its next run finds no damage,
-    // and the kernel writes the page.
+    // A server may have been killed between rewriting a record and fsyncing it. Its next run sees no
+    // corruption, and the kernel writes the page back.
     for (at, _) in cluster.repairs.corrupt.iter().filter(|(_, item)| *item == Item::Copy) {
         let disk = cluster.hosts[*at].machine.disk();
         disk.corrupt_files().iter().for_each(|path| _ = disk.write_back(path));
@@ -227,7 +228,7 @@ pub(in crate::servers) fn require_no_corruption(cluster: &mut ServerCluster) -> 
     require(is_repaired, "other servers may need its data for their repairs")
 }
 
-/// Starts all servers again that had damage. They must find their repairs, and must restore their small
+/// Restarts all servers that had corruption. Their repairs must be durable, and they must restore their small
 /// files.
 pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     let corrupt = |host: &Host| {
@@ -253,7 +254,7 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     }
     cluster.hosts.disturb();
     cluster.heal()?;
-    // A damaged record in `applying` is ignored.
+    // A corrupt record in `applying` is ignored.
     let is_left = |path: &PathBuf| is_small_file(path) && !path.ends_with("applying");
     let left =
         hosts.iter().find_map(|at| Some((at, corrupt(&cluster.hosts[*at]).into_iter().find(is_left)?)));
@@ -261,12 +262,12 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
         Err(cluster.context.violate(
             0,
             REPAIR,
-            format!("{} on {} is still damaged", path.display(), names::server(*at)),
+            format!("{} on {} is still corrupt", path.display(), names::server(*at)),
         ))
     })
 }
 
-/// Returns a copy of a disk without its damage.
+/// Returns a copy of a disk with the injected corruption reverted.
 fn uncorrupted(disk: &SimulatedFileSystem) -> SimulatedFileSystem {
     let copy = disk.fork(0);
     copy.undo_corruption();

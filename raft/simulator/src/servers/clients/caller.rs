@@ -24,12 +24,12 @@ use crate::{
         names,
         shared::{ClientId, Context, name_of},
     },
-    trace::What,
+    trace::RecordKind,
     violation::{BrokenGuarantee, ensure},
 };
 
-const OWN_CLUSTER: &str = "a client's loyalty to its cluster";
-const TIMERS: &str = "punctuality of timers";
+const OWN_CLUSTER: &str = "client cluster affinity";
+const TIMERS: &str = "timer accuracy";
 
 /// If nothing fails, a waiting client must be notified of a change within this time. A client that only
 /// polled would be slower.
@@ -43,11 +43,11 @@ const LONG_LEASE: Duration = Duration::from_secs(3);
 /// The time after which a lease must have ended, if its group has a leader.
 const LEASE_MAX: Duration = Duration::from_secs(15);
 
-/// What a client can do with a group.
+/// A client operation on a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Call,
-    /// Sends a command that is refused until version 2 of the state has begun.
+    /// Sends a command that is rejected until state machine version 2 is active.
     CallV2,
     Query(Consistency),
     /// Sends a command, and a sequential query as soon as it is answered.
@@ -73,16 +73,16 @@ pub(in crate::servers) struct Caller {
     pub(super) given: usize,
     /// The greatest position that a reply has shown to this handle, except for local reads.
     pub(super) seen: Arc<Mutex<u64>>,
-    /// Set by the first reply, from which on the handle stays with the group that has given it. Also set by a
-    /// local read, because a removed group may still answer that after the caller has given up.
+    /// Set by the first reply, which binds the handle to the responding group. Also set by a local read,
+    /// because a removed group may still serve it after the caller gives up.
     pub(super) may_have_reply: Arc<OnceLock<()>>,
     pub(super) timeout: Duration,
 }
 
-/// What was known when a request began.
+/// The state captured when a request started.
 pub(super) struct Before {
     time: Duration,
-    /// The same time on the clock of the client, which may be wrong.
+    /// The start time on the client's clock, which may be skewed.
     pub(super) instant: Instant,
     pub(super) cluster: Option<u64>,
     latest: u64,
@@ -99,7 +99,7 @@ pub(in crate::servers) struct Outstanding {
 impl Caller {
     pub(super) fn execute(&self, step: Step) -> Result<View, CallError> {
         let number = self.next_number();
-        // A state on disk cannot be sent to another process, so closures only work where there is a replica.
+        // An on-disk state machine cannot be sent to another process, so closures require a local replica.
         let has_closures = !self.context.is_on_disk() || (self.client.is_none() && self.group == 0);
         match step {
             Step::Call => self.send(Request::Call(Command::Append(number))),
@@ -148,7 +148,7 @@ impl Caller {
     pub(super) fn check_notification(&self) -> Result<View, CallError> {
         let (view, delay) = self.watch()?;
         self.report(ensure(delay <= NOTIFICATION_MAX, "prompt notification", || {
-            format!("a waiting client learned of a change after {delay:?}")
+            format!("a waiting client was notified of a change only after {delay:?}")
         }));
         Ok(view)
     }
@@ -164,7 +164,7 @@ impl Caller {
             if !view.has_lease || now > granted + LEASE_MAX {
                 let is_punctual = !view.has_lease && now + Duration::from_millis(2) >= sent + LEASE;
                 self.report(ensure(is_punctual, TIMERS, || {
-                    let state = if view.has_lease { "has not ended" } else { "has ended" };
+                    let state = if view.has_lease { "has not expired" } else { "expired" };
                     format!("a lease of {LEASE:?} {state} after {:?}", now.saturating_sub(sent))
                 }));
                 return Ok(view);
@@ -180,13 +180,13 @@ impl Caller {
         os::sleep(LONG_LEASE + Duration::from_secs(1));
         let view = self.send(Request::Query(Consistency::Linearizable, Query::Get))?;
         self.report(ensure(!view.has_lease, TIMERS, || {
-            format!("a lease of {LONG_LEASE:?} has not ended a second later")
+            format!("a lease of {LONG_LEASE:?} is still active 1 s past its deadline")
         }));
         Ok(view)
     }
 
-    /// Changes the state while another thread waits for that. Returns what the thread has seen, and how much
-    /// later than the reply to the command.
+    /// Changes the state while another thread watches it. Returns the watcher's result and its delay relative
+    /// to the command's reply.
     fn watch(&self) -> Result<(View, Duration), CallError> {
         let (seen, watcher) = (self.execute(Step::Call)?, self.clone());
         let watching = os::spawn("watch", move || watcher.send(Request::Watch(seen)));
@@ -217,7 +217,7 @@ impl Caller {
         result
     }
 
-    /// Sends a request, unless it is one of a later version than the program's.
+    /// Sends a request. Fails if it is too new for this application version.
     pub(in crate::servers) fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
         let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
         let before = Before {
@@ -245,7 +245,7 @@ impl Caller {
         let outcome = match result {
             Ok(_) => "done",
             Err(error) if error.may_have_taken_effect() => "unknown",
-            Err(_) => "refused",
+            Err(_) => "rejected",
         };
         self.trace(Some((is_command, outcome)), || match result {
             Ok(view) => describe(self.group, request, Some(view)),
@@ -292,7 +292,7 @@ impl Caller {
             // A client that knows no cluster yet stays with the first one that answers.
             let is_ours = |id: u64| shared.cluster == Some(id) || shared.predecessors.contains(&id);
             return ensure(!before.cluster.is_some_and(is_ours), OWN_CLUSTER, || {
-                "another cluster has answered".into()
+                "a different cluster responded".into()
             });
         }
         check_rules(view)?;
@@ -302,7 +302,7 @@ impl Caller {
         ensure(
             before.cluster.is_none() || before.cluster != shared.cluster || cluster == shared.cluster,
             OWN_CLUSTER,
-            || "the client has returned to an earlier cluster".into(),
+            || "the client switched back to a previous cluster".into(),
         )?;
         // A server of an earlier cluster may have answered before the client has found the current one.
         if cluster.is_none()
@@ -317,14 +317,14 @@ impl Caller {
             | Request::WatchQuery(Consistency::Local, _) => Count::ReadsLocal,
             Request::Query(Consistency::Lease, _) if self.context.plan.nodes.lease_reads => Count::ReadsLease,
             Request::Watch(_) | Request::SlowWatch(_) | Request::WatchQuery(..) | Request::WaitUntil(_) => {
-                Count::ChangesTold
+                Count::ChangesDelivered
             }
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;
         let at_least = |least: u64| {
             ensure(view.position >= least, MONOTONIC_READS, || {
-                format!("the reply contains {} commands, but the client has seen {least}", view.position)
+                format!("the reply reflects {} commands, but the client already saw {least}", view.position)
             })
         };
         match request {
@@ -336,7 +336,7 @@ impl Caller {
                 at_least(before.seen).and_then(|()| history.on_view(view))?;
             }
             Request::Watch(seen) => {
-                ensure(view != seen, MONOTONIC_READS, || "the state has not changed".into())?;
+                ensure(view != seen, MONOTONIC_READS, || "the watch returned an unchanged state".into())?;
                 at_least(seen.position.min(before.seen)).and_then(|()| history.on_view(view))?;
             }
             Request::Call(command) => {
@@ -358,8 +358,8 @@ impl Caller {
         self.context.report(self.group, result);
     }
 
-    /// Records the beginning of a request, or its end: whether it is a command, and its outcome as the
-    /// diagram expects it.
+    /// Traces the start or completion of a request. `end` holds whether it is a command and the outcome
+    /// keyword that the trace page parses.
     fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
         let place = || self.id.host.map_or(String::new(), |host| format!("on {}, ", names::server(host)));
         let end = || {
@@ -374,6 +374,6 @@ impl Caller {
         } else {
             String::new()
         };
-        self.context.record(None, What::Client { client: self.id.number, text });
+        self.context.record(None, RecordKind::Client { client: self.id.number, text });
     }
 }

@@ -11,10 +11,9 @@ use crate::{
     violation::{BrokenGuarantee, ensure},
 };
 
-const WHOLE_TIMEOUT: &str = "use of the whole timeout";
+const WHOLE_TIMEOUT: &str = "no premature timeouts";
 
-/// A request may end this much before its timeout, because the rest is too short for a pause and another
-/// attempt.
+/// A request may fail this long before its timeout, because too little time remains to back off and retry.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(20);
 
 impl Caller {
@@ -24,8 +23,8 @@ impl Caller {
         before: &Before,
         error: &CallError,
     ) -> Result<(), BrokenGuarantee> {
-        // A command that has certainly had no effect is not sent again if the timeout may pass during that
-        // attempt.
+        // A command that definitely had no effect is not retried if the timeout could expire during the
+        // retry.
         let is_read = !matches!(request, Request::Call(_));
         let is_premature = match error {
             CallError::TimedOut | CallError::ReadTimedOut(_) | CallError::WaitTimedOut => true,
@@ -42,10 +41,12 @@ impl Caller {
             CallError::NoLocalReplica => self.has_own_replica(),
             _ => false,
         };
-        ensure(!is_unfit, "errors that fit the request", || format!("a read has failed: {error}"))?;
+        ensure(!is_unfit, "validity of errors", || {
+            format!("a read failed with an unexpected error: {error}")
+        })?;
         let took = before.instant.elapsed();
         ensure(!is_premature || took + TIMEOUT_SLACK >= self.timeout, WHOLE_TIMEOUT, || {
-            format!("it has failed after {took:?} of {:?}: {error}", self.timeout)
+            format!("failed after {took:?} despite a timeout of {:?}: {error}", self.timeout)
         })
     }
 
@@ -59,7 +60,7 @@ impl Caller {
     /// run.
     fn has_own_server(&self, before: &Before) -> bool {
         let shared = self.context.lock();
-        // These start only after the cluster has settled. Before that, initial members may belong to
+        // Foreign servers start only after the cluster settles. Until then, initial members may belong to
         // different clusters.
         let foreign = shared.counts.of(Count::ForeignServers);
         before.cluster == shared.cluster

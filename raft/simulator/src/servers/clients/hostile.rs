@@ -1,4 +1,4 @@
-//! A program that has the secret of a client, and sends the requests of admins and servers.
+//! A hostile client that uses a client secret to send requests reserved for admins and servers.
 
 use std::{io, time::Duration};
 
@@ -43,15 +43,16 @@ fn attack(context: &Context, address: &str, options: &TcpOptions, group: u8) -> 
         let (id, verdict) = connection.receive()?;
         let message = || {
             let name = (0..).zip(&requests).find(|(number, _)| *number == id).map(|(_, (name, _))| name);
-            format!("{address} has let a client {}: {verdict:?}", name.unwrap_or(&"send a request"))
+            format!("{address} allowed a client to {}: {verdict:?}", name.unwrap_or(&"send a request"))
         };
-        context.report(0, ensure(!matches!(verdict, Verdict::Served(_)), "permissions of roles", message));
+        context
+            .report(0, ensure(!matches!(verdict, Verdict::Served(_)), "role-based access control", message));
         context.count(Count::RequestsForbidden);
     }
     Ok(())
 }
 
-/// Returns what the program tries, and the bytes of each request: see `docs/wire-format.md`.
+/// Returns a description and the encoding of each forbidden request. See `docs/wire-format.md`.
 fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
     let propose = |command: SessionCommand| {
         let command = command.encode();
@@ -61,13 +62,13 @@ fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("force a new cluster", system(&[4, 7, 9, 1, 1, 0])),
         ("begin an epoch", system(&[0, 0])),
-        ("begin a version", system(&[1, 2])),
-        ("let time pass", propose(SessionCommand::AdvanceTime)),
-        ("transfer a leadership", vec![1, 0, group, 3, 1]),
+        ("activate a version", system(&[1, 2])),
+        ("advance log time", propose(SessionCommand::AdvanceTime)),
+        ("transfer leadership", vec![1, 0, group, 3, 1]),
         ("remove a server", vec![1, 6, 1, 0, 1]),
         ("remove a group", vec![1, 6, 2, 4, group]),
         ("take a backup", vec![1, 7]),
         ("pause the replicas", vec![1, 14, 0xff, 0x7f]),
-        ("pose as a server that forwards", vec![1, 12, group, 2]),
+        ("impersonate a forwarding server", vec![1, 12, group, 2]),
     ]
 }

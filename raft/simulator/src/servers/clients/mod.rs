@@ -1,4 +1,4 @@
-//! The programs of clients, in their own processes or in those of servers.
+//! Simulated clients, which run in their own processes or inside server processes.
 
 mod caller;
 mod errors;
@@ -124,23 +124,23 @@ struct Client {
     server: Option<Arc<Program>>,
     connection: Option<Connection>,
     callers: BTreeMap<usize, Caller>,
-    /// The one of them that was used last.
+    /// The most recently used caller.
     latest: Arc<Mutex<Option<Caller>>>,
-    /// The calls whose replies it never collects.
+    /// Calls whose replies the client never collects.
     uncollected: Vec<Box<dyn Any + Send>>,
-    /// When its pause ends.
+    /// The earliest time of the next request.
     next_step: Duration,
-    /// The number of the last probe that it has begun.
+    /// The number of the last probe that the client started.
     last_probe: u64,
     answers_probes: bool,
 }
 
-/// A remote client, from its start to its end.
+/// One instance of a remote client.
 struct Connection {
     client: RemoteClient,
     since: Duration,
     given: Vec<String>,
-    /// The further addresses that it must have learned from the servers.
+    /// Additional addresses that the client must have learned from the servers.
     learned: BTreeSet<String>,
 }
 
@@ -287,7 +287,7 @@ impl Client {
         }
     }
 
-    /// Repeats each request of the probe until it succeeds, or until the main thread ends the probe.
+    /// Retries each probe request until it succeeds or the main thread ends the probe.
     fn run_probe(&mut self, probe: &Probe) {
         type Check = Box<dyn Fn(&Caller) -> Result<View, CallError>>;
         let of_step = |step: Step| {
@@ -316,7 +316,7 @@ impl Client {
                     let error = match self.caller(*group).map(|caller| check(&caller)) {
                         Some(Ok(view)) if !view.is_foreign => break,
                         Some(Err(error)) => error.to_string(),
-                        _ => "it has no handle of the group".to_owned(),
+                        _ => "no handle for the group".to_owned(),
                     };
                     waits_for = format!("{name} in {} ({error})", name_of(*group));
                     os::sleep(POLL);
@@ -349,8 +349,7 @@ impl Client {
         }
     }
 
-    /// Returns the handle of a group. That of a removed group is used until there is a new group with its
-    /// name.
+    /// Returns a group's handle. A removed group's handle stays in use until a new group takes its name.
     fn caller(&mut self, group: usize) -> Option<Caller> {
         if self.server.is_none() && !self.can_find_cluster() {
             self.connect(None);
@@ -405,7 +404,7 @@ impl Client {
         let is_ours =
             cluster.is_none_or(|id| shared.cluster == Some(id) || shared.predecessors.contains(&id));
         let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
-        // It may forget a server that is removed.
+        // The client may forget a removed server.
         connection.learned.retain(|address| addresses.contains(address));
         let knows_one = !connection.learned.is_empty()
             || addresses.iter().any(|address| connection.given.contains(address));

@@ -1,4 +1,4 @@
-//! Starts the programs of remote clients: those of the plan, and those that connect to the cluster for one
+//! Starts remote clients: the plan's long-running clients, and one-shot clients that connect for a single
 //! task.
 
 use std::{sync::Arc, time::Duration};
@@ -24,7 +24,7 @@ use crate::{
 /// The machines of the remote clients.
 pub(in crate::servers) struct Clients {
     context: Context,
-    /// The machine of the plan's clients, and that of those behind the proxy.
+    /// One machine for directly connected clients and one for clients behind the proxy.
     machines: [Machine; 2],
     /// The operators' machine, which never fails.
     operators: Machine,
@@ -62,11 +62,11 @@ impl Clients {
         let machines = [("clients", CLIENTS), ("outside", CLIENTS_BEHIND_PROXY)]
             .map(|(name, number)| os.add_machine(name, ip(1, number)));
         if programs(&context.plan).any(|(_, program)| program.route == ClientRoute::Proxy) {
-            let (proxy, rejects) =
+            let (proxy, refuses) =
                 (os.add_machine("proxy", ip(1, PROXY)).start_process("proxy"), random.per_mille(500));
             for (at, host) in hosts.iter().enumerate() {
                 let (outside, server, context) = (machines[1].host(), host.machine.host(), context.clone());
-                if rejects {
+                if refuses {
                     os.set_refusing(outside, server, true);
                 } else {
                     os.block(outside, server);

@@ -1,4 +1,4 @@
-//! Waits for a request while the client's thread keeps reacting to the main thread.
+//! Waits for a request while keeping the client thread responsive to the main thread.
 
 use std::{
     pin::Pin,

@@ -1,7 +1,7 @@
 //! Runs the client code of a user's workload.
 //!
-//! That code is in control of its thread. So the thread answers the probes of the main thread whenever the
-//! code sends a request or sleeps.
+//! The user's code controls its thread, so probes from the main thread are handled whenever that code sends a
+//! request or sleeps.
 
 use std::{any::TypeId, cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ use crate::{
     typed::{ClientThread, UserRequest},
 };
 
-/// Of a thousand calls, this many are given up within a short time.
+/// The per-mille share of calls that get a very short timeout.
 const IMPATIENT: u32 = 150;
 
 /// The tasks in progress may go on for this long after the faults have ended, and send this many commands
@@ -139,7 +139,8 @@ fn run_leader_worker(mut client: Client, group: usize) {
     }
 }
 
-/// Lets the tasks in progress end, and no others begin. A task may be endless, so that is no violation.
+/// Waits for running tasks to finish and prevents new ones. A task may run forever, so a timeout is not a
+/// violation.
 pub(in crate::servers) fn finish_tasks(cluster: &mut ServerCluster) -> Step {
     cluster.context.lock().may_begin_tasks = false;
     cluster.run_until(LAST_TASKS_TIME, |ServerCluster { context, .. }| {
@@ -250,7 +251,7 @@ impl Client {
         }
     }
 
-    /// Sends a request of the user's code, and tells the story of it.
+    /// Sends a request from the user's code and records it in the story.
     fn send_own(
         &mut self,
         group: usize,

@@ -1,4 +1,4 @@
-//! Checks the guarantees for large data and slow servers. The formulas are those of `docs/guide/limits.md`.
+//! Checks the guarantees for large data and slow servers, using the formulas in `docs/guide/limits.md`.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,13 +17,13 @@ use crate::{
 
 type Checked = Result<(), BrokenGuarantee>;
 
-/// A ready server has applied what was committed this long ago. So has a leader what a follower had applied.
+/// The maximum apply lag of a ready server behind the commit index, and of a leader behind its followers.
 const LAG_MAX: Duration = Duration::from_secs(15);
 
 /// For this long after a stop, nodes may find that their leader is gone.
 const FAILOVER: Duration = Duration::from_secs(3);
 
-/// The memory of a server without data, and the buffers that no setting changes.
+/// A server's baseline memory usage, including fixed-size buffers.
 const PROGRAM_BYTES: u64 = 6 << 20;
 
 /// The groups that a ready server must have applied.
@@ -40,7 +40,7 @@ pub(super) struct Bounds {
 struct Sample {
     at: Duration,
     committed: [LogIndex; 2],
-    /// The leader of the main group, and how much of that each machine has applied.
+    /// The host and term of the main group's leader.
     leader: Option<(usize, Term)>,
     applied: Vec<LogIndex>,
 }
@@ -59,10 +59,10 @@ impl Bounds {
             let memory = host.process.as_ref().map_or(0, |process| process.peak_heap_bytes());
             let disk = host.machine.disk().used_bytes();
             for (guarantee, used, max) in
-                [("bounded memory", memory, self.memory_max()), ("bounded disk", disk, self.disk_max())]
+                [("bounded memory", memory, self.memory_max()), ("bounded disk usage", disk, self.disk_max())]
             {
                 ensure(used <= max, guarantee, || {
-                    format!("{} uses {used} of {max} bytes", names::server(at))
+                    format!("{} uses {used} bytes, but the limit is {max}", names::server(at))
                 })?;
             }
         }
@@ -76,8 +76,8 @@ impl Bounds {
             self.stopped_at = context.now();
         }
         let Some((at, group)) = context.lock().checker.lost_leader.take() else { return Ok(()) };
-        let message = || format!("{} has lost the leader of {group}", names::server(at));
-        ensure(context.now() < self.stopped_at + FAILOVER, "no election because of load", message)
+        let message = || format!("{} lost contact with the leader of {group}", names::server(at));
+        ensure(context.now() < self.stopped_at + FAILOVER, "leader stability under load", message)
     }
 
     fn check_lags(&mut self, hosts: &[Host]) -> Checked {
@@ -96,18 +96,22 @@ impl Bounds {
         let Some(old) = self.samples.pop_front() else { return Ok(()) };
         for (at, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_ready) {
             for (group, committed) in GROUPS.into_iter().zip(old.committed) {
-                let message =
-                    || format!("{} is ready without entry {committed} of {group}", names::server(at));
-                ensure(checker.applied(at, group) >= committed, "a ready server is current", message)?;
+                let message = || {
+                    format!(
+                        "{} reports ready before applying entry {committed} of {group}",
+                        names::server(at)
+                    )
+                };
+                ensure(checker.applied(at, group) >= committed, "bounded lag of ready servers", message)?;
             }
             if let Some((slow, _)) = leader
                 && leader == old.leader
                 && host.healthy_since.is_some_and(|since| since <= old.at)
             {
                 let message =
-                    || format!("{} leads, but is far behind {}", names::server(slow), names::server(at));
+                    || format!("leader {} is far behind {}", names::server(slow), names::server(at));
                 let is_current = checker.applied(slow, GroupId::MAIN) >= old.applied[at];
-                ensure(is_current, "a slow leader hands over", message)?;
+                ensure(is_current, "leadership transfer from a slow leader", message)?;
             }
         }
         Ok(())
@@ -117,7 +121,7 @@ impl Bounds {
         self.cluster.context.plan.groups.len() as u64 + 1
     }
 
-    /// Returns the size of all states together. They also have the position of each command.
+    /// Returns the total size of all state machines, including the position stored for each command.
     fn state_bytes(&self) -> u64 {
         let Cluster { context, load, .. } = &self.cluster;
         let commands = context.lock().requests;
@@ -152,7 +156,7 @@ impl Bounds {
     }
 }
 
-/// The guide allows for six, but a log keeps six more for reuse if they are smaller than by default.
+/// The guide allows for six segments, but a log keeps six more for reuse if they are below the default size.
 const SEGMENTS: u64 = 12;
 
 fn in_flight_bytes(cluster: &Cluster) -> u64 {
@@ -163,8 +167,8 @@ pub(super) fn is_healthy(status: &ServerStatus) -> bool {
     status.conditions.iter().all(|condition| condition.severity != Severity::Critical)
 }
 
-/// Returns the term of a group and the last time at which a fast server has become healthy, if these are a
-/// majority, have all caught up, and include the leader.
+/// Returns the group's term and the time since which all fast servers have been healthy. Returns `None`
+/// unless they form a majority, have caught up and include the leader.
 pub(super) fn fast_leader(cluster: &Cluster, group: usize) -> Option<(Term, Duration)> {
     let hosts = cluster.hosts.lock();
     let (_, fast) = hosts.split_last()?;
@@ -178,14 +182,14 @@ pub(super) fn fast_leader(cluster: &Cluster, group: usize) -> Option<(Term, Dura
     (is_settled && fast.len() >= 2 && leader < fast.len()).then_some((term, since))
 }
 
-/// Checks that a command has taken about as long as the links need for those of all clients.
+/// Checks that a command's latency is close to the time needed to transmit all in-flight commands.
 pub(super) fn check_latency(cluster: &Cluster, took: Duration) -> Checked {
     let network = cluster.context.plan.network;
     let transfer =
         Duration::from_millis(1_000 * in_flight_bytes(cluster) / network.bandwidth.unwrap_or(u64::MAX));
     // A command may be forwarded, and the window of each link may have to grow first.
     let max = Duration::from_millis(500) + 3 * transfer + 40 * network.delay_max;
-    ensure(took <= max, "a slow follower delays no client", || {
-        format!("a command took {took:?}, not {max:?}")
+    ensure(took <= max, "bounded latency with a slow follower", || {
+        format!("a command took {took:?}, but the limit is {max:?}")
     })
 }

@@ -1,4 +1,5 @@
-//! Servers with large data, slow links and a slow part. Nothing fails, so they must keep tight [bounds].
+//! Simulates servers with large data, slow links and one slow component. Nothing fails, so they must stay
+//! within tight [bounds].
 
 mod bounds;
 
@@ -39,15 +40,15 @@ struct Host {
     machine: Machine,
     process: Option<Process>,
     start_at: Duration,
-    /// If the server must stop, for how long.
+    /// The downtime of a requested stop.
     downtime: Option<Duration>,
     has_stopped: bool,
     is_ready: bool,
-    /// Since when all its groups have been without a critical condition.
+    /// The time since which none of the server's groups has had a critical condition.
     healthy_since: Option<Duration>,
 }
 
-/// What all threads share. The hosts are never locked while a thread blocks.
+/// State shared by all threads. `hosts` is never locked while a thread blocks.
 #[derive(Clone)]
 struct Cluster {
     context: Context,
@@ -135,7 +136,7 @@ impl Cluster {
             let problem = match unhealthy {
                 Some(at) => format!("{} has not caught up", names::server(at)),
                 None if clients.iter().all(Task::is_finished) => return Ok(()),
-                None => "a client is not served".to_owned(),
+                None => "a client is making no progress".to_owned(),
             };
             if self.context.now() > deadline {
                 return Err(self.context.violate(0, Violation::RECOVERY, problem));
@@ -163,7 +164,7 @@ impl Cluster {
                         && Process::current().is_alive()
                     {
                         let message = format!("{}: {error}", names::server(at));
-                        cluster.context.violate(0, "servers stop only for a reason", message);
+                        cluster.context.violate(0, "no unexpected server exits", message);
                     }
                 });
                 host.process = Some(process);
@@ -240,7 +241,7 @@ impl Cluster {
         }
         let stopped = server.stop();
         self.hosts.lock()[at].has_stopped = true;
-        // A stop does not wait for ever until the state returns.
+        // `stop` does not wait indefinitely for a blocked state machine.
         let may_hang = matches!(self.load.slow_part, SlowPart::Restore | SlowPart::Stall);
         if may_hang && matches!(stopped, Err(quorate::node::StopReason::Hung(_))) {
             Ok(())

@@ -1,4 +1,4 @@
-//! What an operator does when the program of a server has ended: what its error says.
+//! Simulates an operator who follows the advice in the error message when a server exits.
 
 use std::time::Duration;
 
@@ -31,21 +31,18 @@ const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::fro
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
-    /// Returns whether what the disk of `host` has done is a reason for this exit, whose message is `text`.
+    /// Returns whether a disk fault on `host` explains this exit, whose message is `text`.
     fn is_explained_by_disk(&self, text: &str, host: &Host, has_state_on_disk: bool) -> bool {
         let history = &host.disk_history;
         let has_failed = host.has_disk_fault() || (history.has_bad_block && text.contains("cannot write to"));
         match self {
             Self::Stopped(StopReason::Hung(_)) => history.has_stalled,
-            Self::Stopped(StopReason::Storage(_))
-                if text.contains("can only be repaired at startup") =>
-            {
-                true
-            }
+            Self::Stopped(StopReason::Storage(_)) if text.contains("can only be repaired at startup") => true,
             // `OnDiskStateMachine` says that an error of the user's database stops the server.
             Self::Stopped(StopReason::State(_)) if has_state_on_disk && history.was_exhausted => true,
             Self::Stopped(_) => self.blames_disk() && has_failed,
-            // A server that runs must wait for room and for descriptors. One that starts need not.
+            // A running server must wait for disk space and file descriptors. A starting server may fail
+            // instead.
             Self::NotStarted(_) | Self::GroupNotStarted(_) => {
                 self.blames_disk() && (has_failed || history.was_exhausted)
             }
@@ -57,7 +54,7 @@ impl Exit {
         let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
         let of_node = |error: &StartError| match error {
             StartError::Storage(_) | StartError::State(_) => true,
-            // A state on disk writes files when it is restored.
+            // Restoring an on-disk state machine writes files.
             StartError::Restore(error) => error.to_string().contains("the simulated disk"),
             _ => false,
         };
@@ -79,14 +76,14 @@ impl Exit {
     }
 }
 
-/// Returns whether the error says that files of the directory are damaged or missing.
+/// Returns whether the error reports corrupt or missing files.
 const fn reports_corruption(error: &ServerError) -> bool {
     matches!(error, ServerError::Corrupt { .. } | ServerError::Log(OpenError::Corrupt(_)))
 }
 
 impl Operators {
-    /// Does what a leader logs about a server that has joined just before a new version: "start a later
-    /// program there".
+    /// Follows a leader's logged advice to upgrade a server that joined just before a new version was
+    /// activated.
     pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
         let Some(advice) = self.context.lock().update_advice.take() else { return };
         let is_named = |at: &usize| {
@@ -153,11 +150,7 @@ impl Operators {
             _ => false,
         };
         if !is_explained {
-            self.context.violate(
-                0,
-                "servers stop only for a reason",
-                format!("{}: {text}", names::server(at)),
-            );
+            self.context.violate(0, "no unexpected server exits", format!("{}: {text}", names::server(at)));
         }
     }
 
@@ -177,8 +170,8 @@ impl Operators {
         is_possible
     }
 
-    /// Does what the error says: "If every group has a leader without this server, move its directory aside,
-    /// and start it with `join` and `take_over`." Returns whether the directory was damaged.
+    /// Follows the advice in a corruption error: if the cluster has a leader without this server, restarts it
+    /// with an empty directory, `join` and `take_over`. Returns whether the directory really was corrupted.
     fn on_corrupt(&mut self, hosts: &mut Hosts, at: usize) -> bool {
         let is_corrupt = matches!(hosts[at].directory, Directory::Corrupt(_));
         if is_corrupt && hosts.leader_of(0).is_some() {
@@ -188,7 +181,7 @@ impl Operators {
         is_corrupt
     }
 
-    /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
+    /// Handles a server that cannot create or join its cluster. Returns whether the failure is legitimate.
     fn on_rejection(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
         let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
         if let JoinError::ListChanged { earlier } = error {
@@ -202,7 +195,7 @@ impl Operators {
                 (Bootstrap::Join(vec![address.to_owned()]), host.was_member);
         } else if matches!(error, JoinError::DataLost { .. }) && !members.is_empty() {
             (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
-        } else if let JoinError::MemberEmptied { .. } = error {
+        } else if let JoinError::MemberDataLost { .. } = error {
             if was_settled {
                 return false;
             }
@@ -222,7 +215,7 @@ impl Operators {
         true
     }
 
-    /// Does what the error says: "Empty its directory, and start it with `join`."
+    /// Empties the server's directory and starts it with `join`, as the error advises.
     fn start_as_new_member(&mut self, hosts: &mut Hosts, at: usize) {
         let (delay, members) = (self.reading_time(), hosts.members_except(at));
         hosts.empty(at, delay);
@@ -230,9 +223,9 @@ impl Operators {
         (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
     }
 
-    /// Does what the error says: "Empty the directories of all initial members, and start them again."
+    /// Empties the directories of all initial members and restarts them, as the error advises.
     fn bootstrap_again(&mut self, hosts: &mut Hosts) {
-        self.context.note("all initial members begin again");
+        self.context.note("all initial members bootstrap again");
         let initial_members = hosts.initial_members();
         for at in 0..initial_members.len() {
             let delay = self.reading_time();

@@ -1,5 +1,4 @@
-//! Runs each attempt of an operation on a thread of a server or of an `Admin`, and decides whether to repeat
-//! it.
+//! Runs each attempt at an operation through a server or a remote `Admin`, and decides whether to retry.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ use crate::{
     },
 };
 
-/// The pause before an operation is repeated.
+/// The backoff before an operation is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How often an operation is tried that the cluster can do without.
+/// The maximum number of attempts for a nonessential operation.
 const ATTEMPTS_MAX: u32 = 3;
 
 impl Operators {
@@ -102,11 +101,11 @@ impl Operators {
         let job = &mut self.jobs[number];
         (job.attempt, job.attempts) = (Some(attempt), job.attempts + 1);
         if job.attempts == 2 {
-            self.context.count(Count::OperationsRepeated);
+            self.context.count(Count::OperationsRetried);
         }
     }
 
-    /// Handles the end of an attempt. Returns the job if it must be repeated.
+    /// Handles a finished attempt. Returns the job if it must be retried.
     fn end_attempt(&mut self, hosts: &mut Hosts, mut job: Job, attempt: Attempt) -> Option<Job> {
         let Attempt { task, process, host, began, backup } = attempt;
         let result = task.join().unwrap_or(Err(AdminError::Aborted));
@@ -123,7 +122,7 @@ impl Operators {
             self.context.violate(
                 job.group,
                 EFFECT,
-                format!("{:?} is reported as done while replicas are moving", job.goal),
+                format!("{:?} reported success while replicas were still moving", job.goal),
             );
         }
         if result.is_ok() || (is_rejected && was_done_before(hosts, &job)) {
@@ -146,7 +145,7 @@ impl Operators {
                 self.context.violate(
                     0,
                     EFFECT,
-                    format!("{:?} fails although nothing else does: {text}", job.goal),
+                    format!("{:?} failed in a healthy cluster: {text}", job.goal),
                 );
             }
             Goal::Backup if job.attempts < ATTEMPTS_MAX => {}
@@ -176,7 +175,7 @@ fn request(hosts: &Hosts, job: &Job) -> AdminRequest {
     }
 }
 
-/// Returns whether an operation was refused because an earlier attempt has done it.
+/// Returns whether an operation was rejected because an earlier attempt already succeeded.
 fn was_done_before(hosts: &Hosts, job: &Job) -> bool {
     let statuses: Vec<_> = hosts.statuses().collect();
     match job.goal {

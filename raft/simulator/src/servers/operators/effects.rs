@@ -1,4 +1,4 @@
-//! Records and checks the effect of an operation that was reported as done.
+//! Records and checks the effects of operations that reported success.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -38,7 +38,7 @@ impl Operators {
                 self.context.violate(
                     0,
                     EFFECT,
-                    format!("{request:?} names a server of another cluster, but is reported as done"),
+                    format!("{request:?} reported success although it targets a server of another cluster"),
                 );
             }
             _ => {}
@@ -98,7 +98,7 @@ impl Operators {
             self.context.violate(
                 group,
                 EFFECT,
-                format!("{goal:?} was reported as done, but the servers do not show it"),
+                format!("{goal:?} reported success, but the servers do not show its effect"),
             );
         } else if !is_visible {
             self.expectation = Some((goal, group, done, deadline));

@@ -1,8 +1,8 @@
-//! Commands at which the state fails, and an operator who does what the guide says about them. The other
-//! faults of the plan continue meanwhile.
+//! Injects commands that make the state machine fail, and simulates an operator who handles them as the guide
+//! describes. The plan's other faults continue in the meantime.
 //!
-//! A corrected program applies such a command. That changes the state, but no reply shows it. So the history
-//! stays linearizable even if the only server that has applied the command is lost.
+//! A fixed application can apply such a command. The resulting state change is not visible in any reply, so
+//! the history stays linearizable even if the only server that applied the command is lost.
 
 use std::{
     cell::RefCell,
@@ -39,7 +39,7 @@ const FINALITY: &str = "finality of a skip";
 /// The message of the panics.
 const MESSAGE: &str = "a planted bug";
 
-/// How long a server that has applied the command stays down. The operator is refused until it is back.
+/// How long a server that applied the command stays down. The skip cannot succeed during this time.
 const DOWNTIME: Duration = Duration::from_secs(15);
 
 /// How long a late operator leaves a failure alone.
@@ -50,7 +50,7 @@ thread_local! {
     static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// What is known about one planted command.
+/// The status of one planted command.
 #[derive(Default)]
 struct Planted {
     /// The machines whose programs can apply it.
@@ -65,7 +65,7 @@ struct Planted {
     has_new_members: bool,
 }
 
-/// Fails, unless the program on this machine is corrected. The state has changed before.
+/// Fails after the state was modified, unless this machine runs the fixed application.
 pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
     let process = Process::current();
     let (host, is_alive) = (process.machine().host(), process.is_alive());
@@ -119,8 +119,8 @@ pub(in crate::servers) struct FailureOperator {
     random: Random,
     /// The programs that send the planted commands.
     senders: Vec<OneShot>,
-    /// The groups in which a bug may still strike, because no later command was applied yet. Each has the
-    /// program that sends one, while that runs.
+    /// The groups in which a bug may still trigger because no later command has been applied, each with the
+    /// client that is sending one, if any.
     suspects: BTreeMap<usize, Option<OneShot>>,
     /// The operation in progress, and the number of the command that it skips.
     task: Option<(AdminTask<()>, Option<u64>)>,
@@ -187,7 +187,8 @@ impl FailureOperator {
     /// Describes a planted bug that is not handled yet, if there is one.
     pub(in crate::servers) fn unhandled(&self, hosts: &Hosts) -> Option<String> {
         let suspect = self.suspects.keys().next();
-        self.known(hosts).or_else(|| Some(format!("group {} has applied nothing since its bug", suspect?)))
+        self.known(hosts)
+            .or_else(|| Some(format!("group {} has applied nothing since the bug was injected", suspect?)))
     }
 
     fn known(&self, hosts: &Hosts) -> Option<String> {
@@ -196,20 +197,21 @@ impl FailureOperator {
             .statuses()
             .find_map(|status| Some(format!("{} says: {}", status.node, status.failures.values().next()?)));
         let is_busy = !senders.is_empty() || task.is_some() || crash.is_some() || self.context.now() < *due;
-        reported.or_else(|| is_busy.then(|| "an operator still handles a failure".to_owned()))
+        reported.or_else(|| is_busy.then(|| "an operator is still handling a failure".to_owned()))
     }
 
     pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
         let now = self.context.now();
         for sender in self.senders.extract_if(.., |sender| sender.is_finished()).collect::<Vec<_>>() {
             sender.kill();
-            // Sometimes the operator is late, and other groups write beside the failed one for a long time.
+            // Sometimes delay the operator, so that other groups keep writing for a long time while this one
+            // is halted.
             let is_late = self.context.wanted_groups().len() > 1 && self.random.per_mille(300);
             self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
         }
         if let Some((_, at, number, downtime)) = self.crash.take_if(|(due, ..)| *due <= now) {
             self.context.note(format!(
-                "{} loses its power, and gets a program that can apply {number}",
+                "{} loses power and gets a fixed application that can apply command {number}",
                 names::server(at)
             ));
             with(number, |planted| planted.corrected.insert(hosts[at].machine.host()));
@@ -229,8 +231,8 @@ impl FailureOperator {
         check_promises(hosts);
     }
 
-    /// A planted command may wait in a log, and a timer fails only when time passes. So sends a command after
-    /// them.
+    /// Sends a follow-up command to expose latent failures: a planted command may still be unapplied, and a
+    /// broken timer only fails when time advances.
     fn check_suspects(&mut self, hosts: &Hosts, clients: &Clients) {
         if self.suspects.is_empty() || self.known(hosts).is_some() {
             return;
@@ -287,7 +289,7 @@ impl FailureOperator {
     }
 
     fn on_operation_ended(&mut self, hosts: &mut Hosts, number: Option<u64>, end: &Result<(), AdminError>) {
-        self.context.note(format!("the handling of a failure has ended: {end:?}"));
+        self.context.note(format!("the skip attempt finished: {end:?}"));
         let rejection =
             if let Err(AdminError::Rejected { message: text, .. }) = end { text.as_str() } else { "" };
         if rejection.contains("only commands can be skipped")
@@ -328,7 +330,7 @@ fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
     hosts.disturb();
 }
 
-/// Checks that a skipped command was never applied by a server that had to promise.
+/// Checks that no server whose promise the skip required ever applied the skipped command.
 fn check_promises(hosts: &Hosts) {
     let broken = PLANTED.with_borrow_mut(|planted| {
         planted.iter_mut().find_map(|(number, planted)| {
@@ -338,11 +340,7 @@ fn check_promises(hosts: &Hosts) {
         })
     });
     if let Some((number, host)) = broken {
-        hosts.context.violate(
-            0,
-            FINALITY,
-            format!("command {number} was skipped, and {host} has applied it"),
-        );
+        hosts.context.violate(0, FINALITY, format!("command {number} was skipped, but {host} applied it"));
     }
 }
 

@@ -1,5 +1,5 @@
-//! Operators who change the cluster. They repeat an operation that has failed, through any server or an
-//! `Admin`.
+//! Simulated operators who reconfigure the cluster. They retry failed operations through any server or a
+//! remote `Admin`.
 
 pub(super) mod advice;
 mod attempts;
@@ -43,22 +43,22 @@ pub(super) struct Operators {
     /// The machine on which each `Admin` runs. It never fails.
     pub(super) machine: Machine,
     jobs: Vec<Job>,
-    /// An operation that was done while nothing else happened, when it was done, and by when its effect must
-    /// be visible.
+    /// An operation that completed undisturbed: its goal, group and completion time, and the deadline for its
+    /// effect to become visible.
     pub(super) expectation: Option<(Goal, usize, Duration, Duration)>,
     pub(super) backups: Vec<Backup>,
-    /// How many attempts the library has refused.
+    /// The number of attempts that the library rejected.
     pub(super) rejections: u64,
     /// The hosts whose servers were promoted or demoted.
     changed_roles: BTreeSet<usize>,
-    /// The rebuilds that run beside the other actions.
+    /// Rebuilds that run concurrently with other actions.
     pub(super) rebuilds: Vec<AdminTask<()>>,
 }
 
-/// What an operation should achieve. Hosts are given by their indexes.
+/// The goal of an operation. Hosts are identified by index.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
-    /// The join of a voter has ended. The operator waits for that with `promote`.
+    /// A new voter finishes joining. The operator calls `promote` to wait for this.
     Add(usize),
     Promote(usize),
     Demote(usize),
@@ -76,7 +76,7 @@ pub(super) enum Goal {
     BalanceLeaders,
     Inspect,
     Backup,
-    /// Nothing: the request must fail.
+    /// A request that targets another cluster's server and must fail.
     Misdirected(AdminRequest),
 }
 
@@ -213,8 +213,8 @@ impl Operators {
         Ok(Goal::MoveReplica { old, new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old) })
     }
 
-    /// Returns a server that the operators may ask to remove. The library must refuse if the others need it
-    /// now.
+    /// Returns a server that the operators may try to remove. The library must reject the removal if the
+    /// server is still needed.
     fn removable(&self, hosts: &mut Hosts, group: usize, target: Target) -> Step<usize> {
         let at = hosts.resolve(group, target)?;
         self.check_dispensable(hosts, at).map(|()| at)
@@ -278,7 +278,7 @@ pub(super) fn begin_operation(
     Ok(())
 }
 
-/// Does what an operator does before the operation itself. Returns `None` if that is all.
+/// Performs the preparatory steps for an operation. Returns `None` if nothing else is needed.
 fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Option<Goal>> {
     let overview = cluster.hosts.statuses().find_map(|status| status.group(group).cloned());
     let is_wanted = cluster.context.lock().groups[group].is_wanted;

@@ -1,4 +1,5 @@
-//! Operators who change the roles of servers. The option of a host changes as soon as the operation begins.
+//! Promotes, demotes and replaces servers. A host's `is_learner` option changes as soon as the operation
+//! starts.
 
 use super::{Goal, Operators};
 use crate::{

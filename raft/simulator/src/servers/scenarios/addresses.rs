@@ -1,4 +1,4 @@
-//! Servers that start again at other addresses, as the guide says under "Change addresses".
+//! Restarts servers at new addresses, as described under "Change addresses" in the guide.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const STORED_AFTER: Duration = Duration::from_secs(2);
 /// How long a server of another cluster keeps an old address.
 const REUSED_FOR: Duration = Duration::from_secs(20);
 
-/// How long a latecomer stays away after the others have recovered. They have stopped searching often by
-/// then.
+/// How long a latecomer stays down after the others recover. By then, they have backed off their search for
+/// it.
 const LATE: Duration = Duration::from_secs(12);
 
 /// Gives one server another address. It needs no list if it knows where the others are.
@@ -35,7 +35,7 @@ pub(super) fn move_server(
     downtime: Duration,
 ) -> Step {
     check_can_move(cluster)?;
-    require(movable(&cluster.hosts).contains(&at), "it has not joined, was removed, or is damaged")?;
+    require(movable(&cluster.hosts).contains(&at), "it has not joined, was removed, or has corrupt data")?;
     let settled_since = cluster.context.lock().settled_since;
     give_new_address(&mut cluster.hosts, at, is_reused, downtime);
     if settled_since.is_none_or(|since| since + STORED_AFTER > cluster.now()) {
@@ -58,7 +58,7 @@ pub(super) fn renumber(
         cluster.run_for(again)?;
         moved = change_addresses(cluster, rotates, informs_all)?;
     }
-    // The first of them has the list.
+    // Skip the first moved server, which has the new address list.
     let late = moved.get(1).copied().filter(|_| has_latecomer && can_spare_one(cluster));
     let late = late.filter(|at| !cluster.repairs.needs(&cluster.hosts, *at));
     if let Some(late) = late {
@@ -80,8 +80,8 @@ fn check_can_move(cluster: &mut ServerCluster) -> Step {
     Ok(())
 }
 
-/// Returns the hosts whose servers have a place in the cluster, even if they are still joining. One with a
-/// damaged directory may have to take over, which is only possible at its old address.
+/// Returns the hosts whose servers are members or are joining. Excludes servers with a corrupt directory,
+/// because `take_over` only works at the old address.
 fn movable(hosts: &Hosts) -> Vec<usize> {
     let mut wanted = hosts.wanted();
     wanted.retain(|at| !matches!(hosts[*at].directory, Directory::New | Directory::Corrupt(_)));
@@ -120,7 +120,7 @@ fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: boo
     if cluster.random.per_mille(400) {
         hosts.truncate(2 + cluster.random.index(hosts.len()));
     }
-    // An operation would apply to the server that has got the address. A user's database is not on the
+    // A pending operation would hit whichever server inherits the address. A user's database is not on the
     // simulated disk.
     let can_rotate =
         have_all_data(&cluster.hosts) && cluster.operators.unfinished().is_none() && !workload::exists();

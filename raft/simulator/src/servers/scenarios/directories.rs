@@ -1,4 +1,4 @@
-//! Directories of servers that are emptied, damaged beyond repair, or replaced by an old copy.
+//! Empties data directories, corrupts them beyond repair, or replaces them with a stale copy.
 
 use std::{
     io,
@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// FileCorruption to one file.
+/// Corruption of one file.
 #[derive(Debug)]
 pub(super) enum FileCorruption {
     Defect(Defect),
@@ -38,7 +38,7 @@ pub(super) enum FileCorruption {
 }
 
 impl FileCorruption {
-    /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`.
+    /// Chooses random corruption for any file in a data directory, except the user's files in `states`.
     fn choose(disk: &SimulatedFileSystem, log: &LogContents, random: &mut Random) -> Option<Self> {
         let defect = if random.per_mille(300) {
             Defect::in_small_file(disk, random)
@@ -72,18 +72,18 @@ impl FileCorruption {
     }
 }
 
-/// Returns a copy of a disk that nobody uses, with damage in one or two places of the server's directory.
+/// Returns a copy of an idle disk with one or two places in the data directory corrupted.
 pub(super) fn corrupt(
     disk: &SimulatedFileSystem,
     choice: u64,
 ) -> Step<(SimulatedFileSystem, Vec<FileCorruption>)> {
     let (copy, mut random) = (disk.fork(choice), Random::new(choice, "defects"));
-    let log = read_log(disk).map_err(|_| Abort::Skipped("its log is damaged already"))?;
+    let log = read_log(disk).map_err(|_| Abort::Skipped("its log is already corrupt"))?;
     let corruption: Vec<_> =
         (0..=random.below(2)).filter_map(|_| FileCorruption::choose(disk, &log, &mut random)).collect();
     require(
         !corruption.is_empty() && corruption.iter().all(|it| it.apply(&copy).is_ok()),
-        "the file cannot be damaged",
+        "the file cannot be corrupted",
     )?;
     Ok((copy, corruption))
 }
@@ -116,7 +116,7 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
         return Err(cluster.context.violate(
             0,
             "durability",
-            format!("{} runs without its directory", names::server(at)),
+            format!("{} is still running after its directory was deleted", names::server(at)),
         ));
     }
     cluster.hosts.empty(at, downtime);
@@ -133,7 +133,8 @@ pub(super) fn corrupt_directory(
     cluster.await_settled()?;
     check_can_lose_data(cluster, at)?;
     let node = cluster.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
-    // The damage is judged by what is on the disk now, so no later power failure may take anything from it.
+    // The corruption is evaluated against the current disk contents, so a later power failure must not change
+    // them.
     let (durable, promised) =
         (cluster.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
     let torn = after_power_failure(&durable, choice);
@@ -167,7 +168,7 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
         // Such a copy would elect itself, and nothing can prevent that.
         require(replicas_min(&cluster.hosts, at) > 1, "the server is a majority by itself")?;
     }
-    require(!matches!(cluster.hosts[at].directory, Directory::Corrupt(_)), "its directory is damaged")?;
+    require(!matches!(cluster.hosts[at].directory, Directory::Corrupt(_)), "its directory is corrupt")?;
     cluster.hosts[at].copy =
         Some(after_power_failure(&cluster.hosts[at].machine.disk(), cluster.random.number()));
     Ok(())
@@ -211,7 +212,7 @@ fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
             |other: usize| other != at && matches!(cluster.hosts[other].directory, Directory::Corrupt(_));
         require(
             !cluster.hosts.wanted().into_iter().any(is_corrupt),
-            "another server may have damage that it has not noticed",
+            "another server may have undetected corruption",
         )?;
         return require(
             cluster.hosts[at].options.is_learner || replicas_min(&cluster.hosts, at) >= 3,
@@ -230,7 +231,7 @@ fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
         .unwrap_or_default();
     require(
         (cluster.hosts.emptied_initial_members + 1) * 2 < initial_members,
-        "too few would remember which cluster they create",
+        "too few initial members would retain the bootstrap state",
     )?;
     cluster.hosts.emptied_initial_members += 1;
     Ok(())

@@ -1,5 +1,5 @@
-//! Disasters that a cluster does not survive. The operators create a new one from the remaining disks or from
-//! a backup, as the guide's page on recovery says.
+//! Disasters that destroy the cluster. The operators create a new cluster from the remaining disks or a
+//! backup, following the recovery guide.
 
 use std::{
     collections::BTreeSet,
@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-const RECOVERY: &str = "recovery from a disaster";
+const RECOVERY: &str = "disaster recovery";
 
 /// The path of a backup on the machine on which it is restored.
 const BACKUP: &str = "/backup";
@@ -57,9 +57,9 @@ const ELECTION_MAX: Duration = Duration::from_secs(5);
 pub(in crate::servers) struct Backup {
     pub(in crate::servers) file: Vec<u8>,
     pub(in crate::servers) began: Duration,
-    /// What clients had seen of each group when it began.
+    /// Each group's client history when the backup started.
     pub(in crate::servers) histories: Vec<History>,
-    /// Its cluster, and the predecessors of that.
+    /// The IDs of the backed-up cluster and its predecessors.
     pub(in crate::servers) clusters: BTreeSet<u64>,
 }
 
@@ -69,11 +69,11 @@ type OldDisk = (usize, SimulatedFileSystem);
 /// Whose committed entries a recovered cluster must contain.
 #[derive(Clone, Copy)]
 enum Promise {
-    /// The plan has no loss, so damaged survivors count too.
+    /// The recovery plan reports no loss, so corrupt survivors count too.
     AllSurvivors,
     /// The operators have accepted a loss.
     IntactSurvivors,
-    /// The operators have accepted a loss, and the other survivors had damage that was not repaired yet.
+    /// The operators accepted a loss, and the other survivors had unrepaired corruption.
     Nothing,
 }
 
@@ -353,7 +353,7 @@ fn continue_on(
         return Err(cluster.context.violate(
             0,
             RECOVERY,
-            "the new cluster has the id of an earlier one".to_owned(),
+            "the new cluster reuses a previous cluster's ID".to_owned(),
         ));
     }
     for (at, disk) in old {
@@ -364,8 +364,7 @@ fn continue_on(
     cluster.run_for(if is_early { HEAD_START } else { Duration::ZERO })
 }
 
-/// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside
-/// the new one.
+/// Runs a server of the previous cluster for `least` or a few seconds longer, from a separate data directory.
 fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
     cluster.context.note(format!("{} comes back with its old data", names::server(at)));
     cluster.context.count(Count::OldServersReturned);
@@ -399,18 +398,18 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         (plan.groups().iter().find(|it| it.group == GroupId::MAIN), Promise::AllSurvivors);
     if let Some(main) = main.filter(|main| !main.has_loss() && Some(main.last) < latest) {
         return Err(format!(
-            "the chosen log ends with {}, but the most recent one with {latest:?}",
+            "the chosen log ends at {}, but the most up-to-date log ends at {latest:?}",
             main.last
         ));
     }
     if plan.has_loss() {
         if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
-            return Err("a loss has not needed the operator's consent".to_owned());
+            return Err("a lossy recovery did not require the operator's consent".to_owned());
         }
         let has_corruption = groups_in(&intact).any(|log| !log.corrupt.is_empty() || log.is_snapshot_corrupt);
         promise = if has_corruption { Promise::Nothing } else { Promise::IntactSurvivors };
-        // Damage may hide the proof that the last entries of an intact log belong to the most recent one.
-        // Operators who see that the intact directories have more use only these.
+        // Corruption may hide the proof that an intact log's last entries belong to the most up-to-date log.
+        // If the intact directories alone yield more entries, the operators use only those.
         let is_kept = |other: &GroupPlan| {
             plan.groups().iter().any(|own| own.group == other.group && own.last >= other.last)
         };

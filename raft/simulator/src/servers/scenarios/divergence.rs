@@ -1,5 +1,5 @@
-//! A command that is not deterministic must be found, and a rebuild must repair it. Without one, no server
-//! may report a difference.
+//! Checks that divergence caused by a nondeterministic command is detected, and that a rebuild repairs it.
+//! Without such a command, no server may report divergence.
 
 use std::{
     cell::Cell,
@@ -30,7 +30,7 @@ use crate::{
 };
 
 const NO_FALSE_ALARMS: &str = "absence of false alarms";
-const DETECTION: &str = "detection of different states";
+const DETECTION: &str = "divergence detection";
 const REBUILD: &str = "effect of a rebuild";
 
 /// How often an operator tries a rebuild, or a comparison, while nothing fails.
@@ -77,14 +77,14 @@ pub(super) fn diverge(
     cluster.heal()?;
     cluster.expect(|cluster| {
         let is_rebuilding = cluster.operators.rebuilds.iter().any(|(_, task)| !task.is_finished());
-        is_rebuilding.then(|| "a rebuild has not ended".to_owned())
+        is_rebuilding.then(|| "a rebuild has not completed".to_owned())
     })?;
     let (at, replicas) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
     let group = if replicas.len() > 1 && replicas.contains(&at) { group } else { 0 };
     require(cluster.hosts.wanted().len() > 1, "a single replica cannot differ")?;
     cluster.context.lock().diverged = Some(group);
     let host = cluster.hosts[at].machine.host();
-    cluster.run_one_shot(group, "a command that is not deterministic", move |caller| {
+    cluster.run_one_shot(group, "a nondeterministic command", move |caller| {
         let number = caller.next_number();
         PLANTED.set(Some((number, host)));
         caller.send(Request::Call(Command::Append(number)))
@@ -92,8 +92,8 @@ pub(super) fn diverge(
     // A snapshot may have spread the difference, or ended it.
     let marks = marks(cluster, group)?;
     let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
-    // Without a replica that is right, nothing differs, but a new replica might. So further alarms prove
-    // nothing.
+    // If no correct replica remains, all replicas agree, but a new one might diverge. Further alarms would
+    // prove nothing.
     let from = marks.keys().copied().find(|at| !wrong.contains(at)).ok_or(Abort::Ended)?;
     if !wrong.is_empty() {
         expect_difference(cluster, group, &marks, verifies)?;
@@ -172,7 +172,7 @@ fn repair(
                     return Err(cluster.context.violate(
                         group,
                         REBUILD,
-                        format!("it fails again and again: {error}"),
+                        format!("the rebuild keeps failing: {error}"),
                     ));
                 }
             }
@@ -188,13 +188,13 @@ fn repair(
         Some((at, _)) => Err(cluster.context.violate(
             group,
             REBUILD,
-            format!("{} has the wrong state after it", names::server(at)),
+            format!("{} still has the wrong state after the rebuild", names::server(at)),
         )),
         None => Ok(()),
     }
 }
 
-/// Begins to rebuild a replica that is right. The faults of the plan continue meanwhile, so it may fail.
+/// Starts rebuilding a healthy replica. The plan's faults continue, so the rebuild may fail.
 pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
     let (at, mut others) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
     others.retain(|other| *other != at);
@@ -214,7 +214,7 @@ pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
             return Err(cluster.context.violate(
                 0,
                 DETECTION,
-                format!("although nothing fails, {comparison}"),
+                format!("incomplete comparison in a healthy cluster: {comparison}"),
             ));
         }
         cluster.context.lock().counts.add(Count::Comparisons, comparison.states.len() as u64);
@@ -222,7 +222,7 @@ pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
     cluster.tick()
 }
 
-/// Compares the replicas of all groups. Repeats that if a server was left out.
+/// Compares the replicas of all groups, and retries if a server was left unchecked.
 fn verify(cluster: &mut ServerCluster) -> Step<Vec<Comparison>> {
     let mut comparisons = Vec::new();
     for _ in 0..ATTEMPTS {

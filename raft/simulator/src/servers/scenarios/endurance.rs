@@ -1,4 +1,4 @@
-//! Checks that the cluster makes progress while a fault lasts. Nothing else fails meanwhile.
+//! Checks that the cluster makes progress during a single long-lasting fault.
 
 use std::{
     sync::{
@@ -36,7 +36,7 @@ const STATE_BYTES: usize = 500_000;
 const COMMAND_BYTES: usize = 600;
 const WRITE_PAUSE: Duration = Duration::from_millis(25);
 
-/// The pause before a command that was refused is repeated.
+/// The backoff before a rejected command is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A follower has caught up when it lacks no more entries than are on their way to it.
@@ -63,7 +63,7 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
     let at = cluster.hosts.resolve(0, target)?;
     cluster.hosts.add_fault(at, fault, UNTIL_ENDED);
     cluster.hosts.disturb();
-    // Its commands fill the room that a full disk had left in its files.
+    // These commands use up any preallocated space that remains on a full disk.
     let program = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
         (0..10).try_for_each(|_| until_accepted(caller, || pad(caller, 4_000)))?;
         until_accepted(caller, || caller.append())
@@ -104,8 +104,8 @@ pub(super) fn fail_over_on_slow_disks(
 /// writes.
 pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     let plan = &cluster.context.plan;
-    require(!workload::exists(), "a user's state has other commands")?;
-    require(plan.nodes == for_catching_up() && !plan.on_disk, "the settings do not promise it")?;
+    require(!workload::exists(), "user workloads do not support it")?;
+    require(plan.nodes == for_catching_up() && !plan.on_disk, "it is not guaranteed with these settings")?;
     cluster.heal()?;
     require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
     let at = cluster.hosts.resolve(0, Target::Follower)?;
@@ -131,7 +131,7 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     cluster.expect(|cluster| {
         let lag = cluster.context.lock().checker.lag(at);
         lag.is_none_or(|lag| lag > LAG_MAX)
-            .then(|| format!("{} lacks {lag:?} entries on a slow link", names::server(at)))
+            .then(|| format!("{} is {lag:?} entries behind on a slow link", names::server(at)))
     })?;
     writers.into_iter().for_each(OneShot::kill);
     cluster.hosts.end_network_faults();
@@ -142,8 +142,8 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
 /// Delays the packets of the leader while a client writes, and checks that the client keeps its throughput.
 pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> Step {
     let plan = &cluster.context.plan;
-    require(!workload::exists(), "a user's state has other commands")?;
-    require(plan.nodes == for_catching_up() && !plan.on_disk, "the settings do not promise it")?;
+    require(!workload::exists(), "user workloads do not support it")?;
+    require(plan.nodes == for_catching_up() && !plan.on_disk, "it is not guaranteed with these settings")?;
     cluster.heal()?;
     let leader = cluster.hosts.resolve(0, Target::Leader)?;
     cluster.hosts.add_fault(leader, Fault::DegradeNetwork(NetworkConditions::fair()), UNTIL_ENDED);
@@ -166,13 +166,13 @@ pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> St
     let time_each = MEASURING_TIME / commands.load(Ordering::Relaxed).max(1);
     // Each command may take two round trips, and as long as a pause for its transmission and its writes.
     if time_each > 2 * (congestion.latency + congestion.foreign_queue + CONGESTED_PAUSE) {
-        let what = format!("the client has sent a command every {time_each:?} with {congestion:?}");
+        let what = format!("the client completed only one command every {time_each:?} with {congestion:?}");
         return Err(cluster.context.violate(0, "throughput on a congested link", what));
     }
     Ok(())
 }
 
-/// Repeats a command that a leader with a full disk refuses, until it has made way for another one.
+/// Retries a command that a leader with a full disk rejects, until another leader takes over.
 fn until_accepted<T>(caller: &Caller, send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     loop {
         match send() {

@@ -1,5 +1,5 @@
-//! A greedy client opens many sessions, and leaves large replies on the servers. Nothing else fails
-//! meanwhile.
+//! A greedy client opens many sessions and leaves large uncollected replies on the servers. No other faults
+//! are active.
 
 use std::{
     net::IpAddr,
@@ -33,7 +33,7 @@ const SESSIONS: usize = 40;
 const LARGE_REPLIES: usize = 8;
 const LARGE_REPLY_BYTES: usize = 20_000;
 
-/// The reply of the modest client is not so small that the servers would keep it in any case.
+/// The modest client's reply size, which is too large for servers to retain unconditionally.
 const MODEST_REPLY_BYTES: usize = 1_000;
 
 /// Long enough for a command to be applied.
@@ -45,7 +45,7 @@ const LATE_SESSIONS: u64 = 4;
 /// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get
 /// that reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
 pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
-    require(!workload::exists(), "the commands of a workload are not those of the ledger")?;
+    require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
     // Other clients must not open sessions while these are counted.
     cluster.run_for(backlog_time(&cluster.hosts))?;
@@ -53,7 +53,7 @@ pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
     let (before, addresses) = (open_sessions(&cluster.hosts), cluster.hosts.contact_addresses());
     cluster.run_one_shot(0, "a greedy client", move |caller| open_many_sessions(caller, &addresses))?;
     modest.process.resume();
-    cluster.await_one_shot(modest, "a modest client beside a greedy one")?;
+    cluster.await_one_shot(modest, "a modest client competing with a greedy one")?;
     cluster.expect(|cluster| {
         let open = open_sessions(&cluster.hosts);
         (open > before + LATE_SESSIONS).then(|| format!("{open} sessions are open instead of {before}"))

@@ -1,5 +1,5 @@
-//! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment,
-//! and that the cluster survives the failures that it promises to survive.
+//! Checks that [`Health`] reports no problems in a healthy cluster, detects every impairment, and does not
+//! overstate the cluster's fault tolerance.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,18 +26,19 @@ use crate::{
     violation::Violation,
 };
 
-const TRUTH: &str = "truth of the status";
+const TRUTH: &str = "status accuracy";
 
-/// The time between two questions of the operator.
+/// The interval between status requests.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often a healthy cluster is asked. That takes longer than a replica may make no progress.
+/// The number of status requests to a healthy cluster. Together they span more than the time a replica may go
+/// without progress.
 const QUESTIONS: usize = 4;
 
 /// The guide says that the status shows every impairment after this time.
 const DETECTION: Duration = Duration::from_secs(10);
 
-/// A group with fewer voters can never take a failure.
+/// A group with fewer voters cannot tolerate any failure.
 const VOTERS_MIN: usize = 3;
 
 /// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with
@@ -67,7 +68,7 @@ pub(super) fn check_health(
             return Err(cluster.context.violate(
                 group,
                 TRUTH,
-                format!("it finds no problem after {impairment:?}"),
+                format!("the status reports no problem after {impairment:?}"),
             ));
         }
         // Most plans have a small group, which would hide what the status says about the others.
@@ -90,7 +91,7 @@ pub(super) fn check_health(
         });
         victims.into_iter().take(promised).for_each(|at| cluster.hosts.keep_down(at, PowerLoss::None));
         for group in groups {
-            let what = "a command after a failure that the status has allowed";
+            let what = "a command after failures within the reported fault tolerance";
             cluster.run_one_shot(group, what, |caller| {
                 caller.send(Request::Call(Command::Append(caller.next_number())))
             })?;
@@ -104,7 +105,7 @@ pub(super) fn check_health(
     Ok(())
 }
 
-/// Impairs the cluster until the status must know it. Returns the programs whose requests may be stuck.
+/// Impairs the cluster and waits for the detection time. Returns the clients whose requests may be stuck.
 fn impair(
     cluster: &mut ServerCluster,
     group: usize,
@@ -114,7 +115,7 @@ fn impair(
     let mut programs = Vec::new();
     match impairment {
         Impairment::Down => {
-            require(cluster.hosts.wanted().len() > 1, "no server would answer")?;
+            require(cluster.hosts.wanted().len() > 1, "no server would respond")?;
             cluster.hosts.keep_down(at, PowerLoss::None);
         }
         Impairment::StalledDisk => cluster.hosts.add_fault(at, Fault::StallDisk, UNTIL_ENDED),
@@ -122,7 +123,7 @@ fn impair(
             let (leader, mut followers) = (cluster.hosts.leader_of(0), cluster.hosts.wanted());
             followers.retain(|other| Some(*other) != leader);
             followers.sort_by_key(|other| *other != at);
-            require(followers.len() >= 2, "there are no two followers")?;
+            require(followers.len() >= 2, "there are fewer than two followers")?;
             cluster.hosts.add_fault(followers[0], Fault::Cut(followers[1] as u64 + 1), UNTIL_ENDED);
         }
         Impairment::StuckQuery => {
@@ -133,10 +134,11 @@ fn impair(
             programs.push(
                 cluster.clients.start_one_shot(group, vec![address.clone()], |caller| caller.send(request)),
             );
-            cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+            cluster
+                .expect(|_| (load::query_runs() == 0).then(|| "a slow query has not started".to_owned()))?;
             if cluster.context.is_on_disk() {
-                // A state on disk is read on another thread. Nothing is stuck until a command waits for the
-                // query's lock.
+                // An on-disk state machine is read on another thread, so nothing is stuck until a command
+                // waits for the query's lock.
                 programs.push(cluster.clients.start_one_shot(group, vec![address], |caller| {
                     caller.send(Request::Call(Command::Append(caller.next_number())))
                 }));
@@ -160,7 +162,7 @@ pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
             return Err(cluster.context.violate(
                 0,
                 Violation::RECOVERY,
-                format!("the status still says {problems:?}"),
+                format!("the status still reports {problems:?}"),
             ));
         }
         cluster.run_for(INTERVAL / 2)?;
@@ -195,7 +197,10 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
             return Err(cluster.context.violate(
                 0,
                 TRUTH,
-                format!("nothing fails, and it says {health:?} instead of {expected:?}"),
+                format!(
+                    "a healthy cluster reports {health:?}, expected no problems and fault tolerance \
+                     {expected:?}"
+                ),
             ));
         }
     }
@@ -204,9 +209,9 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
 
 fn status(cluster: &mut ServerCluster) -> Step<ClusterStatus> {
     let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.status());
-    let status = cluster.await_admin(task, "the status")?;
-    let status =
-        status.map_err(|error| cluster.context.violate(0, TRUTH, format!("there is none: {error}")))?;
+    let status = cluster.await_admin(task, "the status request")?;
+    let status = status
+        .map_err(|error| cluster.context.violate(0, TRUTH, format!("cannot get the status: {error}")))?;
     cluster.context.note(format!("{}: {:?}", status.health, status.health.problems));
     Ok(status)
 }

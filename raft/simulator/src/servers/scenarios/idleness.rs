@@ -1,4 +1,4 @@
-//! What the guide promises while no client sends anything. Nothing else fails meanwhile.
+//! Checks the guide's guarantees for an idle cluster. No other faults are active.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const TIMESTAMP_INTERVAL: Duration = Duration::from_secs(5);
 /// The time that an entry needs to reach a follower, and a tick.
 const REPLICATION: Duration = Duration::from_millis(200);
 
-/// Does what the guide says under "Move to other machines".
+/// Follows the steps under "Migrate to new machines" in the guide.
 pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     cluster.heal()?;
     let old = cluster.hosts.wanted();
@@ -39,7 +39,7 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     Ok(())
 }
 
-/// Checks a lease in `group`. Then checks how much time the main group loses with its leader.
+/// Checks a lease in `group`, then checks how much log time the main group loses when its leader fails.
 pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
     if !cluster.context.plan.nodes.pre_vote {
@@ -83,7 +83,7 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
         [last.sent - first.answered, last.answered - first.sent].map(|passed| passed.saturating_sub(counted));
     let allowed = standstill..=last.answered - failed + delay;
     if most < *allowed.start() || least > *allowed.end() {
-        let message = format!("it has lost {least:?} to {most:?} in a {then:?}, instead of {allowed:?}");
+        let message = format!("log time lost {least:?} to {most:?} in a {then:?}, expected {allowed:?}");
         return Err(cluster.context.violate(0, LOG_TIME, message));
     }
     Ok(())

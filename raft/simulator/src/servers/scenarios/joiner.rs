@@ -1,4 +1,4 @@
-//! A server that is to become a voter is lost while it catches up, often beside a member that is down.
+//! A prospective voter fails while catching up, often while another member is down.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Joiner {
     ) -> Step<Self> {
         cluster.heal()?;
         let voters = cluster.hosts.voters().len();
-        require(voters >= 2, "if a second server gets its vote, both are needed")?;
+        require(voters >= 2, "a cluster of two voters cannot tolerate a failure")?;
         let down = match down {
             Some(target) if voters >= 3 => Some(cluster.hosts.resolve(0, target)?),
             _ => None,
@@ -104,10 +104,10 @@ impl Joiner {
                 |(group, target): &&_| cluster.context.lock().checker.applied(self.host, *group) < *target;
             if has_vote && let Some((group, target)) = self.targets.iter().find(lacks) {
                 let message =
-                    format!("{} has a vote, and has not applied entry {target} of {group}", self.node);
-                return Err(cluster.context.violate(0, "no vote without the data", message));
+                    format!("{} became a voter before applying entry {target} of {group}", self.node);
+                return Err(cluster.context.violate(0, "catch-up before promotion", message));
             }
-            // It has rightly become a voter, and the cluster need not survive the loss of two.
+            // The joiner legitimately became a voter, and the cluster need not survive losing two voters.
             if has_vote && let Some(down) = self.down.take() {
                 cluster.hosts[down].start_at = Some(cluster.now());
             }

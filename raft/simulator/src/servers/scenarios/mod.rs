@@ -3,19 +3,19 @@
 //! | file | |
 //! |---|---|
 //! | `endurance` | clients write during a lasting fault, congestion, a slow catch-up, or a failover on slow disks |
-//! | `damage` | flipped bits and lost pages, which the servers must repair by themselves |
-//! | `directories` | directories that are emptied, damaged beyond repair, or replaced by an old copy |
-//! | `addresses` | servers that start again at other addresses |
+//! | `corruption` | flipped bits and lost pages, which the servers must repair automatically |
+//! | `directories` | directories that are emptied, corrupted beyond repair, or replaced with a stale copy |
+//! | `addresses` | servers that restart at new addresses |
 //! | `outage` | a minority or a new server stops, and the others must continue |
-//! | `joiner` | a slow new server gets no vote too early, so its loss is harmless |
+//! | `joiner` | a slow new server is not promoted too early, so losing it is harmless |
 //! | `slowness` | a slow query, and large messages on slow links |
-//! | `pipeline` | many outstanding requests end promptly, however their program waits |
+//! | `pipeline` | pipelined requests complete promptly, regardless of how the client waits for them |
 //! | `overload` | clients that are greedy, do not read, or vanish |
-//! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
+//! | `health` | the status must detect problems and must not overstate fault tolerance |
 //! | `greed` | a greedy client opens many sessions, and a modest one still gets its reply unless its session is evicted |
-//! | `idleness` | time passes and servers change while no client sends anything |
-//! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
-//! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
+//! | `idleness` | log time and membership changes while clients are idle |
+//! | `divergence` | a nondeterministic command is detected, and replicas are rebuilt |
+//! | `disaster` | a new cluster is recovered from the remaining disks or a backup |
 
 mod addresses;
 pub(super) mod corruption;
@@ -158,7 +158,7 @@ fn inject_at(cluster: &mut ServerCluster, at: usize, fault: Fault, lasts: Durati
             cluster.hosts[at].downtime = Some(lasts);
         }
         Fault::FailSync => {
-            cluster.hosts[at].machine.disk().fail_next(disk::Operation::SyncData, disk::Fault::Broken);
+            cluster.hosts[at].machine.disk().fail_next(disk::Operation::SyncData, disk::Fault::IoError);
             cluster.hosts[at].downtime = Some(lasts);
         }
         Fault::Stop => cluster.hosts.stop(at, lasts),

@@ -1,4 +1,4 @@
-//! Outages that the guide promises to survive. Nothing else fails meanwhile, so all clients must be served.
+//! Outages that the guide says a cluster survives. No other faults are active, so all clients must be served.
 
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ const DETECTION: Duration = Duration::from_secs(4);
 /// How long an operation during an outage runs before the clients are probed. It may be unable to finish.
 const OPERATION_WAIT: Duration = Duration::from_secs(5);
 
-/// The time in which an operation must be refused, including the time for asking the servers that are down.
-const REFUSAL_MAX: Duration = Duration::from_secs(30);
+/// The time limit for rejecting an operation, including attempts to contact servers that are down.
+const REJECTION_MAX: Duration = Duration::from_secs(30);
 
-/// The time in which a server must join. It must end before a failed join times out, which would hide a wait
-/// for that.
+/// The time limit for a join. Shorter than the join timeout, to detect a join that is blocked by an earlier
+/// failed one.
 const JOIN_MAX: Duration = Duration::from_secs(20);
 
 /// Lets the clients connect to the server that will stop, and completes some operations.
@@ -91,12 +91,13 @@ pub(super) fn outage(
         operate_during_outage(cluster, group, during, via, &servers[count..])?;
     }
     check_service(cluster, &groups)?;
-    // Its removal may wait for a named group. That must not make the metadata weaker than the main group.
+    // The removal may be blocked on a named group. That must not leave the metadata group less fault-tolerant
+    // than the main group.
     cluster.expect(|cluster| {
         let node = first_node?;
         let has_left = |group| cluster.context.lock().checker.has_lost_vote(group, node);
         (has_left(GroupId::MAIN) && !has_left(GroupId::METADATA))
-            .then(|| format!("{node} has left the main group, and still votes on the metadata"))
+            .then(|| format!("{node} left the main group but is still a voter in the metadata group"))
     })?;
     if is_complete && count == 1 && cluster.operators.is_removing(servers[0]) {
         cluster.expect(|cluster| cluster.operators.unfinished())?;
@@ -107,8 +108,8 @@ pub(super) fn outage(
     Ok(())
 }
 
-/// Begins operations while only these servers are running. One must be refused if together they would stop
-/// the cluster.
+/// Starts operations while only the `running` servers are up. If together they would cause quorum loss, one
+/// must be rejected.
 fn operate_during_outage(
     cluster: &mut ServerCluster,
     group: usize,
@@ -130,17 +131,19 @@ fn operate_during_outage(
         && running_after < running.len()
         && 2 * running_after <= staying;
     if takes_majority
-        && !cluster.run_until(REFUSAL_MAX, |cluster| cluster.operators.rejections > rejections)?
+        && !cluster.run_until(REJECTION_MAX, |cluster| cluster.operators.rejections > rejections)?
     {
-        let message =
-            format!("none of {ops:?} is refused, although only {} of {servers} servers run", running.len());
-        return Err(cluster.context.violate(0, "refusal of an unsafe removal", message));
+        let message = format!(
+            "none of {ops:?} was rejected, although only {} of {servers} servers are running",
+            running.len()
+        );
+        return Err(cluster.context.violate(0, "rejection of unsafe removals", message));
     }
     cluster.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
 }
 
-/// Returns whether a server joins within [`JOIN_MAX`]. That begins when it has applied the commands from
-/// before its start, which may be expensive.
+/// Returns whether a server joins within [`JOIN_MAX`], measured from when it finishes replaying earlier
+/// commands, which may be slow.
 fn joins_in_time(cluster: &mut ServerCluster, host: usize) -> Step<bool> {
     let shared = cluster.context.lock();
     let ids = shared.groups.iter().map(|group| group.id.unwrap_or(GroupId::MAIN));
@@ -194,7 +197,7 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
         && !joins_in_time(cluster, next)?
     {
         let message = format!(
-            "{} has not joined in {JOIN_MAX:?}, after {} has vanished",
+            "{} did not join within {JOIN_MAX:?} after {} vanished",
             names::server(next),
             names::server(joiner)
         );

@@ -1,5 +1,4 @@
-//! Clients that ask for far more than the cluster can do must cause no election, and must not starve a modest
-//! client.
+//! Checks that clients overloading the cluster neither trigger an election nor starve a modest client.
 
 use std::{io, time::Duration};
 
@@ -28,7 +27,7 @@ use crate::{
 /// The number of requests that each hostile client sends at once.
 const BURST: usize = 200;
 
-/// The time that each of them takes. So one burst is several election timeouts of work.
+/// The execution time of each request. One burst amounts to several election timeouts of work.
 const COST: Duration = Duration::from_millis(20);
 
 /// A steady load of such requests keeps the window narrower than this.
@@ -47,7 +46,7 @@ const MODEST_REQUESTS: u32 = 7;
 /// vanished.
 const CONNECTIONS: u32 = 8;
 
-/// What a hostile client does after each burst.
+/// A hostile client's behavior after each burst.
 #[derive(Clone, Copy)]
 enum Behavior {
     Greedy,
@@ -112,8 +111,8 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
     process.kill();
     let after = leadership(&cluster.hosts, group);
     if after != before {
-        let message = format!("the terms and the leader were {before:?}, and are {after:?}");
-        return Err(cluster.context.violate(group, "no election because of clients", message));
+        let message = format!("the term and leader changed from {before:?} to {after:?}");
+        return Err(cluster.context.violate(group, "leader stability under client overload", message));
     }
     // The guide's limit for each request. The state machine spends up to half of its time on reads, which
     // wait for a second.
@@ -123,7 +122,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         return Err(cluster.context.violate(
             group,
             PROGRESS,
-            format!("a modest client has needed {took:?} under overload"),
+            format!("a modest client took {took:?} under overload"),
         ));
     }
     cluster.hosts.disturb();

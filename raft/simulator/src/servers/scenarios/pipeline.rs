@@ -1,5 +1,6 @@
-//! A program sends many requests before it waits for the first one. A delay counts as a fault here: when a
-//! leader serves again, all of them must end in the time that their work needs, however the program waits.
+//! A client pipelines many requests before waiting for any of them. Delays count as violations here: once a
+//! leader is available again, all requests must complete within the time their work requires, regardless of
+//! how the client waits.
 
 use std::{
     pin::Pin,
@@ -32,15 +33,16 @@ use crate::{
     },
 };
 
-const PROMPT_END: &str = "prompt end of outstanding requests";
+const PROMPT_END: &str = "prompt completion of outstanding requests";
 
-/// A client leaves a silent server after this time. A server refuses reads that it has not begun as soon.
+/// The time after which a client abandons an unresponsive server, and a server rejects reads that it has not
+/// started.
 const SILENCE: Duration = Duration::from_millis(3_500);
 
-/// The longest pause before a client dials an address again, and one pause of its requests.
+/// The client's maximum reconnect backoff plus one request backoff.
 const PAUSE: Duration = Duration::from_millis(2_200);
 
-/// The longest time that seeds draw for a command which waits for a state machine.
+/// The longest timeout that any seed picks for a command waiting on the state machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The rounds in which a client finds the leader, and in which the server's window grows.
@@ -72,7 +74,7 @@ enum Phase {
 }
 
 pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipeline) -> Step {
-    require(!workload::exists(), "a user's state has other commands")?;
+    require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
     let hung_read = if cluster.hosts.voters().len() >= 3 { pipeline.hung_read } else { None };
     let is_usable = hung_read.is_none() && cluster.context.wanted_groups().contains(&group);
@@ -91,10 +93,10 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     let run = move |caller: &Caller| run_program(caller, pipeline, &own);
     let program = cluster.clients.start_one_shot(group, cluster.hosts.contact_addresses(), run);
     let has_begun = || *phase.lock() == Phase::Connected || program.is_finished();
-    cluster.expect(|_| (!has_begun()).then(|| "a program with many requests has not begun".to_owned()))?;
+    cluster.expect(|_| (!has_begun()).then(|| "a pipelining client has not started".to_owned()))?;
 
     if hung_read.is_some() {
-        cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+        cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not started".to_owned()))?;
     } else {
         *phase.lock() = Phase::Sending;
         os::sleep(Duration::from_millis(2));
@@ -104,7 +106,7 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
         }
     }
     // This is also the change for which the watches wait.
-    cluster.run_one_shot(group, "a command beside many requests", Caller::append)?;
+    cluster.run_one_shot(group, "a command sent during pipelining", Caller::append)?;
     *phase.lock() = Phase::Served;
     check_prompt_end(cluster, program, pipeline, &phase)?;
     let runs = load::query_runs();
@@ -113,8 +115,8 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     if runs > 1 {
         return Err(cluster.context.violate(
             0,
-            "one run of a slow query",
-            format!("it has begun {runs} times"),
+            "single execution of a slow query",
+            format!("the query started {runs} times"),
         ));
     }
     cluster.hosts.disturb();
@@ -130,16 +132,17 @@ fn check_prompt_end(
 ) -> Step {
     let limit = time_limit(&cluster.context.plan, pipeline) + backlog_time(&cluster.hosts);
     if !cluster.run_until(limit, |_| *phase.lock() == Phase::Ended || program.is_finished())? {
-        let message = format!("{pipeline} have not ended {limit:?} after a leader has served another client");
+        let message =
+            format!("{pipeline} did not complete within {limit:?} after a leader served another client");
         return Err(cluster.context.violate(program.group, PROMPT_END, message));
     }
-    cluster.await_one_shot(program, "a program with many requests")?;
+    cluster.await_one_shot(program, "a pipelining client")?;
     cluster.context.count(Count::Pipelines);
     Ok(())
 }
 
-/// Returns the time that the requests may take. It grows with their number only by their work, and as far as
-/// the drawn limits of the servers let few of them begin at a time.
+/// Returns the time limit for the requests. It grows with their number only to account for their execution
+/// time and the servers' concurrency limits.
 fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     let requests = || (0..pipeline.count).map(|number| pipeline.requests.at(number));
     let commands = requests().filter(|kind| *kind == PipelineRequests::Commands).count();

@@ -1,4 +1,4 @@
-//! A slow state machine or a slow link must not be taken for a dead server. Nothing else fails meanwhile.
+//! Checks that a slow state machine or link is not mistaken for a dead server. No other faults are active.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     let query = if blocked.is_some() { Query::SlowGet } else { Query::BackgroundGet };
     let query = Request::Query(Consistency::Local, query);
     let program = cluster.clients.start_one_shot(group, vec![address], |caller| caller.send(query));
-    cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+    cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not started".to_owned()))?;
     cluster.run_for(SLOW)?;
     if blocked.is_none() || cluster.hosts.voters().len() >= 3 {
         // Other groups may share the thread that is blocked.
@@ -57,8 +57,8 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     if runs > 1 {
         return Err(cluster.context.violate(
             group,
-            "one run of a slow query",
-            format!("it has begun {runs} times"),
+            "single execution of a slow query",
+            format!("the query started {runs} times"),
         ));
     }
     cluster.await_one_shot(program, "a slow query")?;
@@ -66,7 +66,7 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     Ok(())
 }
 
-/// Lets a new client send a local read to this server. No change of the leader moves such a read.
+/// Sends a local read to this server from a new client. A leader change does not redirect such a read.
 fn read_first_from(cluster: &mut ServerCluster, group: usize, at: usize) -> Step {
     let query = Request::Query(Consistency::Local, Query::Get);
     let addresses = vec![cluster.hosts[at].address()];

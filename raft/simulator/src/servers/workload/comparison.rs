@@ -1,5 +1,5 @@
-//! Compares the user's states of all replicas after every step, so that a report can name the step that has
-//! made them differ, and the field.
+//! Compares the user's state across replicas after every step, so that a report can name the step and field
+//! at which they diverged.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -64,7 +64,7 @@ pub(super) fn compare(
     context.report(group, Err(BrokenGuarantee::new(Violation::EQUAL_STATES, message)));
 }
 
-/// The state that the first replica has had at each moment.
+/// The state after each step, as recorded by the first replica to execute it.
 #[derive(Default)]
 pub(in crate::servers) struct FirstStates {
     /// Each digest with the name of its server.
@@ -179,7 +179,7 @@ fn without_equal<'a>(own: &'a [Value], others: &[Value]) -> Vec<(usize, &'a Valu
     found
 }
 
-/// Returns how a path continues with a field, or with the key of a map.
+/// Returns the path segment for a field or map key.
 fn selector(key: &Value) -> String {
     match key {
         Value::Text(name) if name.chars().all(|it| it.is_alphanumeric() || it == '_') => format!(".{name}"),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_element_among_equal_ones_has_its_own_position() {
+    fn comparison_locates_changed_element_among_duplicates() {
         let [one, other] = [[100, 100, 100], [76, 100, 100]].map(|accounts| encode(&accounts).unwrap());
         assert_eq!(differences(&one, &other), [("state[0]".into(), "100".into(), "76".into())]);
     }

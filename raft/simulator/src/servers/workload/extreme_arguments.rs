@@ -15,7 +15,7 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// Of a thousand commands that a replica applies, this many are also tried with extreme arguments.
+/// The per-mille share of applied commands that are also tried with extreme arguments.
 const SHARE: u32 = 100;
 
 /// The time that passes in the copy afterwards.

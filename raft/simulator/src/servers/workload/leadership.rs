@@ -1,5 +1,4 @@
-//! Tells a user's workload what a thread on a server sees that waits for leadership, and checks that guards
-//! do not overlap.
+//! Reports each server's leadership changes to the user's workload, and checks that guards do not overlap.
 
 use std::time::Duration;
 
@@ -47,7 +46,7 @@ pub(in crate::servers) fn run(
 /// Checks that no later guard of a group has begun, while the one with this token is held.
 fn check_is_latest(context: &Context, group: (u64, Option<GroupId>), token: FencingToken) {
     let latest = context.lock().latest_guards.insert(group, token).unwrap_or(token);
-    let overlap = || format!("the guard {token} is still held, but {latest} has begun");
+    let overlap = || format!("guard {token} is still held although guard {latest} was issued");
     context.report(0, ensure(latest <= token, ONE_GUARD, overlap));
 }
 

@@ -1,16 +1,16 @@
-//! A real directory whose contents follow the crashes and power failures of a simulated machine.
+//! A real directory whose contents reflect a simulated machine's crashes and power failures.
 //!
-//! A database such as SQLite calls the real operating system. So it gets a new temporary directory whenever
-//! it is opened, and the state's directory on the simulated disk decides what it finds there:
+//! A database such as SQLite calls the real operating system, so it gets a new temporary directory each time
+//! it is opened. The state machine's directory on the simulated disk determines the initial contents:
 //!
-//! - After each `sync`, all its files are written to the simulated disk as one durable **image**.
-//! - Before each commit, a **marker** is written there without a sync. When the process ends, the real files
-//!   are kept as they are, without closing the database. If the marker has survived, the next process gets
-//!   these files.
+//! - After each `sync`, all database files are written to the simulated disk as one durable **image**.
+//! - Before each commit, a **marker** is written to the simulated disk without an fsync. When the process
+//!   exits, the real files are saved as they are, without closing the database. If the marker survives, the
+//!   next process gets these files.
 //!
-//! So a killed process loses nothing that the database has written. A power failure loses either nothing, or
-//! everything since the last sync. And a disk that is full, broken, emptied or restored has the same effect
-//! as on any other file.
+//! As a result, killing the process loses nothing that the database wrote, and a power failure loses either
+//! nothing or everything since the last sync. A full, broken, emptied or restored disk affects the database
+//! like any other file.
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,7 +37,7 @@ const MARKER: &str = "simulator-marker";
 type Files = Vec<(PathBuf, Option<Bytes>)>;
 
 thread_local! {
-    /// The last number that an image or a marker has got. Each has its own.
+    /// The last unique number assigned to an image or marker.
     static LAST_NUMBER: Cell<u64> = const { Cell::new(0) };
     /// The files that processes have left, by the numbers of their last image and their last marker.
     static LEFT: RefCell<BTreeMap<(Option<u64>, u64), Files>> = const { RefCell::new(BTreeMap::new()) };
@@ -83,7 +83,7 @@ impl Mirror {
         self.real.path()
     }
 
-    /// Is called before the database commits.
+    /// Writes a new marker. Called before the database commits.
     pub(super) fn mark(&mut self) -> io::Result<()> {
         let (files, path, number) = (os::file_system(), self.simulated.join(MARKER), next_number());
         let file =
@@ -93,7 +93,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Is called after the database has synced. The library syncs the simulated directory afterwards.
+    /// Writes a new image after the database syncs. The library then fsyncs the simulated directory.
     pub(super) fn sync(&mut self) -> Result<(), DatabaseError> {
         let (files, new, number) =
             (os::file_system(), self.simulated.join(IMAGE).with_extension("new"), next_number());
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_loses_nothing_and_a_power_failure_may_lose_what_was_not_synced() {
+    fn unsynced_writes_are_lost_only_on_power_failure() {
         let found = |loses_power| (1..=20).map(|seed| after(seed, loses_power)).collect::<BTreeSet<_>>();
         assert!(found(false).iter().eq(["committed"]));
         assert!(found(true).iter().eq(["committed", "synced"]));

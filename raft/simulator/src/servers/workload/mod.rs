@@ -1,7 +1,7 @@
 //! Runs a user's [`TypedWorkload`](crate::typed::TypedWorkload) on the servers.
 //!
-//! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each
-//! type, and the replies to the user's clients are checked like all others.
+//! The user's state machine is embedded in the [ledger](super::ledger). This avoids recompiling the servers
+//! for each type, and replies to the user's clients get the same checks as all others.
 
 pub(super) mod comparison;
 mod extreme_arguments;
@@ -33,7 +33,7 @@ use crate::{
     os::{self, Process},
     plan::{Action, AdminOp, Plan},
     simulation::fail,
-    trace::What,
+    trace::RecordKind,
     typed::{AnyState, AnyTypedWorkload, Initial},
     violation::BrokenGuarantee,
 };
@@ -74,7 +74,7 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
     let Some((main, others)) = workloads.split_first() else { return };
     let (named, is_on_disk) = (others.len(), main.state().is_on_disk());
     if others.iter().any(|workload| workload.state().is_on_disk() != is_on_disk) {
-        fail("the states of all groups must be in memory, or all on disk");
+        fail("the state machines of all groups must be either all in memory or all on disk");
     }
     if plan.groups.iter().skip(named).any(|group| group.is_needed) {
         fail("`Simulation::groups` needs a workload with `for_another_group`");
@@ -98,8 +98,8 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
     }
 }
 
-/// Returns false for an action that takes acknowledged commands or calls in progress away from a workload,
-/// whose checks cannot expect that.
+/// Returns false for actions that lose acknowledged commands or in-flight calls, which a workload's checks do
+/// not expect.
 fn keeps_commands(action: &mut Action) -> bool {
     let is_harmless = |op: &AdminOp| !matches!(op, AdminOp::CreateGroup | AdminOp::RemoveGroup);
     match action {
@@ -116,7 +116,7 @@ fn keeps_commands(action: &mut Action) -> bool {
     }
 }
 
-/// Takes as long as a command takes on this machine now.
+/// Sleeps for this machine's current apply delay.
 pub(super) fn delay() {
     let host = Process::current().machine().host();
     let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
@@ -125,7 +125,7 @@ pub(super) fn delay() {
     }
 }
 
-/// Takes as long as this machine needs to decode a large state.
+/// Sleeps for this machine's restore delay.
 pub(super) fn delay_restore() {
     let host = Process::current().machine().host();
     let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().restore_times.get(&host).copied());
@@ -202,7 +202,7 @@ impl Replica {
         };
         let now = self.context.now();
         let text = format!("{} {what}", self.name());
-        self.context.lock().trace.annotate(now, What::Action(text));
+        self.context.lock().trace.annotate(now, RecordKind::Action(text));
     }
 
     /// Lets the workload check the state after a change.
@@ -231,8 +231,8 @@ impl Replica {
 pub(super) struct UserState {
     group: usize,
     state: Box<dyn AnyState>,
-    /// The bytes that the state was decoded from, until it changes. A server verifies that a snapshot is
-    /// encoded in the same way again, and cannot see that these bytes are a `HashMap` in another order.
+    /// The bytes that the state was decoded from, kept until it changes. A server verifies that a snapshot
+    /// re-encodes identically, and cannot tell that these opaque bytes differ only in `HashMap` order.
     decoded_from: Option<Bytes>,
 }
 
@@ -253,7 +253,7 @@ impl UserState {
     }
 
     pub(super) fn query(&self, query: &Bytes) -> Bytes {
-        // A query cannot change the state, but a step needs one that it may change.
+        // Clone, because `step` needs mutable access even for a query.
         self.clone().step(Input::Query(query), |_| true).unwrap_or_default()
     }
 

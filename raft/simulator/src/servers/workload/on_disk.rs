@@ -1,8 +1,7 @@
-//! A ledger around a user's state on disk.
+//! Wraps a user's on-disk state machine in a ledger.
 //!
-//! The ledger's contents are stored in the user's database, together with the library's metadata. So they
-//! show whether the database has lost a commit, and the replies to the user's clients are checked like all
-//! others.
+//! The ledger's contents are stored in the user's database along with the library's metadata. This reveals
+//! lost commits, and replies to the user's clients get the same checks as all others.
 
 use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
@@ -37,13 +36,13 @@ pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
     user: Box<dyn AnyDatabase>,
     mirror: Mirror,
     record: Record,
-    /// What has happened since the last commit, for the trace: a command and its reply.
+    /// The command applied since the last commit and its reply, for the trace.
     applied: Option<(Bytes, Bytes)>,
-    /// What has last changed the state besides commands.
+    /// The cause of the last state change other than a command.
     other_cause: Cause<'static>,
 }
 
-/// What a commit stores in the user's database.
+/// The record that each commit stores in the user's database.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Record {
     /// Counts the commits. The record with the greatest number has the current contents.
@@ -75,7 +74,8 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
         Ok(Self { group, user, mirror, record, applied: None, other_cause: Cause::Time })
     }
 
-    /// Returns the user's database for a change. A new one begins the versions of the earlier program first.
+    /// Returns the user's database for writing. A new database first activates the previous application's
+    /// versions.
     fn user(&mut self) -> Result<&mut dyn AnyDatabase, DatabaseError> {
         // The threads of a killed process still run for a moment.
         if !Process::current().is_alive() {

@@ -1,7 +1,9 @@
-//! The programs of a user: the latest one, and perhaps an earlier one from which the servers are updated.
+//! The user's application versions: the latest, and optionally a previous one from which the servers are
+//! upgraded.
 //!
-//! The ledger has three versions, and the user's state may have any number. The ledger's first version stands
-//! for all that the earlier program knows, its second for the next one, and its third for the rest.
+//! The ledger has three versions, while the user's state machine may have any number. Ledger version 1 maps
+//! to all versions that the previous application supports, version 2 to the next one, and version 3 to the
+//! rest.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -19,7 +21,7 @@ use crate::{
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
-/// The time after which a server starts with the later program.
+/// A server's downtime during an upgrade.
 const UPGRADE_TIME: Duration = Duration::from_millis(100);
 
 /// Returns whether a workload has an earlier program.
@@ -73,8 +75,8 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
         match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
             None | Some(Ok(())) => Ok(needed),
             Some(Err(error)) => Err(format!(
-                "the earlier program cannot decode a command; increase `VERSION`, and return it from \
-                 `introduced_in`: {} ({error})",
+                "the previous application version cannot decode a command; increase `VERSION` and return \
+                 it from `introduced_in`: {} ({error})",
                 workload.command_text(command)
             )),
         }
@@ -93,7 +95,7 @@ pub(in crate::servers) fn is_comparable(view: &View) -> bool {
 pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
     let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
     let advice = if has_earlier() {
-        "the new program must keep the earlier behavior until the new version has begun"
+        "the upgraded application must keep the old behavior until the new version is activated"
     } else {
         "replies must depend only on the state and the command"
     };
@@ -118,7 +120,7 @@ fn has_upgrades(plan: &Plan) -> bool {
     plan.actions.iter().any(|planned| is_upgrade(&planned.action))
 }
 
-/// Lets the plan update one server after another during its fault phase, unless it has updates of its own.
+/// Adds a rolling upgrade to the plan's fault phase, unless the plan already has upgrades.
 pub(super) fn plan_rolling_upgrade(plan: &mut Plan) {
     let servers = u32::try_from(plan.voters).unwrap_or(0);
     for number in (1..=servers).filter(|_| !has_upgrades(plan)).collect::<Vec<_>>() {

@@ -1,7 +1,8 @@
-//! Repeats each step of a user's state on a copy that was encoded and decoded, as by a snapshot.
+//! Replays each step of a user's state machine on a copy that went through a snapshot round trip.
 //!
-//! Running servers never notice what a snapshot lacks, and a plan needs luck to restore one at the right
-//! moment. The copy also has its hash maps in another order, so it shows whatever depends on that.
+//! Running servers never notice data missing from a snapshot, and a random plan rarely restores one at the
+//! right moment. The copy's hash maps also iterate in a different order, which exposes any dependence on that
+//! order.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -82,7 +83,7 @@ pub(super) struct TakenStep<'a> {
     pub(super) reply: Option<&'a Bytes>,
 }
 
-/// What a replica and a copy of it disagree about.
+/// A difference between a replica and its copy.
 struct Disagreement {
     subject: String,
     in_replica: String,

@@ -1,4 +1,5 @@
-//! Remembers the latest steps of a user's state, so that the story can end with the one that has failed.
+//! Records the latest steps of a user's state machine, so that a failure report can end with the failing
+//! step.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ const CHANGES_MAX: usize = 8;
 #[derive(Default)]
 pub(in crate::servers) struct Steps {
     latest: Option<Step>,
-    /// The latest command that a replica has applied before all others.
+    /// The latest command, as executed by the first replica to apply it.
     latest_command: Option<Step>,
 }
 
@@ -43,9 +44,9 @@ impl Steps {
         }
     }
 
-    /// Returns the step that has caused a violation. If something else has, returns the last command.
+    /// Returns the step that caused a violation, or the last command if no step did.
     pub(in crate::servers) fn explain(self, violation: &Violation) -> Option<StateStep> {
-        // Each turn of a thread has its own time.
+        // Every time slice has a distinct timestamp.
         let has_failed =
             self.latest.as_ref().is_some_and(|step| step.end.is_none() || step.at == violation.at);
         let step = self.latest.filter(|step| has_failed || step.is_new_command).or(self.latest_command)?;

@@ -1,4 +1,4 @@
-//! The data for the scripts of the page.
+//! The JSON data embedded in the trace page.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,10 @@ use crate::{
     Count,
     plan::Plan,
     simulation::Report,
-    trace::{Record, Story, Trace, What, place},
+    trace::{Record, RecordKind, Story, Trace, place},
     violation::Violation,
 };
 
-/// All data of the page.
 #[derive(Serialize)]
 pub(super) struct PageData<'a> {
     seed: u64,
@@ -25,7 +24,7 @@ pub(super) struct PageData<'a> {
     story: Option<&'a Story>,
     /// The actions of the plan, each with its time in microseconds and a description.
     actions: Vec<(u64, String)>,
-    /// What happened, and how often.
+    /// Event counts.
     counts: Vec<(&'static str, u64)>,
     /// How many earlier records were left out.
     left_out: usize,
@@ -94,16 +93,16 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     }
 }
 
-/// Returns how many records are left out, and the latest records. If a message was sent before these, its end
-/// is left out too.
+/// Returns the number of omitted records, and the latest records. If a message's send is omitted, so is its
+/// arrival or loss.
 fn latest(records: &[Record]) -> (usize, impl Iterator<Item = &Record> + Clone) {
     let left_out = records.len().saturating_sub(RECORDS_MAX);
     let shown = &records[left_out..];
     let number =
-        |record: &Record| if let What::Sent { number, .. } = record.what { Some(number) } else { None };
+        |record: &Record| if let RecordKind::Sent { number, .. } = record.what { Some(number) } else { None };
     let first = if left_out == 0 { Some(0) } else { shown.iter().find_map(number) };
     let is_whole = move |record: &&Record| {
-        let What::Ended { number, .. } = record.what else { return true };
+        let RecordKind::Ended { number, .. } = record.what else { return true };
         first.is_some_and(|first| number >= first)
     };
     (left_out, shown.iter().filter(is_whole))
@@ -128,23 +127,23 @@ fn row<'a>(trace: &Trace, record: &'a Record) -> Row<'a> {
 
 fn row_kind<'a>(trace: &Trace, record: &'a Record) -> RowKind<'a> {
     match &record.what {
-        What::Sent { number, to, text, .. } => {
+        RecordKind::Sent { number, to, text, .. } => {
             RowKind::Sent { number: *number, to: trace.place(record.group, *to), text }
         }
-        What::Ended { number, fate } => RowKind::Ended { number: *number, fate: fate.words() },
-        What::Role { term, role, leader } => {
+        RecordKind::Ended { number, fate } => RowKind::Ended { number: *number, fate: fate.words() },
+        RecordKind::Role { term, role, leader } => {
             RowKind::Role { term: term.0, role: role.to_string(), leader: leader.map(|leader| leader.0) }
         }
-        What::Committed(index) => RowKind::Committed { index: index.0 },
-        What::Applied(index) => RowKind::Applied { index: index.0 },
-        What::Durable(index) => RowKind::Durable { index: index.0 },
-        What::Snapshot(index) => RowKind::Snapshot { index: index.0 },
-        What::Started => RowKind::Started,
-        What::Stopped(text) => RowKind::Stopped { text },
-        What::Paused(on) => RowKind::Paused { on: *on },
-        What::Client { client, text } => RowKind::Client { client: *client, text },
-        What::Action(text) => RowKind::Action { text },
-        What::Violation(text) => RowKind::Violation { text },
+        RecordKind::Committed(index) => RowKind::Committed { index: index.0 },
+        RecordKind::Applied(index) => RowKind::Applied { index: index.0 },
+        RecordKind::Durable(index) => RowKind::Durable { index: index.0 },
+        RecordKind::Snapshot(index) => RowKind::Snapshot { index: index.0 },
+        RecordKind::Started => RowKind::Started,
+        RecordKind::Stopped(text) => RowKind::Stopped { text },
+        RecordKind::Paused(on) => RowKind::Paused { on: *on },
+        RecordKind::Client { client, text } => RowKind::Client { client: *client, text },
+        RecordKind::Action(text) => RowKind::Action { text },
+        RecordKind::Violation(text) => RowKind::Violation { text },
     }
 }
 
@@ -164,12 +163,12 @@ mod tests {
     #[test]
     fn page_keeps_the_latest_records_and_drops_orphaned_message_ends() {
         let record = |what| Record { at: Duration::ZERO, group: GroupId::MAIN, node: Some(NodeId(1)), what };
-        let sent = |number| record(What::Sent { number, to: NodeId(2), text: String::new() });
-        let arrived = |number| record(What::Ended { number, fate: Fate::Arrived });
+        let sent = |number| record(RecordKind::Sent { number, to: NodeId(2), text: String::new() });
+        let arrived = |number| record(RecordKind::Ended { number, fate: Fate::Arrived });
         let pairs = RECORDS_MAX as u64 / 2;
         let mut records: Vec<_> = (1..=pairs).flat_map(|number| [sent(number), arrived(number)]).collect();
         assert_eq!((latest(&records).0, latest(&records).1.count()), (0, RECORDS_MAX));
-        records.push(record(What::Started));
+        records.push(record(RecordKind::Started));
         let (left_out, shown) = latest(&records);
         assert_eq!((left_out, shown.count()), (1, RECORDS_MAX - 1), "without the end of the first message");
     }

@@ -1,14 +1,14 @@
-// What is told of the chosen record, or of the whole.
+// The details panel, which shows the selected record or a summary of the run.
 
 const HELP = [
-  ["↑ ↓", "the record before, the next"],
+  ["↑ ↓", "previous / next record"],
   ["/", "search"],
-  ["n N", "the next match, the one before"],
-  ["+ −", "larger, smaller (or Ctrl and the wheel)"],
-  ["t", "by steps, or true to time"],
-  ["v", "to the violation"],
-  ["Home End", "to the beginning, to the end"],
-  ["Esc", "this"],
+  ["n N", "next / previous match"],
+  ["+ −", "zoom in / out (or Ctrl + scroll)"],
+  ["t", "toggle the time axis: steps or linear"],
+  ["v", "jump to the violation"],
+  ["Home End", "jump to the start / end"],
+  ["Esc", "show this summary"],
 ];
 
 function node(tag, ...parts) {
@@ -35,9 +35,9 @@ function showRecord(order) {
     parts.push(node("p", `Message #${message.number}: `, link("sent", message.sent), ", ", ends));
   } else if (request) {
     const told = request.answer ? link(request.answer, request.to) : request.outcome;
-    parts.push(node("p", `Client ${request.client}: `, link(request.text ?? "asks", request.from), ", ", told));
+    parts.push(node("p", `Client ${request.client}: `, link(request.text ?? "request", request.from), ", ", told));
   }
-  parts.push(node("h2", "The nodes then"), stateTable(order));
+  parts.push(node("h2", "Node states at this point"), stateTable(order));
   element("details").replaceChildren(...parts);
 }
 
@@ -62,10 +62,10 @@ function showWhole() {
   const keys = HELP.map(([key, what]) => row(node("kbd", key), what));
   const { violation } = model;
   element("details").replaceChildren(
-    ...(violation ? [node("h2", `Broken: ${violation.guarantee}`), node("p", violation.message)] : []),
-    node("h2", actions.length === 0 ? "Nothing was planned" : "What was planned"), node("ol", ...actions),
-    node("h2", "Keys"), node("table", ...keys),
-    node("h2", "How often"), node("table", ...counts),
+    ...(violation ? [node("h2", `Violated: ${violation.guarantee}`), node("p", violation.message)] : []),
+    node("h2", actions.length === 0 ? "No planned actions" : "Planned actions"), node("ol", ...actions),
+    node("h2", "Keyboard shortcuts"), node("table", ...keys),
+    node("h2", "Event counts"), node("table", ...counts),
   );
   draw();
 }

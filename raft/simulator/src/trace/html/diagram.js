@@ -1,16 +1,16 @@
-// Draws what can be seen of the model: time goes down, each node has a line.
+// Draws the visible part of the sequence diagram. Time runs downward, and each node has a lifeline.
 
 const HEAD = 34;
 const TIMES = 78;
 const FAULTS = 140;
 const CLIENT = 13;
 const COLUMN_MIN = 112;
-/** How many messages are drawn at once, about. */
+/** Approximate limit on the number of messages drawn at once. */
 const MESSAGES_MOST = 6000;
 const FONT = "11px system-ui, 'DejaVu Sans', sans-serif";
-/** The roles, each with a colour of its own name. */
+/** Each role has a CSS color variable of the same name. */
 const ROLES = ["leader", "candidate", "pre-candidate", "follower"];
-const OUTCOMES = { done: "leader", refused: "follower", unknown: "bad", "under way": "paused" };
+const OUTCOMES = { done: "leader", rejected: "follower", unknown: "bad", "in flight": "paused" };
 
 class Diagram {
   constructor(canvas, layout, view) {
@@ -26,7 +26,7 @@ class Diagram {
     }
   }
 
-  /** How many places can be seen. */
+  /** The visible length of the time axis. */
   get span() {
     return Math.max(1, (this.height - HEAD) / this.view.scale);
   }
@@ -44,7 +44,7 @@ class Diagram {
     return this.xs.get(node);
   }
 
-  /** Takes up the size that the canvas has now. */
+  /** Adapts the layout to the current canvas size. */
   resize() {
     const { canvas, layout } = this;
     const ratio = window.devicePixelRatio || 1;
@@ -69,9 +69,9 @@ class Diagram {
     pen.textBaseline = "middle";
     pen.fillStyle = this.colors.page;
     pen.fillRect(0, 0, this.width, this.height);
-    /** What the mouse can point at. */
+    /** Hit-test targets. */
     this.targets = [];
-    /** Where labels stand already. */
+    /** Bounding boxes of the labels drawn so far. */
     this.taken = [];
     const { records } = layout.model;
     if (records.length === 0) return this.drawHead();
@@ -90,7 +90,7 @@ class Diagram {
     this.drawHead();
   }
 
-  /** Draws only in the room of the nodes. If they need more, they are moved aside. */
+  /** Clips drawing to the node columns, which scroll horizontally if they do not fit. */
   inColumns(draw) {
     const { pen } = this;
     pen.save();
@@ -113,7 +113,7 @@ class Diagram {
     pen.setLineDash([]);
   }
 
-  /** Writes something, unless something stands there. Whether it did. */
+  /** Draws a label unless it would overlap another. Returns whether it was drawn. */
   label(text, x, y, color, align = "left", isStrong = false, widest = 400) {
     const { pen, taken } = this;
     pen.font = isStrong ? `600 ${FONT}` : FONT;
@@ -183,7 +183,7 @@ class Diagram {
       const [y, at] = [this.yOf(order), records[order].at];
       const gap = before === null ? 0 : at - before;
       before = at;
-      // Where much time passes between two steps that stand side by side.
+      // Mark large time gaps between adjacent steps.
       if (!layout.isTrueToTime && gap >= 10_000 && view.scale >= 4) {
         const between = y - view.scale / 2;
         this.line(0, between, this.right, between, colors.line, 1, [1, 3]);
@@ -233,7 +233,7 @@ class Diagram {
     const { layout, view } = this;
     const chosen = layout.model.records[view.selected]?.message;
     const isDense = (last - first) / this.height > 0.7;
-    // Where more lie on one another than can be told apart, some stand for all. Those that are lost are all there.
+    // Sample the messages when they are too dense to tell apart. Lost messages are always drawn.
     const every = Math.ceil((last - first) / MESSAGES_MOST);
     for (const message of layout.messagesBetween(first, last)) {
       const isChosen = message === chosen || message === view.hovered;
@@ -258,7 +258,7 @@ class Diagram {
     if (arrives) this.arrowHead(x1, y1, x2, y2, color);
     else if (message.ended !== null) this.cross(x2, y2, colors.bad);
     if (this.view.scale >= 13 && !this.layout.isTrueToTime) {
-      // In the row where it is sent, beside the sender's line: there nothing else is written.
+      // Put the label next to the sender's lifeline in the send row, which has no other label.
       const words = message.text.split(" ").slice(3).join(" ");
       const [x, align] = x2 > x1 ? [x1 + 9, "left"] : [x1 - 9, "right"];
       this.label(words, x, y1 - 7, color, align, isChosen, this.column - 22);
@@ -268,7 +268,7 @@ class Diagram {
   arrowHead(x1, y1, x2, y2, color) {
     const { pen } = this;
     const angle = Math.atan2(y2 - y1, x2 - x1);
-    // It ends at the line's edge.
+    // Stop at the edge of the lifeline.
     const [x, y] = [x2 - 4 * Math.cos(angle), y2 - 4 * Math.sin(angle)];
     pen.fillStyle = color;
     pen.beginPath();
@@ -381,13 +381,13 @@ class Diagram {
     }
   }
 
-  /** What the mouse points at, if anything. */
+  /** Returns the target under the pointer, if any. */
   targetAt(x, y) {
     let best = null;
     let nearest = 7;
     for (const target of this.targets ?? []) {
       const distance = distanceTo(target, x, y);
-      // Marks are small and lie on lines: they come first.
+      // Prefer marks, because they are small and overlap the lines.
       const favoured = target.message ? distance + 2 : distance;
       if (distance < 7 && favoured < nearest) [best, nearest] = [target, favoured];
     }

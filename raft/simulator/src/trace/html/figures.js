@@ -1,6 +1,6 @@
-// Texts and figures: what fits, what is near, what comes first.
+// Helpers for text fitting, hit testing and binary search.
 
-/** As much of a text as fits. */
+/** Truncates a string to fit the width. */
 function fit(pen, text, width) {
   if (pen.measureText(text).width <= width) return text;
   let [low, high] = [0, text.length];
@@ -12,7 +12,7 @@ function fit(pen, text, width) {
   return low < 3 ? "" : `${text.slice(0, low)}…`;
 }
 
-/** A text in up to three lines. */
+/** Wraps a string into at most three lines. */
 function wrap(pen, text, width) {
   pen.font = `600 ${FONT}`;
   const lines = [""];
@@ -32,7 +32,7 @@ function distanceTo({ x1, y1, x2, y2 }, x, y) {
   return Math.hypot(x - x1 - along * (x2 - x1), y - y1 - along * (y2 - y1));
 }
 
-/** Where in a sorted array those begin that are no less. */
+/** Returns the index of the first element that is not less than `least`. */
 function lowerBound(sorted, least) {
   let [low, high] = [0, sorted.length];
   while (low < high) {

@@ -1,13 +1,13 @@
-// What is shown, and where: each record has a place along the time axis.
+// Filters the records and positions them along the time axis.
 
-/** How high a row of the list is, and a step of the diagram at first, in pixels. */
+/** The height of a list row, and the initial height of a diagram step, in pixels. */
 const ROW = 20;
 
 class Layout {
   constructor(model) {
     this.model = model;
     this.kinds = new Set(Object.keys(KINDS));
-    // The group of the metadata runs none of a user's code.
+    // Hide the metadata group by default, because it runs no user code.
     this.nodes = new Set(model.nodes.filter((node) => !model.story || !node.endsWith("(metadata)")));
     this.isTrueToTime = false;
     this.rebuild();
@@ -21,13 +21,13 @@ class Layout {
     return record.node === undefined || this.nodes.has(record.node);
   }
 
-  /** Gives each record its place: the number of those shown before it, or its time. */
+  /** Computes each record's position: its row among the visible records, or its time. */
   rebuild() {
     const { records } = this.model;
-    /** The orders of the records that are shown. */
+    /** The indexes of the visible records. */
     this.shown = [];
     this.places = new Float64Array(records.length);
-    /** For each record, the row of the list that it stands in, or that stands before it. */
+    /** Each record's list row, or the preceding row if the record is hidden. */
     this.rows = new Int32Array(records.length);
     for (const record of records) {
       const { order } = record;
@@ -39,7 +39,7 @@ class Layout {
     this.end = records.length === 0 ? 0 : this.places[records.length - 1];
   }
 
-  /** The first record at this place or after it. */
+  /** Returns the first record at or after this position. */
   orderAt(place) {
     let [low, high] = [0, this.places.length];
     while (low < high) {
@@ -50,17 +50,17 @@ class Layout {
     return Math.min(low, Math.max(0, this.places.length - 1));
   }
 
-  /** The time at a place. */
+  /** Returns the time at a position. */
   timeAt(place) {
     const { records } = this.model;
     if (records.length === 0 || place > this.end) return null;
     return this.isTrueToTime ? place : records[this.shown[Math.max(0, Math.floor(place))] ?? 0].at;
   }
 
-  /** Those messages of which something may lie between two records. */
+  /** Yields the messages that may overlap a range of records. */
   * messagesBetween(first, last) {
     const { messages, reach } = this.model;
-    // The first record from which a message reaches so far.
+    // Find the first record whose message is still in flight at `first`.
     let [low, high] = [0, first];
     while (low < high) {
       const middle = (low + high) >> 1;
@@ -76,7 +76,7 @@ class Layout {
   }
 }
 
-/** Where in the messages those begin that were sent from this record on. */
+/** Returns the index of the first message sent at or after this record. */
 function firstSentFrom(messages, order) {
   let [low, high] = [0, messages.length];
   while (low < high) {

@@ -1,4 +1,4 @@
-// The records in words, beside the diagram: only the rows that can be seen are made.
+// The record list next to the diagram. Only visible rows are rendered.
 
 class List {
   constructor(element, layout, view, choose) {
@@ -11,7 +11,7 @@ class List {
     });
   }
 
-  /** The row at the top, with its fraction. */
+  /** The scroll position, in fractional rows. */
   get top() {
     return this.element.scrollTop / ROW;
   }
@@ -21,7 +21,7 @@ class List {
     this.element.scrollTop = Math.max(0, row * ROW);
   }
 
-  /** Makes it so high that the last row can come to the top. */
+  /** Sizes the scroll area so that the last row can scroll to the top. */
   measure() {
     this.space.style.height = `${this.layout.shown.length * ROW + this.element.clientHeight - ROW}px`;
   }

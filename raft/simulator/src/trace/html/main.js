@@ -1,15 +1,15 @@
-// Mouse, keys, search: what is looked at.
+// View state, mouse and keyboard handling, and search.
 
 const model = buildModel(JSON.parse(document.getElementById("data").textContent));
 const layout = new Layout(model);
 const view = {
-  /** The place at the top of the diagram. */
+  /** The time-axis position at the top of the diagram. */
   top: 0,
-  /** How many pixels a place takes. */
+  /** Pixels per time-axis unit. */
   scale: ROW,
-  /** How far the nodes are moved aside, in pixels. */
+  /** The horizontal scroll offset, in pixels. */
   aside: 0,
-  /** The record that was chosen, and the message that the mouse points at. */
+  /** The selected record and the hovered message. */
   selected: null,
   hovered: null,
   /** The records that the search has found. */
@@ -21,7 +21,7 @@ const diagram = new Diagram(canvas, layout, view);
 const overview = new Overview(element("map"), diagram);
 const list = new List(element("list"), layout, view, (order) => select(order));
 
-// Drawing: once a frame, however much has changed.
+// Drawing, at most once per frame.
 
 let isPlanned = false;
 function draw() {
@@ -47,7 +47,7 @@ function moveTo(top) {
   draw();
 }
 
-/** Whether the list was moved by the diagram, which need not follow it then. */
+/** Set when the diagram scrolls the list, so that the scroll event does not move the diagram again. */
 let isListMoved = false;
 list.element.addEventListener("scroll", () => {
   // The browser forgets the position of a list that is hidden.
@@ -60,7 +60,7 @@ list.element.addEventListener("scroll", () => {
   draw();
 });
 
-/** Brings a record into sight, if it is not: so far down, as a part of what can be seen. */
+/** Scrolls a record into view if needed. `part` is its target position as a fraction of the viewport. */
 function reveal(order, part = 0.4) {
   const seen = Math.min(diagram.span, layout.isTrueToTime ? Infinity : list.element.clientHeight / ROW);
   const depth = layout.places[order] - view.top;
@@ -77,7 +77,7 @@ function select(order, part) {
   draw();
 }
 
-/** Makes everything larger or smaller about a height of the diagram. */
+/** Zooms around the vertical position `y`. */
 function zoom(factor, y = HEAD + (diagram.height - HEAD) * 0.4) {
   const place = diagram.placeAt(y);
   const whole = (diagram.height - HEAD) / (layout.end + 1);
@@ -86,18 +86,18 @@ function zoom(factor, y = HEAD + (diagram.height - HEAD) * 0.4) {
   moveTo(place - (y - HEAD) / view.scale);
 }
 
-/** One step a record, or true to time. */
+/** Switches the time axis between one step per record and linear time. */
 function setTrueToTime(is) {
   const order = view.selected ?? layout.orderAt(view.top + diagram.span * 0.4);
   layout.isTrueToTime = is;
   layout.rebuild();
-  // 50 ms, about as high as the diagram.
+  // On the linear time axis, fit about 50 ms into the diagram.
   view.scale = is ? (diagram.height - HEAD) / 50_000 : ROW;
-  element("time").textContent = is ? "time: true" : "time: by steps";
+  element("time").textContent = is ? "time: linear" : "time: steps";
   moveTo(layout.places[order] - diagram.span * 0.4);
 }
 
-/** After what is shown has changed. */
+/** Recomputes the layout after a filter change. */
 function relayout() {
   const order = view.selected ?? layout.orderAt(view.top);
   const depth = (layout.places[order] ?? 0) - view.top;
@@ -129,11 +129,11 @@ function showMatches(isSearching) {
   const { matches, selected } = view;
   const isAtOne = selected !== null && isAmong(matches, selected);
   const place = isAtOne ? `${lowerBound(matches, selected) + 1} of ` : "";
-  const found = matches.length === 0 ? "nothing" : `${place}${matches.length}`;
+  const found = matches.length === 0 ? "no matches" : `${place}${matches.length}`;
   element("matches").textContent = isSearching ? found : "";
 }
 
-/** To the next match, or the one before. */
+/** Selects the next or previous match. */
 function step(direction) {
   const { matches } = view;
   if (matches.length === 0) return;
@@ -147,11 +147,11 @@ function step(direction) {
 
 function toViolation() {
   const last = model.records.findLast(({ kind }) => kind === "violation");
-  // With all that led to it.
+  // Place the violation near the bottom to show the events leading up to it.
   if (last) select(last.order, 0.8);
 }
 
-/** A button that takes something in or out of a set of what is shown. */
+/** Adds a filter button that toggles `name` in `set`. */
 function toggle(parent, set, name, text, color, count) {
   const dot = node("span");
   dot.className = "dot";
@@ -267,7 +267,7 @@ canvas.addEventListener("pointerup", ({ offsetX: x, offsetY: y }) => {
 });
 canvas.addEventListener("pointerleave", () => point(-100, -100));
 
-/** Shows what the mouse points at. */
+/** Updates the tooltip for the pointer position. */
 function point(x, y) {
   const target = diagram.targetAt(x, y);
   const tip = element("tip");
@@ -292,7 +292,7 @@ const goOnMap = ({ offsetY, buttons }) => {
 element("map").addEventListener("pointerdown", goOnMap);
 element("map").addEventListener("pointermove", goOnMap);
 
-// The beginning.
+// Initialization.
 
 function begin() {
   const { violation, records, seed, profile, servers, story } = model;
@@ -302,13 +302,13 @@ function begin() {
   document.querySelector("h1").textContent = broken ?? "No guarantee was violated";
   document.querySelector("header").classList.toggle("broken", violation !== null);
   const time = seconds(records.at(-1)?.at ?? 0);
-  const faults = model.faults.length === 0 ? "no fault" : counted(model.faults.length, "fault");
+  const faults = model.faults.length === 0 ? "no faults" : counted(model.faults.length, "fault");
   const planned = `${counted(servers, "server")}, ${faults}`;
   const earlier = model.left_out > 0 ? `; ${model.left_out} earlier ones are in trace.txt` : "";
   const sizes = `${planned}, ${time} s, ${records.length} records${earlier}`;
   document.querySelector("#verdict p").textContent = `seed ${seed}, ${profile}, ${sizes}`;
   element("violation").hidden = violation === null;
-  element("time").textContent = "time: by steps";
+  element("time").textContent = "time: steps";
   makeButtons();
   new ResizeObserver(draw).observe(canvas);
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {

@@ -1,17 +1,17 @@
-//! Shows a trace as a web page: the story of a user's workload, and a diagram of all messages, which can be
-//! searched.
+//! Renders a trace as a web page, with the workload's history and a searchable sequence diagram of all
+//! messages.
 //!
-//! The page is a single file that loads nothing from elsewhere. It is made of these files:
+//! The page is a single self-contained file, assembled from these sources:
 //!
 //! | file | |
 //! |---|---|
-//! | `page.html`, `style.css` | the structure and the design, in a light and a dark version |
-//! | `story.js` | shows the story |
+//! | `page.html`, `style.css` | markup and styles, with light and dark themes |
+//! | `story.js` | shows the workload's history |
 //! | `model.js` | converts the records to messages, lifelines and spans |
-//! | `layout.js` | decides what is shown, and where |
-//! | `diagram.js`, `overview.js` | draw the visible part, and a small picture of the whole |
-//! | `figures.js` | calculations: what fits, what is near, what comes first |
-//! | `list.js`, `details.js` | the records as text, and the details of one record or of the whole simulation |
+//! | `layout.js` | filters and positions the records |
+//! | `diagram.js`, `overview.js` | draw the sequence diagram and the minimap |
+//! | `figures.js` | text fitting, hit testing and binary search |
+//! | `list.js`, `details.js` | the record list and the details panel |
 //! | `main.js` | mouse, keyboard, and search |
 
 mod data;
@@ -57,7 +57,7 @@ mod tests {
     use super::{super::*, *};
     use crate::{Counts, Violation, plan::Profile};
 
-    fn page_of(records: Vec<What>, violation: Option<Violation>) -> String {
+    fn page_of(records: Vec<RecordKind>, violation: Option<Violation>) -> String {
         let mut trace = Trace::new(true);
         for (number, what) in records.into_iter().enumerate() {
             trace.record(Duration::from_millis(number as u64), Some(NodeId(1)), what);
@@ -76,18 +76,18 @@ mod tests {
 
     #[test]
     fn page_inlines_all_parts_and_has_no_external_links() {
-        let page = page_of(vec![What::Started], None);
+        let page = page_of(vec![RecordKind::Started], None);
         for (mark, part) in PARTS {
             assert!(!page.contains(mark) && page.contains(part), "{mark}");
         }
         assert!(!page.contains(DATA));
-        assert!(!page.contains("http:") && !page.contains("https:"), "it needs something from elsewhere");
+        assert!(!page.contains("http:") && !page.contains("https:"), "the page must be self-contained");
     }
 
     #[test]
     fn page_data_contains_the_seed_nodes_and_record_fields() {
-        let sent = What::Sent { number: 5, to: NodeId(2), text: "n1@1 → n2 TimeoutNow".to_owned() };
-        let ended = What::Ended { number: 5, fate: Fate::Lost };
+        let sent = RecordKind::Sent { number: 5, to: NodeId(2), text: "n1@1 → n2 TimeoutNow".to_owned() };
+        let ended = RecordKind::Ended { number: 5, fate: Fate::Lost };
         let data = data_in(&page_of(vec![sent, ended], None));
         assert_eq!(data["seed"], 7);
         assert_eq!(data["nodes"], serde_json::json!(["n1"]));
@@ -107,7 +107,7 @@ mod tests {
             group: "main".to_owned(),
             node: None,
         };
-        let page = page_of(vec![What::Client { client: 0, text: text.clone() }], Some(broken));
+        let page = page_of(vec![RecordKind::Client { client: 0, text: text.clone() }], Some(broken));
         assert!(!page.contains("alert('\u{2028}')</script>"));
         let data = data_in(&page);
         assert_eq!(data["records"][0]["text"], text);

@@ -1,6 +1,6 @@
-// The records as a model: messages with both their ends, lifelines, faults with their ends, clients' requests.
+// Builds the model from the records: messages, lifelines, fault spans and client requests.
 
-/** What can be shown or hidden, and what it is called. */
+/** Filter categories and their labels. */
 const KINDS = {
   election: "elections",
   append: "appends",
@@ -15,7 +15,7 @@ const KINDS = {
   note: "notes",
 };
 
-/** What a message is about, by its first word. */
+/** The category of each message type. */
 const TOPICS = {
   PreVoteRequest: "election", PreVoteResponse: "election", VoteRequest: "election", VoteResponse: "election",
   TransferRequest: "election", TimeoutNow: "election",
@@ -26,7 +26,7 @@ const TOPICS = {
   Propose: "forward", ProposeRejected: "forward", ReadIndex: "forward", ReadIndexResponse: "forward",
 };
 
-/** The kinds of the records that are no messages. */
+/** The categories of non-message records. */
 const KIND_OF = {
   role: "role", committed: "log", applied: "log", durable: "log", snapshot: "snapshot",
   started: "process", stopped: "process", paused: "process",
@@ -35,7 +35,7 @@ const KIND_OF = {
 
 const ARRIVED = "arrived";
 
-/** Turns the data into what the diagram and the list are made of. Records are named by their order. */
+/** Builds the model for the diagram and the list. Records are identified by their index, `order`. */
 function buildModel(data) {
   const model = {
     ...data,
@@ -43,7 +43,7 @@ function buildModel(data) {
     lifelines: new Map(data.nodes.map((node) => [node, []])),
     faults: [],
     requests: [],
-    // For each record, how far the messages reach that were sent up to it.
+    // For each record, the latest end of any message sent up to that record.
     reach: new Int32Array(data.records.length),
   };
   const collectors = [collectMessages(model), collectLifelines(model), collectFaults(model), collectRequests(model)];
@@ -57,23 +57,23 @@ function buildModel(data) {
   return model;
 }
 
-/** Joins the two ends of each message. */
+/** Pairs each message's send with its arrival or loss. */
 function collectMessages(model) {
-  const underWay = new Map();
+  const inFlight = new Map();
   return {
     record(record) {
       if (record.what === "sent") {
         const name = record.text.split(" ")[3] ?? "";
         const kind = TOPICS[name] ?? "forward";
         const { order: sent, node: from, to, number, text } = record;
-        const message = { number, from, to, text, name, kind, sent, ended: null, fate: "under way" };
-        underWay.set(number, message);
+        const message = { number, from, to, text, name, kind, sent, ended: null, fate: "in flight" };
+        inFlight.set(number, message);
         model.messages.push(message);
         Object.assign(record, { message, kind });
       } else if (record.what === "ended") {
-        const message = underWay.get(record.number);
-        underWay.delete(record.number);
-        // It was sent before anything was kept.
+        const message = inFlight.get(record.number);
+        inFlight.delete(record.number);
+        // The message was sent before the first retained record.
         if (!message) record.kind = "forward";
         else {
           Object.assign(message, { ended: record.order, fate: record.fate });
@@ -94,7 +94,7 @@ function collectMessages(model) {
   };
 }
 
-/** What each node is from when to when: up or down, its role and term, standing still. */
+/** Splits each node's lifeline into spans by status (up, down or paused), role and term. */
 function collectLifelines(model) {
   const present = new Map();
   const change = (node, order, difference) => {
@@ -155,14 +155,14 @@ function collectRequests(model) {
     record(record) {
       if (record.what !== "client") return;
       const { client, order, text } = record;
-      const [, outcome] = text.match(/^(?:command|query) (done|refused|unknown)/) ?? [];
+      const [, outcome] = text.match(/^(?:command|query) (done|rejected|unknown)/) ?? [];
       const request = asked.get(client);
       if (outcome && request) {
         Object.assign(request, { to: order, outcome, answer: text });
         asked.delete(client);
         record.request = request;
       } else {
-        record.request = { client, from: order, to: null, outcome: "under way", text };
+        record.request = { client, from: order, to: null, outcome: "in flight", text };
         asked.set(client, record.request);
         model.requests.push(record.request);
       }
@@ -174,7 +174,7 @@ function collectRequests(model) {
   };
 }
 
-/** A record in words. */
+/** Formats a record as a line of text. */
 function lineOf(record) {
   const { what, message } = record;
   switch (what) {
@@ -189,7 +189,7 @@ function lineOf(record) {
     }
     case "started": return "started";
     case "stopped": return `stopped: ${record.text}`;
-    case "paused": return record.on ? "paused" : "continues";
+    case "paused": return record.on ? "paused" : "resumed";
     case "client": return `client ${record.client} ${record.text}`;
     case "action": return record.text;
     case "violation": return record.text;
@@ -197,7 +197,7 @@ function lineOf(record) {
   }
 }
 
-/** The state of each node after a record: what was last seen of it. */
+/** Returns each node's last known state as of a record. */
 function statesAfter(model, last) {
   const states = new Map(model.nodes.map((node) => [node, { role: "down", term: 0 }]));
   for (let order = 0; order <= last; order++) {

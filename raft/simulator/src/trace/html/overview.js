@@ -1,4 +1,4 @@
-// The whole, small: where one is, and where to go.
+// A minimap of the whole trace, for navigation.
 
 class Overview {
   constructor(canvas, diagram) {
@@ -42,7 +42,7 @@ class Overview {
     pen.strokeRect(1, y(view.top), width - 2, Math.max(4, y(diagram.span)));
   }
 
-  /** The place that a height stands for. */
+  /** Converts a minimap y coordinate to a time-axis position. */
   placeAt(y) {
     const { layout } = this.diagram;
     return (y / this.canvas.clientHeight) * (layout.end || 1);

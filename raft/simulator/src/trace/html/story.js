@@ -1,4 +1,4 @@
-// The story of a user's workload: requests, replies, faults, and the step of the state at the violation.
+// The workload's history: requests, replies, faults, and the state machine step at the violation.
 
 /** A story with more events shows only the latest ones, until the reader asks for all. */
 const EVENTS_SHOWN = 20;
@@ -6,7 +6,7 @@ const EVENTS_SHOWN = 20;
 function showStory(showsAll) {
   const { events, step } = model.story;
   const first = showsAll ? 0 : Math.max(0, events.length - EVENTS_SHOWN);
-  // A fault matters long after it has happened.
+  // Always show faults, because their effects can appear much later.
   const shown = events.filter((event, number) => number >= first || !event.is_request);
   const head = node("tr", ...["seconds", "what happens", "reply", "at"].map((name) => node("th", name)));
   const parts = [node("h2", "What the clients did"), node("table", head, ...shown.map(eventRow))];

@@ -1,4 +1,4 @@
-//! The blocking code of clients.
+//! Tests blocking client code.
 
 use quorate::GroupApi;
 
@@ -37,7 +37,7 @@ fn make_even(counter: &impl GroupApi<Counter>) -> Result<(), CallError> {
 }
 
 #[test]
-fn a_race_between_two_requests_is_found_and_told() {
+fn race_between_requests_is_reported() {
     let task = |client: &SimulatedClient<Counter>| match client.number() {
         0 => make_even(client),
         _ => client.call(Command::Add(1)).map(drop),
@@ -56,7 +56,7 @@ fn a_race_between_two_requests_is_found_and_told() {
 }
 
 #[test]
-fn an_endless_task_is_no_violation() {
+fn endless_task_is_not_a_violation() {
     let calls = |client: &SimulatedClient<Counter>| loop {
         let _result = client.call(Command::Add(1));
     };
@@ -68,7 +68,7 @@ fn an_endless_task_is_no_violation() {
 }
 
 #[test]
-fn a_task_in_progress_may_end_after_the_faults() {
+fn running_task_may_finish_after_fault_phase() {
     let ended = Rc::new(Cell::new(0));
     let counted = Rc::clone(&ended);
     let task = move |client: &SimulatedClient<Counter>| {
@@ -83,7 +83,7 @@ fn a_task_in_progress_may_end_after_the_faults() {
 }
 
 #[test]
-fn a_wrong_group_is_explained() {
+fn unknown_group_is_reported_with_caller_location() {
     let found = violation(|client| client.group::<Counter>(1).query(Query::Show).map(drop)).unwrap();
     assert!(found.contains("there is no group 1") && found.contains("tests/clients.rs"), "{found}");
 }

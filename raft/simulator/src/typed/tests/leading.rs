@@ -1,4 +1,4 @@
-//! A workload whose work is done by the leader.
+//! Tests workloads with leader-only work.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,7 +20,7 @@ use crate::{
     typed::*,
 };
 
-/// What the threads see that wait for leadership.
+/// Records the leadership events of all nodes.
 #[derive(Default)]
 struct Leading {
     /// The guards that have started and not ended.
@@ -44,12 +44,12 @@ impl TypedWorkload for Leading {
         let (mut held, greatest) = (self.held.borrow_mut(), self.greatest.get());
         match leadership {
             Leadership::Started(token) => {
-                assert_eq!(held.insert(node, token), None, "the end of a guard was not told");
+                assert_eq!(held.insert(node, token), None, "missing `Ended` event");
                 assert!(greatest <= Some(token), "{token} starts after {greatest:?}");
                 self.greatest.set(Some(token));
             }
             Leadership::Held(token) => {
-                assert_eq!(held.get(&node), Some(&token), "the start of a guard was not told");
+                assert_eq!(held.get(&node), Some(&token), "missing `Started` event");
                 assert_eq!(greatest, Some(token), "two nodes lead");
                 self.steps.fetch_add(1, Ordering::Relaxed);
             }

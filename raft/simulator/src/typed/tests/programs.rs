@@ -1,4 +1,4 @@
-//! Rolling updates from an earlier program, and states on disk.
+//! Tests rolling upgrades and on-disk state machines.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use quorate::state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDi
 use super::*;
 use crate::{Report, plan::Plan, violation::Violation};
 
-/// The earlier program, which is in its second version already.
+/// The old release, which is already at version 2.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
     sum: u64,
@@ -46,7 +46,7 @@ impl Replicated for Old {
 const NO_BUG: u8 = 0;
 /// `introduced_in` does not know the new command.
 const FORGETS_VERSION: u8 = 1;
-/// `Add` has its new effect before the version has begun.
+/// `Add` uses its new behavior before the new version is activated.
 const CHANGES_EARLY: u8 = 2;
 
 /// The new program adds everything twice, and has a new command and a new field.
@@ -122,7 +122,7 @@ fn broken(report: Report) -> Option<&'static str> {
 }
 
 #[test]
-fn rolling_update_passes_and_planted_update_bugs_are_found() {
+fn rolling_upgrade_passes_and_planted_bugs_are_detected() {
     let report = update::<NO_BUG>();
     assert_eq!((&report.violation, report.counts.executed("Fault Install")), (&None, 3));
     assert_eq!(broken(update::<FORGETS_VERSION>()), Some("compatibility of programs"));

@@ -1,4 +1,4 @@
-//! The story of a failure contains little more than the requests that the bug needs.
+//! Tests that a failure report contains little more than the requests needed to trigger the bug.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Versions, and replicas that differ.
+//! Tests state machine versions and divergence detection.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,7 +17,7 @@ use crate::{
     typed::*,
 };
 
-/// A state with more versions than the simulator's own.
+/// A state machine with more versions than the simulator's built-in one.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Versioned {
     versions: Vec<u32>,
@@ -78,7 +78,7 @@ fn simulate(has_bug: bool, actions: Vec<Planned>) -> Report {
 }
 
 #[test]
-fn each_version_begins_once_and_before_its_commands() {
+fn version_activates_once_before_its_commands() {
     let upgrade = Fault::Install { latest: true }.on(Target::Machine(2), Duration::from_millis(100));
     for actions in [Vec::new(), vec![Planned::new(Duration::from_millis(800), upgrade)]] {
         assert_eq!(simulate(false, actions).violation, None);
@@ -86,7 +86,7 @@ fn each_version_begins_once_and_before_its_commands() {
 }
 
 #[test]
-fn replicas_with_different_states_are_noticed() {
+fn diverged_replicas_are_detected() {
     let report = simulate(true, Vec::new());
     let Violation { guarantee, message, .. } = report.violation.expect("a bug was planted");
     assert_eq!(guarantee, Violation::EQUAL_STATES);
@@ -158,7 +158,7 @@ fn hash_maps_are_equal_until_a_command_depends_on_their_order() {
     assert!(details.starts_with(r#"after the command "Take", `state.waiting["#), "{message}");
 }
 
-/// Each command uses the field `last` in one way. Snapshots do not have it.
+/// Each command uses `last`, which is missing from snapshots, in a different way.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Forgetful {
     sum: u64,
@@ -169,7 +169,7 @@ struct Forgetful {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Use {
     Set,
-    /// Computes it again if it is missing, like a cache.
+    /// Recomputes `last` if it is missing, like a cache.
     Harmless,
     InReply,
     InQuery,
@@ -226,7 +226,7 @@ impl TypedWorkload for Using {
 }
 
 #[test]
-fn a_field_that_snapshots_lack_is_found_without_a_fault_wherever_it_shows() {
+fn field_missing_from_snapshots_is_detected_without_faults() {
     let plan = short(Simulation::new(1).nodes(1).faults(Faults::none()), 1).clients(1).to_plan();
     let violation = |command| run(plan.clone(), typed(Using(command)), false).violation;
     assert_eq!(violation(Use::Harmless), None);

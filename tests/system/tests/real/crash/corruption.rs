@@ -1,4 +1,4 @@
-//! Damages the logs of real server processes, which must repair them without an operator.
+//! Corrupts the logs of real server processes, which must repair them automatically.
 
 use std::{
     fs,
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Changes a byte of the entry that has written this register.
-    fn corruption(&self, id: u64, register: u64) {
+    fn corrupt_entry(&self, id: u64, register: u64) {
         let encoded = value(register).to_be_bytes();
         let mut flipped = 0;
         for file in fs::read_dir(self.servers.data(id).join("log")).unwrap() {
@@ -93,7 +93,7 @@ impl Cluster {
 
     /// Fills these pages of the last segment with `byte`.
     fn fill(&self, id: u64, pages: Range<usize>, byte: u8) {
-        let file = fs::File::options().write(true).open(self.last_segment(id).0).unwrap();
+        let file = LocalFileSystem.open(&self.last_segment(id).0, OpenMode::ReadWrite).unwrap();
         file.write_all_at(&vec![byte; pages.len() * PAGE], (pages.start * PAGE) as u64).unwrap();
     }
 
@@ -137,7 +137,7 @@ impl Drop for Cluster {
 fn three_servers_with_different_corrupt_entries_repair_each_other() {
     let mut cluster = Cluster::new();
     cluster.kill(&[1, 2, 3]);
-    (1..=3).for_each(|id| cluster.corruption(id, 3 * id));
+    (1..=3).for_each(|id| cluster.corrupt_entry(id, 3 * id));
     cluster.start(&[1, 2, 3]);
     cluster.await_registers(&[1, 2, 3], 10);
     cluster.write(11..=11);
@@ -149,14 +149,14 @@ fn two_corrupt_servers_recover_entries_that_the_third_never_had() {
     cluster.kill(&[3]);
     cluster.write(11..=70);
     cluster.kill(&[1, 2]);
-    cluster.corruption(1, 30);
-    cluster.corruption(2, 60);
+    cluster.corrupt_entry(1, 30);
+    cluster.corrupt_entry(2, 60);
     cluster.start(&[3, 1, 2]);
     cluster.await_registers(&[1, 2, 3], 70);
 }
 
 #[test]
-fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
+fn entry_corrupt_on_both_servers_is_replaced_by_snapshot() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     cluster.write(11..=40);
@@ -164,7 +164,7 @@ fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
     cluster.kill(&[1, 2]);
     cluster.start(&[1, 2]);
     cluster.await_registers(&[1, 2], 40);
-    (1..=2).for_each(|id| cluster.corruption(id, 30));
+    (1..=2).for_each(|id| cluster.corrupt_entry(id, 30));
     cluster.start(&[3]);
     cluster.await_registers(&[1, 2, 3], 40);
     cluster.kill(&[1, 2, 3]);
@@ -173,12 +173,12 @@ fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
 }
 
 #[test]
-fn a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it() {
+fn corrupt_last_write_waits_for_intact_peer() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     cluster.write(11..=11);
     cluster.kill(&[1, 2]);
-    cluster.corruption(2, 11);
+    cluster.corrupt_entry(2, 11);
     cluster.start(&[2, 3]);
     cluster.await_line(2, "has an intact copy; start n");
     cluster.start(&[1]);
@@ -186,7 +186,7 @@ fn a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it() {
 }
 
 #[test]
-fn running_servers_send_their_states_instead_of_corrupt_snapshots() {
+fn corrupt_snapshots_are_replaced_from_live_state() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     let swap = |register| cluster.client.call_async(Command::Swap { register, value: value(register) });
@@ -211,8 +211,9 @@ fn running_servers_send_their_states_instead_of_corrupt_snapshots() {
     cluster.await_registers(&[1, 2, 3], 600);
 }
 
-/// Lets n1 and n2 acknowledge writes without n3, kills them, and lets `damage` change the last segment of n2. That gets the page
-/// with the last entry, and the segment as it was 20 writes earlier. Nothing may be lost if n1 starts last.
+/// Has n1 and n2 acknowledge writes without n3, kills both, and calls `corruption` to modify n2's last
+/// segment. The callback receives the page number of the last entry and the segment's contents from 20 writes
+/// earlier. No write may be lost when n1 restarts last.
 fn start_the_intact_server_last(corruption: impl Fn(&Cluster, usize, &[u8]), warning: &str) {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
@@ -236,7 +237,7 @@ fn start_the_intact_server_last(corruption: impl Fn(&Cluster, usize, &[u8]), war
 }
 
 #[test]
-fn a_server_whose_last_two_pages_are_zero_waits_for_the_one_that_has_them() {
+fn zeroed_log_tail_waits_for_intact_peer() {
     start_the_intact_server_last(
         |cluster, page, _| cluster.fill(2, page - 1..page + 1, 0),
         "has an intact copy; start n",
@@ -244,7 +245,7 @@ fn a_server_whose_last_two_pages_are_zero_waits_for_the_one_that_has_them() {
 }
 
 #[test]
-fn a_server_that_has_lost_all_its_recent_writes_does_not_start() {
+fn startup_fails_after_losing_all_recent_writes() {
     let corruption = |cluster: &Cluster, _, earlier: &[u8]| {
         let now = cluster.last_segment(2).1;
         let pages = now.chunks(PAGE).zip(earlier.chunks(PAGE)).enumerate();

@@ -1,15 +1,13 @@
-//! Runs short crash tests, and some with faulty servers, which the test must find.
+//! Runs short crash tests, including some with injected bugs that must be detected.
 
 mod corruption;
 #[cfg(unix)]
 mod stderr;
 
-use std::fs;
+use std::{fs, path::Path};
 
 use clap::Parser as _;
 use crash::{CommandLine, Report};
-
-use crate::support::assert_contains;
 
 /// Returns the result of a test, and the command that repeats it.
 fn test(flags: &str) -> (Report, String) {
@@ -53,11 +51,11 @@ fn finds(fault: &str) {
 }
 
 #[test]
-fn servers_that_acknowledge_what_is_not_durable_are_found() {
+fn lying_disk_is_detected() {
     finds("lying-disk");
 }
 
 #[test]
-fn servers_that_come_back_with_older_data_are_found() {
+fn stale_data_directory_is_detected() {
     finds("old-copy");
 }

@@ -1,4 +1,4 @@
-//! Servers whose standard error is a full or closed pipe.
+//! Tests servers whose stderr is a full or closed pipe.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use crash::{
 use quorate::Client;
 use rustix::fs::OFlags;
 
-use crate::support::REAL_TIMEOUT;
+use crate::support::{REAL_TIMEOUT, assert_contains};
 
 /// Creates a named pipe, and fills it. It stays full while the result exists.
 fn full_pipe(path: &Path) -> File {
@@ -27,7 +27,7 @@ fn full_pipe(path: &Path) -> File {
 }
 
 #[test]
-fn servers_whose_stderr_is_full_or_closed_survive_panics_and_elect_a_leader() {
+fn full_or_closed_stderr_does_not_block_failover() {
     let directory = tempfile::tempdir().unwrap();
     let program = env!("CARGO_BIN_EXE_crash-test").into();
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();

@@ -1,4 +1,4 @@
-//! The page that shows a cluster: who may read it, and that nobody can hold it up.
+//! Tests the dashboard, including access control and resistance to slow clients.
 
 #[cfg(unix)]
 mod rendering;
@@ -7,7 +7,6 @@ use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     path::Path,
-    time::Duration,
 };
 
 use quorate::Server;
@@ -16,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
-/// Three servers that found a cluster. The first one shows the page, at the address that comes with them.
+/// Bootstraps three servers. Returns them and the address of the first server's dashboard.
 fn cluster_with_page(data: &Path) -> ([Server<Words>; 3], SocketAddr) {
     let addresses = real_addresses::<3>();
     let [first, second, third] = addresses
@@ -35,7 +34,7 @@ fn server_with_page(address: &str) -> (TempDir, Server<Words>, SocketAddr) {
     (data, server, page)
 }
 
-/// Sends this, and returns all that is answered.
+/// Sends a raw request and returns the full response.
 fn say(page: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(page).unwrap();
     stream.set_read_timeout(Some(REAL_TIMEOUT)).unwrap();
@@ -55,7 +54,7 @@ fn view(page: SocketAddr) -> Value {
 }
 
 #[test]
-fn page_shows_all_servers_also_when_one_is_down() {
+fn dashboard_lists_unreachable_server() {
     let data = tempfile::tempdir().unwrap();
     let (servers, page) = cluster_with_page(data.path());
     servers[0].call(add("a")).unwrap();
@@ -92,7 +91,7 @@ fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
 }
 
 #[test]
-fn a_server_without_a_leader_is_live_but_not_ready() {
+fn server_without_a_leader_is_live_but_not_ready() {
     let data = tempfile::tempdir().unwrap();
     let (servers, page) = cluster_with_page(data.path());
     let probe = |path: &str| say(page, &format!("GET {path} HTTP/1.1\r\nHost: balancer.example\r\n\r\n"));
@@ -124,7 +123,7 @@ fn dns_rebinding_is_rejected() {
 }
 
 #[test]
-fn nothing_can_be_changed() {
+fn dashboard_is_read_only() {
     let (_data, _server, page) = server_with_page("127.0.0.1:0");
     for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
         let answer = say(page, &format!("{method} /status.json HTTP/1.1\r\nHost: {page}\r\n\r\n"));
@@ -135,9 +134,9 @@ fn nothing_can_be_changed() {
 }
 
 #[test]
-fn many_slow_connections_block_nobody() {
+fn slow_connections_do_not_block_dashboard() {
     let (_data, server, page) = server_with_page("127.0.0.1:0");
-    // More than the page takes at a time. Each of them would need a minute for its request.
+    // Exceed the dashboard's connection limit with clients that send only a partial request.
     let slow: Vec<_> = (0..200)
         .map(|_| {
             let mut stream = TcpStream::connect(page).unwrap();

@@ -1,20 +1,20 @@
-//! How the page looks in a browser, on a phone and on a desktop, dark and light.
+//! Tests dashboard rendering at phone and desktop sizes, in dark and light mode.
 //!
-//! `.ci/browser` runs this test. `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
+//! `.ci/browser` runs this test. Set `QUORATE_SCREENSHOTS=DIRECTORY` to save screenshots.
 
 use serde_json::json;
 
 use super::cluster_with_page;
 use crate::{real::browser::Browser, support::*};
 
-/// Finds what a reader could not read: a list of complaints.
+/// A script that returns a list of legibility problems on the page.
 const COMPLAINTS: &str = include_str!("complaints.js");
 
 const SIZES: [(&str, u32, u32); 2] = [("desktop", 1_200, 900), ("phone", 390, 844)];
 
 #[test]
 #[ignore = "needs Chromium: run .ci/browser"]
-fn everything_on_the_page_can_be_read() {
+fn dashboard_is_legible_in_all_layouts() {
     let mut browser =
         Browser::start().expect("there is no Chromium: install it, or name it with QUORATE_CHROMIUM");
     let data = tempfile::tempdir().unwrap();
@@ -34,6 +34,10 @@ fn everything_on_the_page_can_be_read() {
         is_drawn(&mut browser)
     });
     assert_eq!(browser.evaluate("document.getElementById('groups').innerText.includes('orders')"), true);
+    wait_until("the plots mark the warning about the third server", || {
+        sleep(50 * MILLISECOND);
+        browser.evaluate("document.querySelector('#rates .mark') !== null") == true
+    });
     expect_truth(&mut browser);
 
     for (name, width, height) in SIZES {

@@ -1,4 +1,4 @@
-//! Attackers who have the credential of a client or an admin, and their own implementation of `docs/wire-format.md`.
+//! Tests attackers that hold a client or admin credential and implement `docs/wire-format.md` themselves.
 
 use std::{
     io::{Read, Write},
@@ -73,8 +73,9 @@ fn greet_with_certificate(address: &str, authority: &Authority, role: Role, hell
     answer[10]
 }
 
+/// Regression test for known bug K2.
 #[test]
-fn k2_derived_secret_proves_no_stronger_role_and_opens_no_node_connection() {
+fn derived_secret_cannot_escalate_or_connect_as_peer() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
     let cluster = start(server(data.path(), &address, derived(&secret(), Role::Server)));
     let greet = |role, claimed, purpose| {
@@ -91,7 +92,7 @@ fn k2_derived_secret_proves_no_stronger_role_and_opens_no_node_connection() {
 /// K2: Clients had the same secret as the servers. Each of them could send Raft messages, and pose as a server to other
 /// clients.
 #[test]
-fn k2_only_the_certificate_of_a_server_opens_a_connection_of_a_node() {
+fn peer_connection_requires_server_certificate() {
     let (data, [address], authority) = (tempfile::tempdir().unwrap(), real_addresses(), Authority::new("a"));
     let cluster = start(server(data.path(), &address, authority.credential(Role::Server)));
     for (role, code) in [(Role::Client, WRONG_ROLE), (Role::Admin, WRONG_ROLE), (Role::Server, 0)] {
@@ -103,12 +104,17 @@ fn k2_only_the_certificate_of_a_server_opens_a_connection_of_a_node() {
 }
 
 /// A new server that is called by a node assumes that it has lost its data, and refuses to create a cluster.
+///
+/// Regression test for known bug K2.
 #[test]
-fn k2_a_client_cannot_keep_servers_from_creating_their_cluster() {
+fn client_cannot_block_bootstrap() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let start = |address: &String| {
-        let builder =
-            server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server));
+        let builder = server(
+            &data.path().join(crate::support::directory_name(address)),
+            address,
+            derived(&secret(), Role::Server),
+        );
         builder.cluster(&addresses).start(Words::default()).unwrap()
     };
     thread::scope(|scope| {
@@ -120,8 +126,9 @@ fn k2_a_client_cannot_keep_servers_from_creating_their_cluster() {
     });
 }
 
+/// Regression test for known bug K2.
 #[test]
-fn k2_a_client_cannot_pose_as_a_server() {
+fn client_cannot_impersonate_server() {
     with_each_protection(|credential| {
         for role in [Role::Client, Role::Admin] {
             let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());

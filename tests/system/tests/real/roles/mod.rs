@@ -1,4 +1,4 @@
-//! What servers, admins and clients may do, and how their secrets and certificates are replaced.
+//! Tests role permissions and the rotation of secrets and certificates.
 
 mod handshakes;
 mod permissions;

@@ -1,4 +1,4 @@
-//! Sends every request with every role. The requests are bytes, as in `docs/wire-format.md`.
+//! Sends every request with every role, encoded by hand as specified in `docs/wire-format.md`.
 
 use bytes::Bytes;
 use quorate::{
@@ -153,7 +153,7 @@ impl Caller {
 /// K1: Every caller that had authenticated could send every request. A client could remove servers, and its bytes could
 /// be read as an internal command: one small request removed all groups.
 #[test]
-fn k1_each_role_is_served_exactly_its_requests() {
+fn every_request_enforces_its_role() {
     with_each_protection(|credential| {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let _server = start(server(data.path(), &address, credential(Role::Server)));
@@ -164,8 +164,10 @@ fn k1_each_role_is_served_exactly_its_requests() {
 }
 
 /// Without protection every caller is a server, but no server sends this command to another.
+///
+/// Regression test for known bug K1.
 #[test]
-fn k1_the_command_of_a_restore_removes_no_group() {
+fn remote_restore_command_is_rejected() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
     let server = start(server(data.path(), &address, TcpOptions::default()));
     let orders = server.group("orders").start(Words::default()).unwrap().with_timeout(REAL_TIMEOUT);
@@ -180,12 +182,18 @@ fn k1_the_command_of_a_restore_removes_no_group() {
 }
 
 /// The server with the replica sees the role of the server that forwards, so the first server has to refuse.
+///
+/// Regression test for known bug K1.
 #[test]
-fn k1_a_forwarded_request_gains_no_rights() {
+fn forwarding_does_not_escalate_privileges() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let builder = |address: &String| {
-        server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server))
-            .cluster(&addresses)
+        server(
+            &data.path().join(crate::support::directory_name(address)),
+            address,
+            derived(&secret(), Role::Server),
+        )
+        .cluster(&addresses)
     };
     let servers = support::start(addresses.each_ref().map(builder)).map(Result::unwrap);
     let orders = servers[0].group("orders").on([&addresses[0]]).start(Words::default()).unwrap();
@@ -220,7 +228,7 @@ fn forbidden_requests_are_all_counted_and_rarely_logged() {
     assert!(counter.unwrap().ends_with(" 100"), "{counter:?}");
     assert!(metrics.contains("event=\"request_forbidden\"} 100"), "{metrics}");
 
-    // Events are only in the list of events.
+    // A one-off event must not be reported as a condition.
     let status = server
         .admin()
         .with_timeout(REAL_TIMEOUT)
@@ -235,7 +243,7 @@ fn forbidden_requests_are_all_counted_and_rarely_logged() {
 
 /// Without a timeout, a caller that tried again would never return.
 #[test]
-fn a_client_is_told_at_once_which_credential_it_needs() {
+fn forbidden_request_fails_fast_with_required_role() {
     with_each_protection(|credential| {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let _server = start(server(data.path(), &address, credential(Role::Server)));

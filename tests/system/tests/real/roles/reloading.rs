@@ -1,4 +1,4 @@
-//! Replaces the files of secrets and certificates while servers and clients use them.
+//! Tests replacing secret and certificate files while they are in use.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -23,14 +23,14 @@ fn is_open(connection: &mut RawClient) -> bool {
 /// K3: A certificate expired without a warning. New keys needed a restart, and the connections of a key that was
 /// removed stayed open.
 #[test]
-fn k3_the_secret_of_a_running_cluster_is_changed() {
+fn secret_rotates_without_restart() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
     let (file, client_file) = (data.path().join("cluster.secret"), data.path().join("client.secret"));
     let [old, new] = [(); 2].map(|()| Secret::generate().unwrap());
     replace(&file, &old.expose());
     replace(&client_file, &old.derive(Role::Client).unwrap().expose());
     let builder = |address: &String| {
-        server(&data.path().join(directory_name(address)), address, TcpOptions::default())
+        server(&data.path().join(crate::support::directory_name(address)), address, TcpOptions::default())
             .secret_file(&file)
             .unwrap()
             .cluster(&addresses)
@@ -63,7 +63,7 @@ fn k3_the_secret_of_a_running_cluster_is_changed() {
 }
 
 #[test]
-fn a_bad_file_changes_no_secret_and_is_reported() {
+fn invalid_secret_file_is_ignored_and_reported() {
     let (data, [address], log) = (tempfile::tempdir().unwrap(), real_addresses(), Log::default());
     let (file, good) = (data.path().join("secret"), secret().expose());
     replace(&file, &good);
@@ -93,8 +93,9 @@ fn a_bad_file_changes_no_secret_and_is_reported() {
     wait_until("the problem has ended", || has_metric(&server, "quorate_credentials_reload_failed", 0));
 }
 
+/// Regression test for known bug K3.
 #[test]
-fn k3_certificates_are_replaced_and_their_expiry_is_reported() {
+fn certificates_are_replaced_and_their_expiry_is_reported() {
     const EXPIRY: &str = "quorate_certificate_expiry_timestamp_seconds";
     const YEAR_2100: u64 = 4_102_444_800;
     let (data, [address], log) = (tempfile::tempdir().unwrap(), real_addresses(), Log::default());
@@ -108,12 +109,10 @@ fn k3_certificates_are_replaced_and_their_expiry_is_reported() {
     };
     install(&old.certificate, old.issue(Role::Server, 2100));
     let century = Duration::from_secs(100 * 365 * 24 * 3600);
-    let tls = Tls::from_pem_files(&paths[0], &paths[1], &paths[2]).unwrap().with_expiry_notice(century);
+    let tls = Tls::from_pem_files(&paths[0], &paths[1], &paths[2]).unwrap().with_expiry_warning(century);
     let builder = server(&data.path().join("data"), &address, TcpOptions::default());
     let server = start(builder.tls(tls.clone()).logger(log.logger()));
-    wait_until("it warns", || {
-        log.count("this server's certificate expires at 2100-01-01T00:00:00Z") > 0
-    });
+    wait_until("it warns", || log.count("this server's certificate expires at 2100-01-01T00:00:00Z") > 0);
     assert!(has_metric(&server, EXPIRY, YEAR_2100));
     let mut connection = connect(&address, old.credential(Role::Client)).unwrap();
 

@@ -1,4 +1,4 @@
-//! One suite for all methods of [`Group`]. It runs for local and remote callers, and for the main group and a named one.
+//! Tests all [`Group`] methods, for local and remote callers and for the main group and a named group.
 
 use quorate::{
     Consistency,
@@ -117,26 +117,26 @@ fn every_method_outlives_a_server(group: &Group<Words>) {
 }
 
 #[test]
-fn on_a_server_for_the_main_group() {
+fn local_main_group() {
     run_suite(|groups, _| Group::clone(&groups[1][0]));
 }
 
 #[test]
-fn on_a_server_for_a_named_group() {
+fn local_named_group() {
     run_suite(|groups, _| Group::clone(&groups[1][1]));
 }
 
 #[test]
-fn on_a_server_without_a_replica_of_the_group() {
+fn local_group_without_replica() {
     run_suite(|groups, _| Group::clone(&groups[0][1]));
 }
 
 #[test]
-fn in_a_client_for_the_main_group() {
+fn remote_main_group() {
     run_suite(|_, client| Group::clone(client));
 }
 
 #[test]
-fn in_a_client_for_a_named_group() {
+fn remote_named_group() {
     run_suite(|_, client| client.group("named"));
 }

@@ -1,4 +1,4 @@
-//! What a client reads, and which errors it reports.
+//! Tests client read consistency and error reporting.
 
 use quorate::{
     Consistency::{Linearizable, Local, Sequential},
@@ -11,7 +11,7 @@ use super::*;
 
 /// A server with old data may answer a sequential read only if the client has not seen anything newer.
 #[test]
-fn a_sequential_read_never_goes_back() {
+fn sequential_reads_are_monotonic() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [first, second, third] = cluster(&addresses);
@@ -37,7 +37,7 @@ fn a_sequential_read_never_goes_back() {
 }
 
 #[test]
-fn a_client_without_servers_gives_up_in_time_and_says_that_nothing_happened() {
+fn unreachable_cluster_is_a_definite_failure() {
     simulate(|| {
         let client = client::<Words>(&[ADDRESS]).with_timeout(SECOND);
         let call = takes_ms(1_000..1_001, || client.call(add("a")).unwrap_err());
@@ -53,7 +53,7 @@ fn a_client_without_servers_gives_up_in_time_and_says_that_nothing_happened() {
 }
 
 #[test]
-fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
+fn read_without_quorum_reports_each_server() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [first, second, _third] = cluster(&addresses);
@@ -67,7 +67,7 @@ fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
 }
 
 #[test]
-fn a_client_with_another_secret_or_none_is_told_to_set_it() {
+fn wrong_or_missing_secret_fails_authentication() {
     simulate(|| {
         let _server = single_server();
         let builder = || Client::<Words>::builder([ADDRESS, "127.0.0.1:1"]).timeout(SECOND);
@@ -82,7 +82,7 @@ fn a_client_with_another_secret_or_none_is_told_to_set_it() {
 }
 
 #[test]
-fn a_command_that_is_too_large_is_rejected_at_once() {
+fn oversized_command_is_rejected_immediately() {
     simulate(|| {
         let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         // The first is too large for an entry of the log, and the second also for a message.
@@ -117,7 +117,7 @@ impl Replicated for OtherReplies {
 }
 
 #[test]
-fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
+fn wrong_reply_type_returns_type_mismatch() {
     simulate(|| {
         let server = single_server();
         assert_eq!(client::<OtherReplies>(&[ADDRESS]).call(add("a")), Err(CallError::TypeMismatch));
@@ -126,7 +126,7 @@ fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
 }
 
 #[test]
-fn an_address_without_a_port_is_named_at_once() {
+fn address_without_port_fails_immediately() {
     simulate(|| {
         for address in ["127.0.0.1", "db1", "db1:", "db1:70000", "[::1]", ":7000"] {
             let client = client::<Words>(&[ADDRESS, address]);

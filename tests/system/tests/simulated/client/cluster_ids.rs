@@ -1,4 +1,4 @@
-//! Clients stay with their cluster, and follow only its successors.
+//! Tests that a client is pinned to its cluster and follows only clusters restored from it.
 
 use std::path::Path;
 
@@ -69,7 +69,7 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
 }
 
 #[test]
-fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
+fn client_skips_server_of_another_cluster() {
     simulate(|| {
         let addresses = addresses::<2>();
         let (foreign, own) = (alone("/foreign", &addresses[0]), alone("/own", &addresses[1]));
@@ -94,7 +94,7 @@ fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
 }
 
 #[test]
-fn a_client_follows_successors_but_not_their_siblings() {
+fn client_follows_successors_but_not_their_siblings() {
     simulate(|| {
         let first = alone("/first", ADDRESS);
         let (client, admin) = (client::<Words>(&[ADDRESS]), admin(&[ADDRESS]));
@@ -133,7 +133,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
 }
 
 #[test]
-fn a_client_that_has_seen_the_successor_leaves_the_predecessor() {
+fn client_that_has_seen_the_successor_leaves_the_predecessor() {
     simulate(|| {
         let [old_address, learner_address, new_address] = addresses();
         let old = alone("/old", &old_address);
@@ -159,7 +159,7 @@ fn a_client_that_has_seen_the_successor_leaves_the_predecessor() {
 }
 
 #[test]
-fn a_server_without_a_replica_sends_nothing_to_another_cluster() {
+fn server_without_a_replica_sends_nothing_to_another_cluster() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! A client does not keep dialling an address that fails, and closes the connections that it does not use.
+//! Tests the client's reconnect backoff and its cleanup of unused connections.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ fn close_connections(address: &str, accept: fn(&TcpListener)) -> Arc<Mutex<Vec<I
 }
 
 #[test]
-fn pauses_for_an_address_that_keeps_failing_grow_but_a_new_request_is_tried_at_once() {
+fn new_request_bypasses_growing_reconnect_backoff() {
     let before_the_handshake: fn(&TcpListener) = |listener| drop(listener.accept());
     let after_the_handshake: fn(&TcpListener) = |listener| drop(raw::accept(listener));
     for accept in [before_the_handshake, after_the_handshake] {
@@ -52,7 +52,7 @@ fn pauses_for_an_address_that_keeps_failing_grow_but_a_new_request_is_tried_at_o
 }
 
 #[test]
-fn a_request_finds_a_server_that_returns_within_a_quarter_of_its_downtime() {
+fn reconnect_delay_scales_with_downtime() {
     for (downtime, delay_ms) in [(SECOND, 500), (60 * SECOND, 2_300)] {
         simulate(|| {
             let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
@@ -67,7 +67,7 @@ fn a_request_finds_a_server_that_returns_within_a_quarter_of_its_downtime() {
 }
 
 #[test]
-fn a_leader_that_was_just_named_is_tried_although_its_address_has_failed() {
+fn leader_hint_bypasses_backoff() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let hosts = servers.each_ref().map(|server| server.process.machine().host());
@@ -86,7 +86,7 @@ fn a_leader_that_was_just_named_is_tried_although_its_address_has_failed() {
 }
 
 #[test]
-fn connections_that_no_group_uses_are_closed_within_a_minute() {
+fn unused_connections_close_within_a_minute() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let hosts = servers.each_ref().map(|server| server.process.machine().host());

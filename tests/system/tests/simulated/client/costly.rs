@@ -1,4 +1,4 @@
-//! A state whose commands and queries cost what the caller asks for.
+//! A state machine whose commands and queries have a caller-specified cost.
 
 use std::sync::{
     Arc,
@@ -122,7 +122,7 @@ fn burst_of_background_reads_waits_in_the_client() {
         });
         let metrics = server.metrics().render();
         let throttled =
-            metrics.lines().filter(|line| line.contains("throttles_total") && line.contains("\"refused\""));
+            metrics.lines().filter(|line| line.contains("throttles_total") && line.contains("\"rejected\""));
         assert_eq!(throttled.map(|line| line.ends_with(" 0")).collect::<Vec<_>>(), [true], "{metrics}");
     });
 }

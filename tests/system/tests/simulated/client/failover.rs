@@ -1,4 +1,4 @@
-//! Clients of servers that are stopped as planned.
+//! Tests client failover during planned server shutdowns.
 
 use std::sync::{
     Arc,
@@ -10,7 +10,7 @@ use quorate_simulator::os::Link;
 use super::{reads::cluster_at, *};
 
 #[test]
-fn a_rolling_restart_under_load_fails_no_call_and_applies_each_once() {
+fn calls_apply_exactly_once_during_rolling_restart() {
     simulate(|| {
         let addresses = addresses::<3>();
         let mut servers = cluster(&addresses);
@@ -38,7 +38,7 @@ fn a_rolling_restart_under_load_fails_no_call_and_applies_each_once() {
 }
 
 #[test]
-fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
+fn idle_client_discovers_new_servers() {
     simulate(|| {
         let addresses = addresses::<3>();
         let ([first], client) = (cluster(&[addresses[0].clone()]), client::<Words>(&addresses[..1]));
@@ -55,7 +55,7 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
 
 /// The leader stops, or only transfers its leadership, at different points of a command.
 #[test]
-fn a_rejected_command_is_sent_again_when_the_next_leader_is_elected() {
+fn rejected_command_is_retried_right_after_election() {
     const ROUND_TRIP: Duration = Duration::from_micros(200);
     for (step, sync_ms) in (0..8).flat_map(|step| [1, 4, 15].map(|sync_ms| (step, sync_ms))) {
         // The seed decides whether the first follower that the client tries is the successor.
@@ -98,7 +98,7 @@ fn a_rejected_command_is_sent_again_when_the_next_leader_is_elected() {
 
 /// The disks of the followers delay a transfer, so that the client's pauses grow far beyond a round trip.
 #[test]
-fn a_command_that_is_rejected_during_a_slow_transfer_is_sent_again_at_its_end() {
+fn rejected_command_is_retried_right_after_slow_transfer() {
     for stall_ms in (150..300).step_by(30) {
         simulate(|| {
             let (servers, client) = cluster_at::<Words>(MILLISECOND);
@@ -120,7 +120,7 @@ fn a_command_that_is_rejected_during_a_slow_transfer_is_sent_again_at_its_end() 
 
 /// A new leader accepts commands one sync before it has committed an entry.
 #[test]
-fn a_client_that_awaits_a_leader_is_told_of_it_before_the_first_commit() {
+fn await_leader_returns_before_first_commit() {
     const AWAIT_LEADER: [u8; 4] = [1, 0, 1, 3];
     const SYNC: Duration = Duration::from_millis(40);
     simulate(|| {

@@ -1,4 +1,4 @@
-//! How long a modest client waits behind the expensive requests of greedy ones.
+//! Tests how long a light client waits behind expensive requests from greedy clients.
 
 use quorate::internals::Load;
 
@@ -18,8 +18,9 @@ fn assert_waits_at_most(limit: usize, state: &Costly, modest: &Client<Costly>, l
     assert!(waits.iter().all(|wait| *wait <= limit), "{waits:?} is more than {limit}");
 }
 
-/// The window has 64 requests, and the 25 of half a second. One greedy connection has four fifths of it. Many
-/// have all of it, and one request each. The windows are smaller than the queues of the node.
+/// The window holds 64 requests plus half a second's worth (25). A single greedy connection gets four fifths
+/// of it. Several together get all of it, plus one request each. The windows are smaller than the node's
+/// queues.
 fn modest_client_waits_for_one_window(load: Load) {
     for (max_pending, greedy, limit) in [(16_384, 1, 73), (16_384, 8, 90 + 8), (100, 8, 50 + 8)] {
         simulate(|| {
@@ -32,13 +33,15 @@ fn modest_client_waits_for_one_window(load: Load) {
     }
 }
 
+/// Regression test for known bug H13.
 #[test]
-fn h13_a_modest_client_does_not_wait_behind_queued_commands() {
+fn queued_commands_do_not_starve_other_clients() {
     modest_client_waits_for_one_window(Load::Command);
 }
 
+/// Regression test for known bug H13.
 #[test]
-fn h13_a_modest_client_does_not_wait_behind_queued_reads() {
+fn queued_reads_do_not_starve_other_clients() {
     [Load::Query, Load::Watch].into_iter().for_each(modest_client_waits_for_one_window);
 }
 
@@ -47,7 +50,7 @@ fn h13_a_modest_client_does_not_wait_behind_queued_reads() {
 ///
 /// No server can foresee that, so one wait is as long as the cap allows. The credit ends after half a second.
 #[test]
-fn h15_a_burst_of_expensive_commands_after_cheap_ones_delays_once_and_within_the_cap() {
+fn expensive_burst_after_cheap_commands_causes_bounded_delay() {
     for (cap, idle, limit) in
         [(2_048, Duration::ZERO, 2_048), (256, Duration::ZERO, 256), (2_048, SECOND / 2, 64)]
     {
@@ -69,7 +72,7 @@ fn h15_a_burst_of_expensive_commands_after_cheap_ones_delays_once_and_within_the
 /// H13: A leader worked off all waiting reads or commands before it did anything else. A burst of expensive ones
 /// starved the other clients, and delayed the heartbeats until another leader was elected.
 #[test]
-fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
+fn main_loop_ticks_during_apply_backlog() {
     simulate(|| {
         let (server, _) = Costly::default().serve(|_| {});
         let ticks = || server.status().unwrap().counters.ticks;
@@ -83,7 +86,7 @@ fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
 
 /// The commands in the window take five seconds, which is longer than a read waits for a state machine that hangs, or for a leader.
 #[test]
-fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
+fn read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
     simulate(|| {
         let (_server, modest) = Costly::default().serve(|config| {
             // Most of the backlog is not even passed to the applier.
@@ -98,7 +101,7 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
 
 /// There are more reads than threads. Those that get a thread later must not wait for the backlog of five seconds once more.
 #[test]
-fn reads_in_the_background_wait_for_a_backlog_only_once() {
+fn background_reads_wait_for_backlog_only_once() {
     simulate(|| {
         let server = server(ADDRESS).start(Costly::default()).unwrap();
         // Without a leader, the burst would be refused.

@@ -1,4 +1,4 @@
-//! Clients notice a server that is dead, and do not take a slow one for dead.
+//! Tests that clients detect dead servers without mistaking slow servers for dead ones.
 
 use quorate::server::ServerConfig;
 use quorate_simulator::os::{Link, Process, net::TcpListener};
@@ -22,7 +22,7 @@ fn keep_sending(client: &Client<Words>) {
 
 /// There is no other server, so only three seconds of silence on the connection show that it is dead.
 #[test]
-fn a_client_that_keeps_sending_notices_a_dead_connection() {
+fn busy_client_detects_dead_connection() {
     simulate(|| {
         let _server = start_on_machine::<Words>(&machine(1), |builder| builder).join().unwrap().unwrap();
         let client = client::<Words>(&ON_MACHINES[..1]);
@@ -41,7 +41,7 @@ fn a_client_that_keeps_sending_notices_a_dead_connection() {
 }
 
 #[test]
-fn a_client_that_keeps_sending_leaves_a_leader_whose_link_is_dead() {
+fn busy_client_fails_over_from_partitioned_leader() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let client = client::<Words>(&ON_MACHINES);
@@ -62,7 +62,7 @@ fn a_client_that_keeps_sending_leaves_a_leader_whose_link_is_dead() {
 }
 
 #[test]
-fn a_server_that_never_answers_is_left_or_causes_a_timeout() {
+fn unresponsive_server_causes_failover_or_timeout() {
     simulate(|| {
         let listener = TcpListener::bind(ADDRESS).unwrap();
         Process::current().spawn("silent", move || Vec::from_iter((0..100).map(|_| raw::accept(&listener))));
@@ -81,20 +81,20 @@ fn a_server_that_never_answers_is_left_or_causes_a_timeout() {
 
 /// The second server is not among the given ones, so it is asked after the silent one has used up the timeout.
 #[test]
-fn a_silent_server_does_not_make_an_admin_miss_the_others() {
+fn admin_status_tolerates_unresponsive_server() {
     simulate(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
         servers[0].call(add("a")).unwrap();
         let _silent = TcpListener::bind(ADDRESS).unwrap();
-        let admin = admin(&[&addresses[0], ADDRESS]).with_timeout(SECOND);
+        let admin = admin(&[addresses[0].as_str(), ADDRESS]).with_timeout(SECOND);
         assert_eq!(takes_ms(1_000..1_002, || admin.status().unwrap()).servers.len(), 2);
     });
 }
 
 /// The read blocks the leader's state machine, so another server takes over. The old one still sends pongs.
 #[test]
-fn a_slow_read_stays_with_its_server_while_other_requests_move_on() {
+fn slow_read_stays_with_its_server_while_other_requests_move_on() {
     simulate(|| {
         let (addresses, state) = (addresses::<3>(), Costly::default());
         let servers = state.cluster(&addresses);
@@ -119,7 +119,7 @@ fn a_slow_read_stays_with_its_server_while_other_requests_move_on() {
 
 /// The server refuses the reads in its window with a timeout, and then the others as busy.
 #[test]
-fn many_local_reads_leave_a_server_whose_state_is_blocked() {
+fn local_reads_fail_over_from_blocked_state_machine() {
     simulate(|| {
         let (addresses, state) = (addresses::<3>(), Costly::default());
         let _servers = state.cluster(&addresses);
@@ -137,7 +137,7 @@ fn many_local_reads_leave_a_server_whose_state_is_blocked() {
 
 /// The server's own reads fill its queue, so that it refuses those of the client at once.
 #[test]
-fn local_reads_leave_a_server_only_if_it_stays_busy() {
+fn local_reads_fail_over_only_if_server_stays_busy() {
     simulate(|| {
         let (addresses, state) = (addresses::<3>(), Costly::default());
         let servers = state.cluster(&addresses);
@@ -154,7 +154,7 @@ fn local_reads_leave_a_server_only_if_it_stays_busy() {
 }
 
 #[test]
-fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
+fn pipelined_reads_fail_over_without_backoff() {
     simulate(|| {
         let (addresses, state) = (addresses::<3>(), Costly::default());
         let _servers = state.cluster(&addresses);
@@ -169,7 +169,7 @@ fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
 
 /// The query that hangs keeps its room in the window, so that a full batch of its connection never gets its turn.
 #[test]
-fn a_state_that_has_hung_for_long_rejects_reads_before_they_wait_for_the_window() {
+fn hung_state_machine_rejects_reads_before_admission() {
     simulate(|| {
         let _server = Costly::default().serve(|_| {});
         let mut connection = burst(quorate::internals::Load::Query, Cost::Millis(8_000), 1);
@@ -237,7 +237,7 @@ fn slow_reads_and_commands_run_once_and_succeed() {
 
 /// A server without a replica could only forward the command to the same leader.
 #[test]
-fn a_slow_command_is_not_sent_again_while_its_leader_is_alive() {
+fn slow_command_is_not_retried_while_leader_is_alive() {
     simulate(|| {
         let (addresses, state) = (addresses::<2>(), Costly::default());
         let servers = state.cluster(&addresses);
@@ -253,7 +253,7 @@ fn a_slow_command_is_not_sent_again_while_its_leader_is_alive() {
 }
 
 #[test]
-fn a_server_without_a_replica_reads_behind_a_slow_command() {
+fn server_without_a_replica_reads_behind_a_slow_command() {
     simulate(|| {
         let (addresses, state) = (addresses::<2>(), Costly::default());
         let servers = state.cluster(&addresses);
@@ -268,7 +268,7 @@ fn a_server_without_a_replica_reads_behind_a_slow_command() {
 /// Each server commits one command at a time, so a batch takes five seconds on each, and all of them 82 s.
 #[test]
 #[ignore = "slow without optimization"]
-fn a_client_stops_moving_its_commands_between_slow_followers() {
+fn client_stops_moving_its_commands_between_slow_followers() {
     simulate(|| {
         os().set_default_link(Link { min_latency: SECOND / 50, max_latency: SECOND / 50, ..Link::default() });
         let one_at_a_time = |config: &mut ServerConfig| config.max_client_commands = 1;
@@ -298,9 +298,10 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
     });
 }
 
-/// Its clients still reach it, and get its pongs. So only this refusal makes their reads follow the next leader.
+/// Clients can still reach the former leader and receive its pongs, so only this rejection redirects their
+/// reads to the next leader.
 #[test]
-fn a_leader_without_a_quorum_rejects_reads_when_it_has_stepped_down() {
+fn leader_rejects_reads_after_losing_quorum() {
     simulate(|| {
         let addresses = addresses::<2>();
         let [one, two] = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! The methods that a server's handles have in addition to those of a client.
+//! Tests the methods that are available only on a server's local group handles.
 
 use quorate::{Consistency, LeadershipChange};
 use quorate_simulator::os;

@@ -1,4 +1,4 @@
-//! The handle [`Group`](quorate::Group), and the clients that call a cluster from outside.
+//! Tests the [`Group`](quorate::Group) handle and remote clients.
 
 mod api;
 mod calls;

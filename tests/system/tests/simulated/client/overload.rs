@@ -1,4 +1,4 @@
-//! Clients that ask a server for more memory, connections or sessions than it has.
+//! Tests clients that exhaust a server's memory, connections or sessions.
 
 use quorate::{
     GroupId,
@@ -25,7 +25,7 @@ fn held(server: &Server<Costly>) -> usize {
 /// H12: A server limited the number of a client's requests, but not the size of their replies. A few clients that asked
 /// for much and read nothing used up its memory.
 #[test]
-fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
+fn unread_replies_stay_within_memory_budget() {
     simulate(|| {
         let state = Costly::with_size(MIB / 4);
         let (server, modest) = state.serve(|config| config.max_client_bytes = 8 * MIB);
@@ -49,8 +49,9 @@ fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
     });
 }
 
+/// Regression test for known bug H12.
 #[test]
-fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
+fn forwarding_server_enforces_its_own_budget() {
     simulate(|| {
         let (addresses, state) = (addresses::<2>(), Costly::default());
         let [near, far] = addresses.each_ref().map(|address| server(address).cluster(&addresses));
@@ -69,7 +70,7 @@ fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
 }
 
 #[test]
-fn a_client_that_reads_gets_all_its_replies_however_small_the_budget_is() {
+fn tiny_budget_still_delivers_all_replies() {
     simulate(|| {
         let (_server, client) = Costly::default().serve(|config| config.max_client_bytes = 1);
         let both = |cost| (client.call_async(cost), client.query_async(cost));
@@ -84,7 +85,7 @@ fn a_client_that_reads_gets_all_its_replies_however_small_the_budget_is() {
 }
 
 #[test]
-fn a_client_that_does_not_read_is_disconnected_when_memory_is_short() {
+fn stalled_client_is_disconnected_under_memory_pressure() {
     simulate(|| {
         let (server, modest) = Costly::default().serve(|config| config.max_client_bytes = MIB);
         let _greedy = burst(Load::Query, Cost::ReplyBytes(2 * MIB), 256);
@@ -119,7 +120,7 @@ fn batches_keep_order_and_replies_with_a_small_window_and_small_messages() {
 ///
 /// This library has no quotas, and a client replaces a session that was displaced.
 #[test]
-fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
+fn client_reopens_evicted_session() {
     simulate(|| {
         const SESSIONS_MAX: u64 = 32_768;
         let (server, modest) = Costly::default().serve(|_| {});
@@ -140,7 +141,7 @@ fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
 }
 
 #[test]
-fn an_operator_is_served_when_greedy_clients_have_all_connections() {
+fn admin_is_served_at_connection_limit() {
     simulate(|| {
         let _running = Costly::default().serve(|config| config.max_clients = Some(12));
         let _greedy = [(); 12].map(|()| {
@@ -157,7 +158,7 @@ fn an_operator_is_served_when_greedy_clients_have_all_connections() {
 
 /// For a backup, a server reads the copies of the others one after the other.
 #[test]
-fn a_download_waits_for_a_server_that_reads_it_late() {
+fn download_waits_for_late_reader() {
     simulate(|| {
         let _running = Costly::with_size(MIB).serve(|_| {});
         let mut reader = connect(ADDRESS);
@@ -167,8 +168,9 @@ fn a_download_waits_for_a_server_that_reads_it_late() {
     });
 }
 
+/// Regression test for known bug H14.
 #[test]
-fn h14_replies_and_states_that_are_too_large_are_errors_that_say_why() {
+fn oversized_replies_and_states_return_errors() {
     simulate(|| {
         let ((server, client), cost) =
             (Costly::with_size(17 * MIB).serve(|_| {}), Cost::ReplyBytes(17 * MIB));
@@ -193,7 +195,7 @@ fn h14_replies_and_states_that_are_too_large_are_errors_that_say_why() {
 /// H14: A reply was larger than the client or the server allowed. The command was applied, but the error did not say
 /// so, or the client repeated it until its timeout.
 #[test]
-fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
+fn client_accepts_replies_up_to_server_limit() {
     simulate(|| {
         let (_server, client) = Costly::default().serve(|config| config.tcp.max_message_bytes = 32 * MIB);
         assert_eq!(client.call(Cost::ReplyBytes(17 * MIB)).unwrap().padding.len(), 17 * MIB);
@@ -202,7 +204,7 @@ fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
 
 /// The follower passes the request for a session on, but answers only when it has applied it.
 #[test]
-fn a_client_that_leaves_a_slow_follower_has_one_session() {
+fn client_that_leaves_a_slow_follower_has_one_session() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = Costly::default().cluster(&addresses);

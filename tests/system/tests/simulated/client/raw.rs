@@ -1,4 +1,4 @@
-//! Callers that do not behave like the library's clients.
+//! Tests raw protocol clients that behave differently from the library's client.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -129,7 +129,7 @@ fn commands_keep_their_order_and_responses_have_their_requests_ids() {
 
 /// Like a client behind a proxy, this caller can reach only one server.
 #[test]
-fn a_request_is_forwarded_to_a_replica_but_only_once() {
+fn request_is_forwarded_to_a_replica_but_only_once() {
     simulate(|| {
         let addresses = [ADDRESS, "127.0.0.1:7001"];
         let servers = start(addresses.map(|at| insecure_server(at).cluster(addresses))).map(Result::unwrap);
@@ -145,7 +145,7 @@ fn a_request_is_forwarded_to_a_replica_but_only_once() {
 }
 
 #[test]
-fn an_answer_does_not_wait_for_half_a_request_that_follows() {
+fn response_is_not_delayed_by_partial_request() {
     simulate(|| {
         let (_server, mut connection) = (open_server(8), connect());
         let whole = request_to_add();
@@ -156,7 +156,7 @@ fn an_answer_does_not_wait_for_half_a_request_that_follows() {
 }
 
 #[test]
-fn a_half_closed_connection_gets_all_its_responses() {
+fn half_closed_connection_gets_all_its_responses() {
     simulate(|| {
         let server = open_server(8);
         server.call(add(&"x".repeat(MIB))).unwrap();
@@ -175,7 +175,7 @@ fn a_half_closed_connection_gets_all_its_responses() {
 }
 
 #[test]
-fn idle_connections_and_unfinished_requests_make_room_for_others() {
+fn idle_and_stalled_connections_are_evicted() {
     simulate(|| {
         let _server = open_server(4);
         let mut slow = [(); 20].map(|()| connect());
@@ -190,7 +190,7 @@ fn idle_connections_and_unfinished_requests_make_room_for_others() {
 }
 
 #[test]
-fn a_thousand_idle_connections_hold_up_nobody() {
+fn idle_connections_do_not_delay_clients() {
     simulate(|| {
         let _server = open_server(2_000);
         let idle: Vec<_> = (0..1_000).map(|_| connect()).collect();
@@ -234,7 +234,7 @@ fn send_and_close(mut connection: TcpStream, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn arbitrary_bytes_harm_nobody() {
+fn server_survives_arbitrary_bytes() {
     simulate(|| {
         let server = open_server(100);
         let mut random = 7u64;
@@ -262,7 +262,7 @@ fn arbitrary_bytes_harm_nobody() {
 
 /// A caller without the secret gets no information.
 #[test]
-fn a_caller_without_the_secret_is_rejected() {
+fn caller_without_the_secret_is_rejected() {
     simulate(|| {
         let server = single_server();
         for said in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], b"quorate\n", &hello(4)] {
@@ -274,7 +274,7 @@ fn a_caller_without_the_secret_is_rejected() {
 }
 
 #[test]
-fn local_reads_leave_a_server_that_rejects_all_of_them_as_busy() {
+fn local_reads_fail_over_from_always_busy_server() {
     const BUSY_ADDRESS: &str = "127.0.0.1:7999";
     const BUSY: [u8; 4] = [1, 3, 4, 0];
     simulate(|| {

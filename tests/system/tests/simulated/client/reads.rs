@@ -1,4 +1,4 @@
-//! Reads get through as reliably as commands, however their caller waits for them.
+//! Tests that reads are as reliable as commands, regardless of how they are awaited.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ fn time_of<T>(count: usize, send: impl Fn() -> Pending<T>) -> Duration {
 }
 
 #[test]
-fn a_query_that_hangs_blocks_no_later_batch_and_runs_once() {
+fn hung_query_runs_once_and_blocks_no_later_batch() {
     for position in [0, 50, 99] {
         simulate(|| {
             let (servers, client) = cluster_at::<Words>(10 * MILLISECOND);
@@ -59,7 +59,7 @@ fn a_query_that_hangs_blocks_no_later_batch_and_runs_once() {
 
 /// The batch that hangs keeps its room in the server's window, so that no full batch fits there.
 #[test]
-fn full_batches_leave_a_server_on_which_an_earlier_one_hangs() {
+fn full_batches_fail_over_behind_hung_batch() {
     simulate(|| {
         let (_servers, client) = cluster_at::<Words>(10 * MILLISECOND);
         let _hold = Hold::new("hangs");
@@ -70,9 +70,9 @@ fn full_batches_leave_a_server_on_which_an_earlier_one_hangs() {
     });
 }
 
-/// After its last other response, a server sends no pongs for a second while it owes only those to watches.
+/// While only watches are pending, a server sends no pongs for one second after its last other response.
 #[test]
-fn a_watch_that_hangs_after_a_change_runs_on_one_server() {
+fn watch_that_hangs_after_a_change_runs_on_one_server() {
     for consistency in [Consistency::Linearizable, Consistency::Local] {
         simulate(|| {
             let (_servers, client) = cluster_at::<Words>(MILLISECOND);
@@ -91,9 +91,10 @@ fn a_watch_that_hangs_after_a_change_runs_on_one_server() {
     }
 }
 
-/// The `Drop` of what a closure owns may call the group, which the thread that reads the responses must not do.
+/// Dropping a closure's captures may call into the group, which is not allowed on the thread that reads
+/// responses.
 #[test]
-fn the_closure_of_a_dropped_read_is_dropped_by_its_caller() {
+fn canceled_read_drops_closure_on_calling_thread() {
     simulate(|| {
         let (_servers, client) = cluster_at::<Words>(10 * MILLISECOND);
         let owned = Arc::new(());
@@ -104,7 +105,7 @@ fn the_closure_of_a_dropped_read_is_dropped_by_its_caller() {
 }
 
 #[test]
-fn a_query_that_is_too_large_names_the_setting() {
+fn oversized_query_error_names_the_setting() {
     simulate(|| {
         let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         let error = client.query(count(&"x".repeat(17 * MIB))).unwrap_err();
@@ -113,7 +114,7 @@ fn a_query_that_is_too_large_names_the_setting() {
 }
 
 #[test]
-fn a_server_whose_state_has_hung_for_long_rejects_reads_at_once() {
+fn hung_state_machine_rejects_reads_immediately() {
     simulate(|| {
         let (servers, _) = cluster_at::<Words>(MILLISECOND);
         let follower = format!("{}:7000", servers[1].process.machine().host());
@@ -127,7 +128,7 @@ fn a_server_whose_state_has_hung_for_long_rejects_reads_at_once() {
 }
 
 #[test]
-fn reads_that_are_awaited_in_turn_follow_a_new_leader_like_commands() {
+fn pipelined_reads_follow_new_leader() {
     type Send = fn(&Client<Words>) -> Pending<u64>;
     let kinds: [Send; 6] = [
         |client| client.call_async(add("a")),
@@ -169,7 +170,7 @@ fn watches_wait_for_a_change_before_they_are_awaited() {
 
 /// A server stops reading a connection whose requests hold 16 MiB.
 #[test]
-fn waiting_watches_leave_room_for_queries_and_take_turns() {
+fn pending_watches_do_not_starve_queries() {
     simulate(|| {
         let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         let word = "x".repeat(100_000);
@@ -184,7 +185,7 @@ fn waiting_watches_leave_room_for_queries_and_take_turns() {
 }
 
 #[test]
-fn a_dropped_read_is_not_repeated() {
+fn dropped_read_is_not_retried() {
     simulate(|| {
         let state = Costly::default();
         let (server, client) = state.serve(|_| {});
@@ -207,7 +208,7 @@ fn a_dropped_read_is_not_repeated() {
 }
 
 #[test]
-fn expensive_queries_take_as_long_as_such_commands() {
+fn expensive_queries_are_no_slower_than_commands() {
     for cost in [Cost::Millis(5), Cost::Millis(1), Cost::ReplyBytes(70_000)] {
         simulate(|| {
             let (_servers, client) = cluster_at::<Costly>(50 * MILLISECOND);
@@ -219,10 +220,10 @@ fn expensive_queries_take_as_long_as_such_commands() {
     }
 }
 
-/// They take twice the timeout together, and the server refuses many of them as busy meanwhile. So none may
-/// be overtaken by half of the others.
+/// The queries take twice the timeout in total, and the server rejects many as busy. A query would time out
+/// if half of the others overtook it.
 #[test]
-fn a_thousand_expensive_queries_can_be_awaited_in_turn_and_let_other_clients_read() {
+fn expensive_query_burst_is_served_fairly() {
     simulate(|| {
         let (_servers, greedy) = cluster_at::<Costly>(10 * MILLISECOND);
         let modest = client::<Costly>(&ON_MACHINES);
@@ -238,7 +239,7 @@ fn a_thousand_expensive_queries_can_be_awaited_in_turn_and_let_other_clients_rea
 }
 
 #[test]
-fn a_read_that_times_out_while_all_servers_run_says_so() {
+fn read_timeout_is_not_reported_as_outage() {
     simulate(|| {
         let addresses = addresses::<3>();
         let (servers, client) = (cluster(&addresses), client::<Words>(&addresses));

@@ -1,4 +1,4 @@
-//! Ordinary use reaches no hidden limit of a session, and a client closes its sessions.
+//! Tests that normal use hits no hidden session limit, and that clients close their sessions.
 
 use quorate::internals::sessions::SessionOptions;
 use quorate_simulator::os::net::TcpListener;
@@ -10,7 +10,7 @@ fn window() -> u64 {
 }
 
 #[test]
-fn a_reply_that_nobody_collects_holds_up_no_later_command() {
+fn uncollected_reply_does_not_block_later_commands() {
     simulate(|| {
         let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         let both = |word| [server.call_async(add(word)), client.call_async(add(word))];
@@ -25,7 +25,7 @@ fn a_reply_that_nobody_collects_holds_up_no_later_command() {
 }
 
 #[test]
-fn many_more_commands_than_the_window_are_each_sent_once() {
+fn commands_beyond_session_window_are_sent_once() {
     simulate(|| {
         let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         let both = |word| [server.call_async(add(word)), client.call_async(add(word))];
@@ -44,7 +44,7 @@ fn many_more_commands_than_the_window_are_each_sent_once() {
 }
 
 #[test]
-fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
+fn unawaited_commands_are_retried_after_leader_crash() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let client = client::<Words>(&ON_MACHINES);
@@ -62,7 +62,7 @@ fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
 }
 
 #[test]
-fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
+fn dropped_client_closes_sessions_within_a_second() {
     simulate(|| {
         let server = single_server();
         let group = start_on(&server, "words");

@@ -1,4 +1,4 @@
-//! What clients with cheap requests reach with the default settings, in simulated time.
+//! Tests the throughput of cheap requests with default settings, in simulated time.
 
 use std::collections::VecDeque;
 
@@ -71,7 +71,7 @@ fn more_clients_are_no_slower_than_one() {
 }
 
 #[test]
-fn two_clients_between_regions_reach_12_000_requests_a_second() {
+fn cross_region_clients_reach_12_000_requests_per_second() {
     simulate(|| {
         let [one, two, eight] = rates(Load::Command, 50 * MILLISECOND, [1, 2, 8]);
         assert!(two >= 12_000.0 && two.min(eight) >= 0.9 * one);

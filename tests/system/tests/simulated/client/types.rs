@@ -1,4 +1,4 @@
-//! Ordinary serde types as commands, replies and states, also if servers and clients have different versions of them.
+//! Tests serde types as commands, replies and states, including version skew between clients and servers.
 
 use std::{collections::BTreeMap, net::IpAddr, path::Path};
 
@@ -154,7 +154,7 @@ fn accounts(server: &Server<Bank>) -> Vec<(u32, u32)> {
 }
 
 #[test]
-fn a_skipped_field_survives_a_restart_and_a_backup() {
+fn skipped_field_survives_a_restart_and_a_backup() {
     simulate(|| {
         let server = start_bank("/first");
         for note in [Some("audit".to_owned()), None] {
@@ -174,7 +174,7 @@ fn a_skipped_field_survives_a_restart_and_a_backup() {
 }
 
 #[test]
-fn a_state_that_no_longer_decodes_keeps_its_log_and_gets_no_backup() {
+fn undecodable_state_blocks_compaction_and_backup() {
     simulate(|| {
         let server = start_bank("/data");
         wait_for_snapshots(&server);
@@ -193,7 +193,7 @@ fn a_state_that_no_longer_decodes_keeps_its_log_and_gets_no_backup() {
 }
 
 #[test]
-fn a_command_that_is_nested_too_deeply_is_rejected() {
+fn command_that_is_nested_too_deeply_is_rejected() {
     simulate(|| {
         let (server, client) = (start_bank("/data"), client::<Bank>(&[ADDRESS]));
         let deposit = || Order::Deposit { account: 7, cents: 1 };
@@ -260,7 +260,7 @@ fn commands_and_stored_replies_are_preserved_or_rejected() {
 }
 
 #[test]
-fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
+fn unencodable_reply_fails_only_its_call() {
     simulate(|| {
         let (server, client) = (start_bank("/data"), client::<Bank>(&[ADDRESS]));
         let error = client.call(Order::Tip).unwrap_err();

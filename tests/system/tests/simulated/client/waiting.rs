@@ -1,4 +1,4 @@
-//! Reads that wait until the state has changed.
+//! Tests reads that wait for a state change.
 
 use std::sync::{
     Arc,
@@ -40,7 +40,7 @@ fn watchers_on_all_servers_and_clients_are_notified_at_once() {
 }
 
 #[test]
-fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
+fn watch_misses_no_change_while_leaders_change_and_servers_stop() {
     simulate(|| {
         const CHANGES: u64 = 60;
         let addresses = addresses::<3>();
@@ -73,7 +73,7 @@ fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
 }
 
 #[test]
-fn a_read_is_repeated_until_the_server_hears_a_leader() {
+fn read_is_retried_until_leader_is_known() {
     simulate(|| {
         let addresses = addresses::<2>();
         let builders = addresses.each_ref().map(|address| {
@@ -99,7 +99,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
 }
 
 #[test]
-fn many_waiting_readers_do_not_hold_up_a_busy_state() {
+fn waiting_readers_do_not_slow_down_commands() {
     simulate(|| {
         const READERS: usize = 1_000;
         let (server, looks) = (single_server(), Arc::new(AtomicUsize::new(0)));
@@ -117,7 +117,7 @@ fn many_waiting_readers_do_not_hold_up_a_busy_state() {
             assert!(calls.into_iter().all(|call| block_on(call).is_ok()));
         }
         readers.into_iter().for_each(|reader| assert_eq!(reader.join(), Some(Ok(3_000))));
-        // The first look, and then one in 25 milliseconds at most.
+        // Each closure runs once initially and then at most once every 25 ms.
         let most = READERS * (2 + usize::try_from(begin.elapsed().as_millis()).unwrap() / 25);
         let looks = looks.load(Ordering::Relaxed);
         assert!(looks <= most, "{READERS} have looked {looks} times in {:?}", begin.elapsed());
@@ -126,7 +126,7 @@ fn many_waiting_readers_do_not_hold_up_a_busy_state() {
 
 /// The timeouts of the loops are spread out, so some expire during the failover, and some soon after it.
 #[test]
-fn failover_ends_no_watch_loop() {
+fn watch_loops_survive_failover() {
     for is_killed in [true, false] {
         simulate(|| {
             let servers = cluster_on_machines::<Words>(|builder| builder);

@@ -1,4 +1,4 @@
-//! A backup saves the groups that work, and names the others.
+//! Tests that a backup includes the healthy groups and reports the failed ones.
 
 use quorate::recovery::Backup;
 
@@ -21,7 +21,7 @@ fn group(server: &Server<List>, name: &str) -> LocalGroup<List> {
 }
 
 #[test]
-fn a_named_group_that_has_failed_is_left_out() {
+fn backup_omits_failed_named_group() {
     simulate_with_panics(|| {
         let (site, servers) = Site::new([BUGGY; 3]);
         let groups = servers.each_ref().map(|server| [group(server, "good"), group(server, "bad")]);
@@ -37,7 +37,7 @@ fn a_named_group_that_has_failed_is_left_out() {
 }
 
 #[test]
-fn the_named_groups_are_saved_although_the_main_group_has_failed() {
+fn backup_includes_named_groups_if_main_group_failed() {
     simulate_with_panics(|| {
         let (site, servers) = Site::new([BUGGY; 3]);
         let groups = servers.each_ref().map(|server| group(server, "good"));
@@ -51,7 +51,7 @@ fn the_named_groups_are_saved_although_the_main_group_has_failed() {
 }
 
 #[test]
-fn backup_takes_a_failed_state_from_another_server() {
+fn backup_falls_back_to_healthy_replica() {
     simulate_with_panics(|| {
         let (site, servers) = Site::new([BUGGY, FIXED, FIXED]);
         assert_eq!(servers[1].call(Push(POISON)), Ok(1));

@@ -1,4 +1,4 @@
-//! Commands that panic, and the decision to skip them.
+//! Tests commands that panic, and skipping them.
 
 use quorate::{
     Consistency, LeadershipChange,
@@ -11,7 +11,7 @@ use quorate_simulator::os::{self, file_system};
 use super::*;
 
 #[test]
-fn skip_holds_for_a_fixed_program_and_a_new_server() {
+fn skip_applies_to_fixed_application_and_new_server() {
     simulate_with_panics(|| {
         let (site, [first, second, third]) = Site::new([BUGGY; 3]);
         let index = poison(&first);
@@ -69,7 +69,7 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
 }
 
 #[test]
-fn other_groups_keep_working_also_after_a_restart() {
+fn other_groups_keep_working_across_restart() {
     simulate_with_panics(|| {
         let groups = |servers: &[Server<List>; 3], name| {
             servers.each_ref().map(|server| server.group(name).start(BUGGY).unwrap())
@@ -111,7 +111,7 @@ fn fixed_server_becomes_leader_and_prevents_a_skip() {
 }
 
 #[test]
-fn a_server_that_is_down_must_be_removed_before_a_skip() {
+fn server_that_is_down_must_be_removed_before_a_skip() {
     simulate_with_panics(|| {
         let (site, [first, second, third]) = Site::new([BUGGY; 3]);
         let index = poison(&first);
@@ -124,7 +124,7 @@ fn a_server_that_is_down_must_be_removed_before_a_skip() {
 }
 
 #[test]
-fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
+fn interrupted_skip_does_not_block_fixed_application() {
     simulate_with_panics(|| {
         let (site, servers) = Site::new([BUGGY; 3]);
         let index = poison(&servers[0]);
@@ -142,7 +142,7 @@ fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
 }
 
 #[test]
-fn a_replica_checks_again_after_it_has_stored_its_promise() {
+fn replica_rechecks_after_persisting_skip_promise() {
     simulate(|| {
         let ([address], sync) = (addresses(), SECOND / 10);
         let server = server(&address).start(FIXED).unwrap();
@@ -164,7 +164,7 @@ fn a_replica_checks_again_after_it_has_stored_its_promise() {
 }
 
 #[test]
-fn a_server_keeps_running_and_its_leadership_continues_after_a_skip() {
+fn leadership_resumes_after_skip() {
     simulate_with_panics(|| {
         let server = lone_server().start(BUGGY).unwrap();
         let (clone, mut leadership) = (server.clone(), server.leadership());
@@ -186,7 +186,7 @@ fn a_server_keeps_running_and_its_leadership_continues_after_a_skip() {
 
 /// The new replica may start before the controller that stores the skips has seen its placement.
 #[test]
-fn new_server_with_a_fixed_program_does_not_apply_a_skipped_command() {
+fn new_fixed_server_does_not_apply_skipped_command() {
     let test = || {
         let (site, servers) = Site::new([BUGGY; 3]);
         let start_group = |server: &Server<List>, state| {

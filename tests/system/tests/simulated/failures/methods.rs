@@ -1,4 +1,4 @@
-//! Failures of timers and migrations, and commands that a program cannot decode.
+//! Tests failing timers, failing migrations and undecodable commands.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn start<const VERSION: u32>(is_fixed: bool) -> Server<Alarm<VERSION>> {
 }
 
 #[test]
-fn a_timer_cannot_be_skipped_and_a_corrected_program_continues() {
+fn failed_timer_requires_fix_instead_of_skip() {
     simulate_with_panics(|| {
         let server = start::<1>(false);
         server.call(true).unwrap();
@@ -62,7 +62,7 @@ fn a_timer_cannot_be_skipped_and_a_corrected_program_continues() {
 }
 
 #[test]
-fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
+fn failed_migration_requires_fix_instead_of_skip() {
     simulate_with_panics(|| {
         let server = start::<2>(false);
         let failure = failure_of(&server);
@@ -76,7 +76,7 @@ fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
 }
 
 #[test]
-fn undecodable_command_asks_for_an_update_of_the_program() {
+fn undecodable_command_requires_upgrade() {
     simulate_with_panics(|| {
         let server = lone_server().start(BUGGY).unwrap();
         server.call(Push(1)).unwrap();
@@ -85,7 +85,13 @@ fn undecodable_command_asks_for_an_update_of_the_program() {
         let failure = failure_of(&older);
         assert_eq!(failure.cause, FailureCause::UnknownCommand);
         assert!(failure.command.unwrap().starts_with("0x"));
-        assert!(older.server_status().conditions.iter().any(|it| it.message.contains("upgrade this server to a version that recognizes")));
+        assert!(
+            older
+                .server_status()
+                .conditions
+                .iter()
+                .any(|it| it.message.contains("upgrade this server to a version that recognizes"))
+        );
         // The command was acknowledged, although no state that is running contains it.
         assert_rejected(skip(&older, failure.index), "in a previous run");
         drop(older);

@@ -1,4 +1,4 @@
-//! Servers whose states panic or return errors.
+//! Tests state machines that panic or return errors.
 
 mod backups;
 mod commands;

@@ -1,4 +1,4 @@
-//! States on disk that panic or return errors.
+//! Tests on-disk state machines that panic or return errors.
 
 use std::{collections::BTreeMap, io::Read, path::PathBuf};
 
@@ -114,7 +114,7 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
 }
 
 #[test]
-fn errors_of_apply_and_commit_can_be_skipped() {
+fn apply_and_commit_errors_can_be_skipped() {
     simulate_with_panics(|| {
         rows_survive::<false>(&[
             (POISON, "an unlucky number"),
@@ -207,7 +207,7 @@ fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
 
 /// A known limitation (`docs/guide/limits.md`), and the two ways out that the guide names.
 #[test]
-fn corrupt_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected() {
+fn corrupt_server_blocks_skip_until_removal_or_fix() {
     for is_corrected in [false, true] {
         simulate_with_panics(|| {
             let site = Site(addresses());

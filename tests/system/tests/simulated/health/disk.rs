@@ -1,4 +1,4 @@
-//! A file system in which the creation of files can be forbidden.
+//! A file system that can deny file creation.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! The status must not say that all is well while a server makes no progress.
+//! Tests that a server that makes no progress is never reported as healthy.
 
 mod disk;
 mod operations;
@@ -44,7 +44,7 @@ fn has_failed(server: &Server<Words>) -> bool {
 /// L1: A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
 /// stopped the cluster.
 #[test]
-fn l1_follower_whose_disk_hangs_does_not_count() {
+fn hung_follower_disk_reduces_fault_tolerance() {
     simulate(|| {
         let (log, admin) = (Log::default(), admin(&ON_MACHINES));
         let logger = log.logger();
@@ -83,7 +83,7 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
 /// L2: A state machine was stuck, and nothing reported it, because the code that would have done so ran on the same
 /// thread.
 #[test]
-fn l2_endless_query_or_apply_is_reported_by_the_server_that_it_blocks() {
+fn stuck_query_or_apply_is_reported() {
     simulate(|| {
         let addresses = addresses::<3>();
         let (servers, admin) = (cluster(&addresses), admin(&addresses));
@@ -122,8 +122,9 @@ fn backup_names_the_state_machine_that_is_stuck() {
     });
 }
 
+/// Regression test for known bug L3.
 #[test]
-fn l3_directory_without_permissions_is_no_full_disk() {
+fn permission_error_is_not_reported_as_full_disk() {
     simulate(|| {
         let ([address], disk) = (addresses(), Arc::new(Disk::default()));
         let builder = server(&address).configure(|config| config.disk.file_system = disk.clone());
@@ -137,7 +138,7 @@ fn l3_directory_without_permissions_is_no_full_disk() {
         wait_until("it names the cause", || {
             let mut conditions = server.server_status().conditions.into_iter();
             conditions.any(|it| {
-                it.kind == ConditionKind::LogNotExtended && it.message.contains("permission denied")
+                it.kind == ConditionKind::SegmentAllocationFailed && it.message.contains("permission denied")
             })
         });
         // The writer would report a full disk after one command, and the next ones would be refused.
@@ -151,7 +152,7 @@ fn l3_directory_without_permissions_is_no_full_disk() {
 /// L4: A server that had just started was reported as healthy, before it had reached the command at which its state
 /// fails.
 #[test]
-fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
+fn server_is_not_healthy_before_it_has_applied_its_log() {
     simulate_with_panics(|| {
         let [address] = addresses();
         let start = || server(&address).start(Words::default()).unwrap();
@@ -178,7 +179,7 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
 /// L7: A follower heard its leader, but could not send to it. It fell behind for ever, and its readiness probe still
 /// succeeded.
 #[test]
-fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
+fn follower_that_cannot_send_to_its_leader_is_not_ready() {
     simulate(|| {
         let ([address], machine) = (addresses(), machine(2));
         let _leader = server(&address).start(Words::default()).unwrap();
@@ -197,7 +198,7 @@ fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
 }
 
 #[test]
-fn a_program_that_waits_for_a_majority_is_not_blamed_for_its_groups() {
+fn unstarted_groups_are_not_reported_without_quorum() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);

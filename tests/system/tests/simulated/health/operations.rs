@@ -1,4 +1,4 @@
-//! Operations must not rely on a server that the status calls broken.
+//! Tests that operations do not rely on unhealthy servers.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn await_obstacle(operation: &mut Operation, words: &str) {
 /// L6: Operations asked only whether a server answers. So they gave a vote or the leadership to a replica that had
 /// failed, or removed a healthy voter beside it.
 #[test]
-fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
+fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
     simulate_with_panics(|| {
         let [first, second] = addresses();
         let healthy = server(&first).start(FIXED).unwrap();
@@ -34,9 +34,9 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
         orders.call(Push(POISON)).unwrap();
         await_health(&admin, None, &[failed]);
         assert_rejected(admin.group("orders").transfer("n2"), failed);
-        assert_rejected(admin.remove("n1"), "the group orders would stop");
+        assert_rejected(admin.remove("n1"), "the group orders would lack a healthy majority");
         admin.demote("n2").wait(TIMEOUT).unwrap();
-        assert_rejected(admin.replace("n1", "n2"), "n2 cannot replace n1");
+        assert_rejected(admin.replace("n1", "n2"), "cannot replace n1 with unhealthy server n2");
 
         healthy.call(Push(POISON)).unwrap();
         await_health(&admin, Some(0), &["this replica of the main group has stopped applying"]);
@@ -45,8 +45,9 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
     });
 }
 
+/// Regression test for known bug L6.
 #[test]
-fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
+fn failed_server_does_not_replace_healthy_one() {
     simulate_with_panics(|| {
         let [first, second] = addresses();
         let healthy = server(&first).start(FIXED).unwrap();
@@ -64,11 +65,13 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
     });
 }
 
+/// Regression test for known bug L6.
 #[test]
-fn l6_promotion_of_a_stalled_learner_waits_or_is_rejected() {
+fn promotion_of_a_stalled_learner_waits_or_is_rejected() {
     simulate(|| {
         let ([first], second, machine) = (addresses(), ON_MACHINES[1], machine(2));
-        let (voter, admin) = (server(&first).start(Words::default()).unwrap(), admin(&[&first, second]));
+        let (voter, admin) =
+            (server(&first).start(Words::default()).unwrap(), admin(&[first.as_str(), second]));
         let learner = start_on_machine(&machine, |it| it.join(first).learner()).join().unwrap().unwrap();
         wait_for_read_replica(&voter, second);
         // The promotion cannot end before the learner has started this group too.
@@ -102,7 +105,7 @@ fn transfer_is_rejected_when_its_target_turns_out_to_be_stalled() {
         servers[2].process.machine().stall_disk(true);
         servers[0].run(|server| server.call(add("a"))).unwrap();
         let mut transfer = admin.group("main").transfer("n3");
-        await_obstacle(&mut transfer, "waiting for n3 to catch up");
+        await_obstacle(&mut transfer, "waiting for n3 to catch up and win an election");
         let error = transfer.wait(2 * TIMEOUT).unwrap_err();
         assert_contains(&error, "cannot transfer leadership to unhealthy server n3");
     });
@@ -110,7 +113,7 @@ fn transfer_is_rejected_when_its_target_turns_out_to_be_stalled() {
 
 /// The guide (`docs/guide/operations.md`) advises to ask twice because of this.
 #[test]
-fn status_finds_no_healthy_majority_for_a_moment_of_a_transfer() {
+fn status_is_briefly_unhealthy_during_transfer() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let admin = admin(&ON_MACHINES);

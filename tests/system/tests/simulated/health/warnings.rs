@@ -1,4 +1,4 @@
-//! Tests that a server logs warnings only for problems that an operator must mend.
+//! Tests that a server logs warnings only for problems that need operator action.
 
 use std::{
     io::Write as _,
@@ -19,7 +19,7 @@ fn warnings(log: &Log) -> Vec<String> {
     lines.map(|(_, line)| line).collect()
 }
 
-/// Keeps a client writing to the main group and to `orders`. The result ends that.
+/// Starts a client that keeps writing to the main group and to `orders`. Returns a closure that stops it.
 fn start_load() -> impl FnOnce() {
     let is_over = Arc::new(AtomicBool::new(false));
     let must_stop = Arc::clone(&is_over);
@@ -93,7 +93,7 @@ fn follower_without_progress_warns_after_five_seconds() {
 }
 
 #[test]
-fn callers_that_leave_during_the_handshake_cause_no_warning_but_a_wrong_secret_does() {
+fn wrong_secret_warns_but_aborted_handshake_does_not() {
     simulate(|| {
         let [address] = addresses();
         let log = Log::default();

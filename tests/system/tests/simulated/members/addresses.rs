@@ -1,4 +1,4 @@
-//! Servers that return with their data at other addresses.
+//! Tests servers that restart with their data at new addresses.
 
 use quorate::{NodeId, Server};
 use quorate_simulator::os::{Process, net::TcpListener};
@@ -23,7 +23,7 @@ fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addr
 /// E21: All servers came back with their data at new addresses. The new addresses had to be committed, which needed a
 /// leader, which needed the new addresses. The cluster never had a leader again.
 #[test]
-fn e21_all_servers_move_while_strangers_take_their_old_addresses() {
+fn all_servers_move_while_old_addresses_are_reused() {
     simulate(|| {
         let (old, new) = (addresses::<3>(), addresses::<3>());
         let servers = cluster(&old);
@@ -50,7 +50,7 @@ fn e21_all_servers_move_while_strangers_take_their_old_addresses() {
 /// E22: Servers swapped their addresses. Each was refused because the other one was still listed at its new address,
 /// and the answer of one server was taken for that of the other.
 #[test]
-fn e22_servers_that_rotate_their_addresses_keep_their_ids() {
+fn servers_that_rotate_their_addresses_keep_their_ids() {
     simulate(|| {
         let old = addresses::<3>();
         cluster(&old)[0].call(add("a")).unwrap();
@@ -73,8 +73,10 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids() {
 }
 
 /// The server with the list is a read replica, so the voters must learn from it where the others are.
+///
+/// Regression test for known bug E21.
 #[test]
-fn e21_one_server_with_the_new_list_connects_all_after_a_second_move() {
+fn one_server_with_the_new_list_connects_all_after_a_second_move() {
     simulate(|| {
         let [old, between, new] = [(); 3].map(|()| addresses::<3>());
         cluster(&old)[0].admin().demote(&old[2]).wait(TIMEOUT).unwrap();
@@ -104,7 +106,7 @@ fn advertising_the_address_of_a_running_server_does_not_remove_it() {
 
 /// The old address of a server that is down leads to another one, which does not know that.
 #[test]
-fn the_answer_of_one_server_does_not_count_for_another() {
+fn response_is_not_attributed_to_wrong_server() {
     simulate(|| {
         let addresses = addresses();
         let [one, _two, three] = cluster(&addresses);

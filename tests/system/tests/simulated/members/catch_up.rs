@@ -1,4 +1,4 @@
-//! A server gets no vote until it has applied the logs of its groups.
+//! Tests that a server becomes a voter only after applying its groups' logs.
 
 use quorate::Server;
 use quorate_simulator::os::Link;
@@ -11,7 +11,7 @@ fn has_vote(member: &Server<Words>, id: u64) -> bool {
 }
 
 #[test]
-fn joiner_that_dies_during_the_transfer_beside_a_dead_member_is_harmless() {
+fn joiner_crash_during_snapshot_preserves_quorum() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| {
             builder.configure(|config| {
@@ -42,7 +42,7 @@ fn joiner_that_dies_during_the_transfer_beside_a_dead_member_is_harmless() {
 }
 
 #[test]
-fn joiner_waits_for_the_state_of_each_group() {
+fn joiner_gets_no_vote_until_all_groups_catch_up() {
     for is_named in [false, true] {
         simulate(|| {
             let addresses = addresses::<3>();
@@ -85,7 +85,7 @@ fn promotion_waits_until_the_read_replica_has_applied_the_log() {
 
 /// All states are busy all the time, so the new one stays as far behind as it was at its start.
 #[test]
-fn join_ends_under_steady_writes() {
+fn join_completes_under_steady_writes() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(addresses.first_chunk::<3>().unwrap());
@@ -107,7 +107,7 @@ fn join_ends_under_steady_writes() {
 
 /// A fourth server gets its replica of a named group only when another server leaves.
 #[test]
-fn server_that_dies_while_it_takes_the_groups_of_a_dead_member_is_harmless() {
+fn replacement_crash_during_replica_move_preserves_quorum() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(addresses.first_chunk::<3>().unwrap());

@@ -1,4 +1,4 @@
-//! Read replicas: servers that stay learners, and their promotion and demotion.
+//! Tests read replicas (permanent learners), including promotion and demotion.
 
 use quorate::{
     Consistency, LocalGroup, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
@@ -8,7 +8,7 @@ use quorate::{
 use crate::support::*;
 
 #[test]
-fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
+fn read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
     simulate(|| {
         let [first, second] = addresses();
         let voter = start_one(server(&first));
@@ -33,7 +33,7 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
         assert_eq!(voter.server_status().read_replicas, [NodeId(2)]);
         assert_contains(&rejection(admin.group("main").transfer(&second)), "read replica");
         assert_contains(&rejection(admin.group("later").replica(&first).move_to(&second)), "read replica");
-        assert_contains(&rejection(admin.demote(&first)), "last voter");
+        assert_contains(&rejection(admin.demote(&first)), "is the last voter");
         assert_contains(&rejection(admin.remove(&first)), "the last voter;");
         admin.balance_leaders().wait(TIMEOUT).unwrap();
 
@@ -50,7 +50,7 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
 }
 
 #[test]
-fn a_client_with_follower_reads_is_served_by_its_first_address() {
+fn client_with_follower_reads_is_served_by_its_first_address() {
     simulate(|| {
         let [first, second] = addresses();
         // The states differ only so that a reply tells which server has given it.
@@ -66,7 +66,7 @@ fn a_client_with_follower_reads_is_served_by_its_first_address() {
 }
 
 #[test]
-fn the_leader_is_demoted_and_promoted_again_with_its_groups() {
+fn leader_is_demoted_and_promoted_again_with_its_groups() {
     simulate(|| {
         let addresses = addresses::<3>();
         let (servers, admin) = (cluster(&addresses), admin(&addresses));
@@ -87,12 +87,15 @@ fn the_leader_is_demoted_and_promoted_again_with_its_groups() {
         servers[old].admin().promote(&addresses[old]).wait(TIMEOUT).unwrap();
         servers[last].stop().unwrap();
         assert_eq!(servers[next].call(add("a")).unwrap(), 1, "the promoted server is needed for this");
-        assert_contains(&rejection(servers[next].admin().demote(&addresses[old])), "would lack a healthy majority");
+        assert_contains(
+            &rejection(servers[next].admin().demote(&addresses[old])),
+            "would lack a healthy majority",
+        );
     });
 }
 
 #[test]
-fn a_read_replica_stays_one_when_replaced_and_recovery_does_not_count_it() {
+fn read_replica_stays_nonvoting_in_replacement_and_recovery() {
     simulate(|| {
         let [first, second, third] = &addresses();
         let error = server(first).learner().start(Words::default()).unwrap_err();

@@ -1,4 +1,4 @@
-//! Servers that join, move, and are removed.
+//! Tests adding, moving and removing servers.
 
 mod addresses;
 mod catch_up;
@@ -13,14 +13,14 @@ use quorate_simulator::os::Process;
 use crate::support::*;
 
 #[test]
-fn a_cluster_grows_and_outlives_all_its_initial_members() {
+fn cluster_grows_and_outlives_all_its_initial_members() {
     simulate(|| {
         let addresses = addresses::<4>();
         let initial_member = start_one(server(&addresses[0]));
         initial_member.call(add("a")).unwrap();
         let mut servers = vec![initial_member];
         for address in &addresses[1..] {
-            // Each is let in by the one before it.
+            // Each server joins through the previous one.
             let member = servers.last().unwrap().addresses().last().unwrap().1.clone().unwrap();
             let server = start_one(server(address).join(member));
             servers.push(server);
@@ -28,7 +28,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
                 servers.iter().all(|server| voter_count(server) == servers.len())
             });
         }
-        // From a server that need not lead.
+        // Any server can request the removal, not only the leader.
         servers[3].admin().remove(&addresses[0]).wait(TIMEOUT).unwrap();
         let removed = servers.remove(0);
         wait_until("it knows that it was removed", || removed.stop_reason().is_some());
@@ -43,7 +43,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
 }
 
 #[test]
-fn a_server_removed_while_down_finds_out_at_its_next_start() {
+fn server_removed_while_down_finds_out_at_its_next_start() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [one, _two, three] = cluster(&addresses);
@@ -58,7 +58,7 @@ fn a_server_removed_while_down_finds_out_at_its_next_start() {
 }
 
 #[test]
-fn a_server_that_has_moved_is_found_by_all() {
+fn server_that_has_moved_is_found_by_all() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [new] = &crate::support::addresses();
@@ -74,7 +74,7 @@ fn a_server_that_has_moved_is_found_by_all() {
     });
 }
 
-/// The initial members are gone, and what they were told in the bootstrap with them.
+/// Operations must not depend on information that only the initial members received at bootstrap.
 #[test]
 fn operations_work_after_all_initial_members_were_replaced() {
     simulate(|| {
@@ -92,7 +92,7 @@ fn operations_work_after_all_initial_members_were_replaced() {
             });
         }
         let last = start_one(server(&addresses[4]).join(&addresses[2]));
-        // As a future, and on a server that has only just come.
+        // Await the operation as a future, on a server that just joined.
         block_on(last.admin().group("main").transfer(&addresses[4])).unwrap();
         wait_until("the last server leads", || leads(&last));
         last.admin().remove(&addresses[2]).wait(TIMEOUT).unwrap();
@@ -103,7 +103,7 @@ fn operations_work_after_all_initial_members_were_replaced() {
 }
 
 #[test]
-fn the_last_server_cannot_be_removed() {
+fn last_server_cannot_be_removed() {
     simulate(|| {
         let [address] = addresses::<1>();
         let server = start_one(server(&address));
@@ -112,7 +112,7 @@ fn the_last_server_cannot_be_removed() {
 }
 
 #[test]
-fn a_server_that_removes_itself_says_that_it_is_done() {
+fn self_removal_reports_success() {
     simulate(|| {
         let addresses = addresses::<2>();
         let [one, two] = cluster(&addresses);
@@ -124,7 +124,7 @@ fn a_server_that_removes_itself_says_that_it_is_done() {
 }
 
 #[test]
-fn of_two_removals_that_are_safe_only_alone_one_is_rejected() {
+fn concurrent_removals_cannot_break_quorum() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
@@ -133,13 +133,16 @@ fn of_two_removals_that_are_safe_only_alone_one_is_rejected() {
         let removals = [0, 1].map(|place| servers[2].admin().remove(&addresses[place]));
         let errors: Vec<_> =
             removals.into_iter().filter_map(|mut removal| removal.wait(TIMEOUT).err()).collect();
-        assert!(matches!(&errors[..], [error] if error.to_string().contains("would lack a healthy majority")), "{errors:?}");
+        assert!(
+            matches!(&errors[..], [error] if error.to_string().contains("would lack a healthy majority")),
+            "{errors:?}"
+        );
     });
 }
 
 /// If the new server had a vote, the first one could never do anything again.
 #[test]
-fn a_second_server_gets_no_vote_until_it_has_all_groups() {
+fn second_server_gets_no_vote_until_it_has_all_groups() {
     simulate(|| {
         let addresses = addresses::<3>();
         let first = start_one(server(&addresses[0]));
@@ -171,7 +174,7 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups() {
 }
 
 #[test]
-fn a_removal_is_rejected_if_a_replica_could_move_only_to_a_stopped_server() {
+fn removal_is_rejected_if_a_replica_could_move_only_to_a_stopped_server() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
@@ -186,7 +189,7 @@ fn a_removal_is_rejected_if_a_replica_could_move_only_to_a_stopped_server() {
 }
 
 #[test]
-fn a_server_does_not_replace_itself() {
+fn server_does_not_replace_itself() {
     simulate(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
@@ -198,7 +201,7 @@ fn a_server_does_not_replace_itself() {
 }
 
 #[test]
-fn a_cancelled_replacement_leaves_the_old_server_in_the_cluster() {
+fn canceled_replacement_keeps_old_server() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(addresses.first_chunk::<3>().unwrap());
@@ -218,7 +221,7 @@ fn a_cancelled_replacement_leaves_the_old_server_in_the_cluster() {
 }
 
 #[test]
-fn a_group_lost_with_a_disk_does_not_block_the_take_over() {
+fn group_lost_with_a_disk_does_not_block_the_take_over() {
     simulate(|| {
         let addresses = addresses::<3>();
         let [first, second, lost] = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! Servers whose data are damaged, and that repair them or take their own places.
+//! Tests servers with corrupt data, which either repair it or rejoin with `take_over`.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::support::{
 };
 
 #[test]
-fn a_server_that_can_repair_its_data_keeps_its_id() {
+fn server_that_can_repair_its_data_keeps_its_id() {
     simulate(|| {
         let addresses = addresses();
         let [_one, _two, three] = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! The page of metrics, which `docs/metrics.md` must describe completely.
+//! Tests the metrics page, and that `docs/metrics.md` documents every metric.
 
 mod page;
 mod servers;
@@ -77,7 +77,7 @@ fn single_node_counts_its_work() {
         }
         let _too_large = outcome(handle.propose(vec![0; 2_000]));
         outcome(handle.query(())).applied().unwrap();
-        // The opening entry of the term is one more; the status is as of the last tick.
+        // The count includes the leader's no-op entry. The status is as of the last tick.
         let page = page_with(&handle, |page| page.value("quorate_applied_index", "") == Some(11.0));
         for (name, labels, value) in [
             ("quorate_running", "", 1.0),
@@ -131,7 +131,7 @@ fn elections_that_are_not_won_are_counted_as_lost() {
     simulate(|| {
         let (network, voters) = (MemNetwork::new(), [1, 2].map(NodeId));
         let outcome = |page: &Page, outcome| page.value("quorate_elections_total", outcome).unwrap();
-        // Alone, and without asking first, it stands again and again.
+        // Without a peer and without pre-vote, the node keeps starting elections.
         let mut config = Config::new(NodeId(1), 1);
         config.pre_vote = false;
         let first = start_with(config, &network, &voters);
@@ -148,7 +148,7 @@ fn elections_that_are_not_won_are_counted_as_lost() {
     });
 }
 
-/// What a user's program may measure.
+/// Application-defined metrics.
 struct Own(Histogram);
 
 impl MetricSource for Own {

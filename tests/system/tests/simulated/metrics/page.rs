@@ -1,4 +1,4 @@
-//! A page of metrics, taken apart as a reader does.
+//! A parser for the metrics page.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ struct Sample {
     value: f64,
 }
 
-/// What is told of a metric: a row of the documentation.
+/// A metric's metadata, corresponding to one row in the documentation.
 #[derive(Debug)]
 pub(crate) struct Metric {
     name: String,
@@ -37,7 +37,7 @@ impl Page {
             } else if let Some(line) = line.strip_prefix("# TYPE ") {
                 let metric = page.metrics.last_mut().unwrap();
                 metric.kind = line.split_once(' ').unwrap().1.to_owned();
-                // The name of a counter is told without what its samples have.
+                // The metadata lines omit a counter's `_total` suffix.
                 metric.name += if metric.kind == "counter" { "_total" } else { "" };
             } else {
                 page.add_sample(line);
@@ -58,7 +58,7 @@ impl Page {
         self.samples.push(Sample { name, labels, value: value.parse().unwrap() });
     }
 
-    /// The value of the first sample with this name and these labels, without those that all have.
+    /// Returns the value of the first sample with this name and these labels, ignoring `node` and `le`.
     pub(crate) fn value(&self, name: &str, labels: &str) -> Option<f64> {
         let is_it = |sample: &&Sample| sample.name == name && sample.labels == labels;
         self.samples.iter().find(is_it).map(|sample| sample.value)

@@ -1,4 +1,4 @@
-//! What a server counts.
+//! Tests server-level counters.
 
 use quorate::{Consistency, Group, Server};
 
@@ -75,7 +75,7 @@ fn counters_do_not_fall_when_a_server_is_removed() {
 }
 
 #[test]
-fn queries_are_counted_as_clients_have_asked_for_them() {
+fn each_client_query_is_counted_once() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);

@@ -1,4 +1,4 @@
-//! Changes of the members and of the leader.
+//! Tests membership changes and leadership transfers.
 
 use quorate::{
     consensus::{ChangeError, ChangeStep, ConfChange, Membership, Transition},
@@ -34,7 +34,7 @@ fn voter_is_added_and_the_leader_is_removed() {
 /// not get it.
 /// <https://github.com/f-rustrated/EastGuard/issues/150>
 #[test]
-fn e16_new_voter_that_does_not_run_blocks_no_commit() {
+fn new_voter_that_does_not_run_blocks_no_commit() {
     simulate(|| {
         let mut nodes = Nodes::start(1);
         let handle = nodes.handle(N1);
@@ -81,7 +81,7 @@ fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
 /// By design: the core never makes a blocking call. It passes messages to the transport, which must not block, and the
 /// responses arrive as separate messages.
 #[test]
-fn e17_follower_that_hangs_delays_no_change_of_membership() {
+fn hung_follower_does_not_delay_membership_change() {
     simulate(|| {
         let mut nodes = Nodes::start(3);
         nodes.network.isolate(N3);
@@ -95,7 +95,7 @@ fn e17_follower_that_hangs_delays_no_change_of_membership() {
 /// write by a client.
 /// <https://github.com/rabbitmq/ra/issues/584>
 #[test]
-fn j24_new_voter_catches_up_by_snapshot_alone() {
+fn new_voter_catches_up_by_snapshot_alone() {
     simulate(|| {
         let options = Options { compact_after_bytes: 1, catch_up_log_bytes: 0, ..Options::default() };
         let mut nodes = Nodes::start_with(1, |nodes| nodes.options = options);
@@ -123,7 +123,7 @@ fn empty_change_succeeds_and_one_without_voters_is_rejected() {
 }
 
 #[test]
-fn follower_rejects_a_change_of_membership_and_names_the_leader() {
+fn follower_rejects_membership_change_with_leader_hint() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let handle = nodes.handle(N2);
@@ -137,7 +137,7 @@ fn follower_rejects_a_change_of_membership_and_names_the_leader() {
 }
 
 #[test]
-fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
+fn joined_nodes_outlive_initial_node() {
     simulate(|| {
         let mut nodes = Nodes::start(1);
         nodes.apply(N1, "before");
@@ -152,9 +152,11 @@ fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
     });
 }
 
-/// Together with a node that lags behind, it could elect a leader without an acknowledged command.
+/// A wiped node and a lagging node could together elect a leader that lacks an acknowledged command.
+///
+/// Regression test for known bug C17.
 #[test]
-fn c17_a_node_that_lost_its_storage_does_not_start_on_a_network_in_memory() {
+fn mem_network_rejects_node_with_lost_storage() {
     simulate(|| {
         let mut nodes = Nodes::start(3);
         drop(nodes.take(N1));

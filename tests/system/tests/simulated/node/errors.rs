@@ -1,4 +1,4 @@
-//! What a program prints if its `main` returns an error of the library.
+//! Tests how library errors are printed when returned from `main`.
 
 use std::{error::Error, io, iter};
 
@@ -29,12 +29,9 @@ fn main_prints_the_variant_and_the_message_of_an_error() {
         let options = Options { max_pending_requests: 0, ..Options::default() };
         assert_eq!(of_start(N1, options), "Options: max_pending_requests must be greater than 0");
         let options = Options { request_timeout: Some(999 * MILLISECOND), ..Options::default() };
-        let advice = "RequestTimeoutTooShort: request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
+        let advice = "RequestTimeoutTooShort: request_timeout is 999ms, so requests would fail at every election; raise it to at least 1s";
         assert_eq!(of_start(N1, options), advice);
-        assert_eq!(
-            of_start(NodeId(0), Options::default()),
-            "Core: node ID must be greater than 0"
-        );
+        assert_eq!(of_start(NodeId(0), Options::default()), "Core: node ID must be greater than 0");
         let error = OpenError::SegmentSize(1);
         assert_eq!(printed(error), "SegmentSize: segment_bytes must be between 16 KiB and 32 GiB, but is 1");
         let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
@@ -46,7 +43,7 @@ fn main_prints_the_variant_and_the_message_of_an_error() {
 }
 
 #[test]
-fn a_report_with_all_sources_names_the_cause_once() {
+fn error_chain_includes_cause_once() {
     let cause = || io::Error::other("THE CAUSE");
     let of_log = || OpenError::Io { action: "read", path: "log".into(), cause: cause() };
     let errors: [Box<dyn Error>; 5] = [

@@ -1,4 +1,4 @@
-//! Commands that a follower forwards to its leader.
+//! Tests proposal forwarding from followers to the leader.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ fn reordered_forward_is_applied_and_a_duplicate_is_not_rejected() {
 }
 
 #[test]
-fn batch_near_the_limit_of_the_leader_is_rejected_as_a_whole() {
+fn batch_over_leader_limit_is_rejected_atomically() {
     simulate(|| {
         let nodes = Nodes::start_with(3, |nodes| {
             nodes.has_writer = true;

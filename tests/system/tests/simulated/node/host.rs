@@ -1,4 +1,4 @@
-//! Many nodes share the threads of a host and one log, and none can delay the others.
+//! Tests that nodes sharing a host's threads and one log do not delay each other.
 
 use std::sync::{
     Arc,
@@ -130,7 +130,7 @@ fn one_thread_writes_all_groups_and_each_recovers_its_own_entries() {
 
 /// A group that has written much and then nothing more would keep old files of the log for ever.
 #[test]
-fn idle_group_that_keeps_old_log_files_makes_a_snapshot() {
+fn idle_group_pinning_old_segments_takes_snapshot() {
     simulate(|| {
         let (host, log) = (Host::new(2).unwrap(), open_log());
         let idle = start_alone(&host, storage(&log, 1), usize::MAX / 2);

@@ -1,4 +1,4 @@
-//! A new cluster begins with an export of another one.
+//! Tests creating a cluster from another cluster's export.
 
 use quorate::{
     Consistency,
@@ -17,7 +17,7 @@ fn export(nodes: &Nodes) -> Export {
 }
 
 #[test]
-fn new_cluster_goes_on_after_a_lost_majority_and_ignores_its_return() {
+fn imported_cluster_ignores_returning_old_majority() {
     simulate(|| {
         let mut old = Nodes::start(3);
         old.apply_everywhere("kept");
@@ -85,7 +85,7 @@ fn export_without_a_majority_lacks_the_last_command_before_a_crash() {
     });
 }
 
-/// So a later crash does not lower it.
+/// Persisting the commit index keeps it from regressing after a crash.
 #[test]
 fn idle_node_stores_its_commit_index_with_one_sync() {
     simulate(|| {

@@ -1,4 +1,4 @@
-//! Waiting for leadership, and for changes of a node's status.
+//! Tests leadership and status change notifications.
 
 use quorate::{LeadershipChange, node::NodeStatus};
 

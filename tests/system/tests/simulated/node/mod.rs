@@ -1,4 +1,4 @@
-//! Bare nodes with their threads, on a network in memory.
+//! Tests standalone nodes and their threads on an in-memory network.
 
 mod administration;
 mod errors;
@@ -29,7 +29,7 @@ use quorate::{
 
 use crate::support::{nodes::*, *};
 
-/// The time of something that waits for no timer. It allows for a few looks by `eventually`.
+/// The expected duration of an action that waits for no timer, allowing for a few polls by `eventually`.
 const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);
 
 fn rejection_reason<T>(outcome: &Outcome<T>) -> Option<RejectionReason> {

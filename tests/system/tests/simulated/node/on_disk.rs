@@ -1,4 +1,5 @@
-//! What a bare node demands of a state on disk. The simulator's profile `nodes` adds files and power cuts.
+//! Tests the contract between a standalone node and an on-disk state machine. The simulator's `nodes` profile
+//! adds files and power failures.
 
 use std::{io::Read, sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ struct Row {
     last: EntryId,
 }
 
-/// Counts commands. A clone of a new one is the same state after a crash, with only what was synced.
+/// Counts commands. Clones share only the synced state, so cloning an unused instance simulates a crash.
 #[derive(Clone, Default)]
 struct Counter {
     open: Row,
@@ -90,7 +91,7 @@ fn start(nodes: &Nodes, counter: &Counter) -> Node<Counter> {
 }
 
 #[test]
-fn state_must_have_the_last_command_of_a_compacted_log_but_no_later_entry() {
+fn state_machine_must_cover_last_compacted_command() {
     simulate(|| {
         let nodes = Nodes::new(1);
         let counter = Counter::default();
@@ -117,7 +118,7 @@ fn state_must_have_the_last_command_of_a_compacted_log_but_no_later_entry() {
 }
 
 #[test]
-fn error_of_apply_stops_the_node_and_the_next_start_applies_the_command() {
+fn apply_error_stops_node_and_is_retried_on_restart() {
     simulate(|| {
         let nodes = Nodes::new(1);
         let counter = Counter::default();

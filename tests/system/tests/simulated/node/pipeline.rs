@@ -1,4 +1,5 @@
-//! The main loop, the writer and the applier run side by side, so a slow one does not delay the others.
+//! Tests that the main loop, the writer and the applier run concurrently, so that a slow one does not delay
+//! the others.
 
 use quorate::node::Ticket;
 
@@ -46,8 +47,9 @@ fn slow_disk_delays_the_outcome_but_no_heartbeat() {
     });
 }
 
+/// Regression test for known bug A17.
 #[test]
-fn a17_leader_steps_down_when_its_disk_hangs() {
+fn leader_steps_down_when_its_disk_hangs() {
     simulate(|| {
         let nodes = with_writers(3);
         nodes.disk(N1).gate.close();
@@ -77,7 +79,7 @@ fn slow_state_machine_delays_no_heartbeat() {
 }
 
 #[test]
-fn leader_hands_over_when_its_state_machine_hangs() {
+fn hung_state_machine_triggers_leadership_transfer() {
     simulate(|| {
         let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate::node::Host::new(1).unwrap()));
         nodes.journal(N1).gate.close();

@@ -1,4 +1,4 @@
-//! Commands, from the node that takes them to every state machine.
+//! Tests commands from proposal until they are applied on every node.
 
 use quorate::{
     consensus::{Envelope, Message, SnapshotStatus, Term},
@@ -105,8 +105,9 @@ fn invalid_messages_do_not_stop_a_node() {
     });
 }
 
+/// Regression test for known bug J25.
 #[test]
-fn j25_command_for_a_term_that_is_over_is_rejected() {
+fn proposal_for_stale_term_is_rejected() {
     simulate(|| {
         let nodes = Nodes::start(1);
         let (handle, term) = (nodes.handle(N1), nodes.status(N1).core.hard_state.term);

@@ -1,4 +1,4 @@
-//! Queries see all commands that were applied before they were asked.
+//! Tests that a query observes all commands that were applied before it was issued.
 
 use quorate::Consistency;
 
@@ -55,7 +55,7 @@ fn every_node_answers_at_every_consistency() {
         for id in nodes.ids() {
             let query = |consistency| outcome(nodes.handle(id).query_at((), consistency)).applied().unwrap();
             query(Consistency::Local);
-            // The first entry is that of the election.
+            // Entry 1 is the leader's no-op.
             assert_eq!(query(Consistency::AtLeast(LogIndex(2))), ["x"]);
             assert_eq!(query(Consistency::Lease), ["x"]);
         }

@@ -1,4 +1,4 @@
-//! However a node ends, no client goes on waiting.
+//! Tests that no request is left pending, however a node stops.
 
 use quorate::{consensus::StorageError, node::Component, transport::Inbox as _};
 
@@ -10,8 +10,9 @@ const UNKNOWN: Outcome<usize> = Outcome::Unknown(UnknownReason::Stopped);
 /// How long `Node::stop` waits for a thread that hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_stopped_node_answers_waiting_and_later_requests() {
+fn stopped_node_answers_waiting_and_later_requests() {
     simulate(|| {
         let mut nodes = Nodes::start_with(3, |nodes| nodes.options.stop_transfer_ticks = 5);
         nodes.network.isolate(N1);
@@ -34,8 +35,9 @@ fn i3_stopped_node_answers_waiting_and_later_requests() {
     });
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_state_machine_that_panics_stops_its_node_and_answers_all_requests() {
+fn state_machine_that_panics_stops_its_node_and_answers_all_requests() {
     simulate_with_panics(|| {
         let mut nodes = Nodes::start(1);
         let handle = nodes.handle(N1);
@@ -54,8 +56,9 @@ fn i3_state_machine_that_panics_stops_its_node_and_answers_all_requests() {
     });
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_callback_may_panic_or_drop_the_node() {
+fn callback_may_panic_or_drop_the_node() {
     simulate_with_panics(|| {
         let mut nodes = Nodes::start(1);
         nodes.handle(N1).propose("x").on_done(|_| panic!("a client's own mistake"));
@@ -68,8 +71,9 @@ fn i3_callback_may_panic_or_drop_the_node() {
     });
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_storage_that_fails_stops_its_node_and_answers_all_requests() {
+fn storage_that_fails_stops_its_node_and_answers_all_requests() {
     simulate_with_panics(|| {
         let stop_reason = |fault: fn() -> StorageError| {
             let mut nodes = Nodes::start_with(1, |nodes| nodes.has_writer = true);
@@ -85,8 +89,9 @@ fn i3_storage_that_fails_stops_its_node_and_answers_all_requests() {
     });
 }
 
+/// Regression test for known bug I6.
 #[test]
-fn i6_dropped_node_is_stopped() {
+fn dropped_node_is_stopped() {
     simulate(|| {
         let nodes = Nodes::start(1);
         let handle = nodes.handle(N1);
@@ -95,8 +100,9 @@ fn i6_dropped_node_is_stopped() {
     });
 }
 
+/// Regression test for known bug I6.
 #[test]
-fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
+fn stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
     simulate(|| {
         for part in [Component::StateMachine, Component::Storage, Component::Loop] {
             let mut nodes = Nodes::start_with(1, |nodes| {
@@ -127,7 +133,7 @@ fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
 }
 
 #[test]
-fn stop_does_not_wait_for_the_end_of_a_snapshot() {
+fn stop_does_not_wait_for_snapshot() {
     simulate(|| {
         let mut nodes = Nodes::start_with(1, |nodes| {
             (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1000);

@@ -1,4 +1,4 @@
-//! Large data, and state machines or disks that are slow.
+//! Tests large data, slow state machines and slow disks.
 
 use std::io::Read;
 
@@ -65,7 +65,7 @@ fn await_applied(sinks: &[Node<Sink>; 3]) {
 }
 
 #[test]
-fn logs_of_large_commands_are_bounded_in_bytes_even_on_a_follower_that_applies_nothing() {
+fn log_size_is_bounded_even_on_stalled_follower() {
     simulate(|| {
         let nodes = Nodes::new(3);
         let gate = Gate::default();
@@ -132,7 +132,7 @@ fn leader_that_stops_prefers_a_successor_without_a_backlog() {
 }
 
 #[test]
-fn leader_that_is_far_behind_in_applying_hands_over_once() {
+fn apply_backlog_triggers_one_leadership_transfer() {
     simulate(|| {
         let nodes = with_backlog_on(N1);
         assert_ne!(takes(2 * SECOND..3 * SECOND, || nodes.leader()), N1);
@@ -151,7 +151,7 @@ fn leader_stays_if_all_are_equally_slow() {
 }
 
 #[test]
-fn requests_end_and_a_condition_says_why_while_apply_is_stuck() {
+fn stuck_apply_times_out_requests_and_raises_condition() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let handle = nodes.handle(N2);

@@ -1,4 +1,4 @@
-//! Logs that are compacted, and nodes that catch up by snapshot.
+//! Tests log compaction and catching up from a snapshot.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -54,7 +54,7 @@ impl Inbox for Forgetful {
 /// The network once did not report a snapshot that had arrived. If the node lost it, for example because it was being
 /// stopped, its leader waited for ten election timeouts.
 #[test]
-fn lost_snapshot_is_sent_again_without_a_timeout() {
+fn lost_snapshot_is_retransmitted_before_timeout() {
     simulate(|| {
         let nodes = Nodes::start_with(3, |nodes| {
             short_log(nodes);
@@ -69,7 +69,7 @@ fn lost_snapshot_is_sent_again_without_a_timeout() {
 }
 
 #[test]
-fn restarted_node_begins_with_its_snapshot() {
+fn restarted_node_restores_snapshot() {
     simulate(|| {
         let mut nodes = Nodes::start_with(3, short_log);
         let count = apply_until_compacted(&nodes);
@@ -86,7 +86,7 @@ fn restarted_node_begins_with_its_snapshot() {
 /// <https://github.com/etcd-io/etcd/issues/3777>
 /// <https://github.com/etcd-io/etcd/issues/8553>
 #[test]
-fn d16_node_works_on_while_it_makes_a_snapshot() {
+fn taking_snapshot_does_not_block_node() {
     simulate(|| {
         let nodes = Nodes::start_with(1, short_log);
         let gate = nodes.journal(N1).snapshot_gate.clone();

@@ -1,4 +1,4 @@
-//! A node retries an error of its storage only if that promises that nothing has changed.
+//! Tests that a node retries after a storage error only if the error guarantees that nothing changed.
 
 use std::io;
 
@@ -36,7 +36,7 @@ fn error_that_may_have_changed_the_storage_stops_the_node() {
 }
 
 #[test]
-fn shortage_is_retried() {
+fn resource_exhaustion_is_retried() {
     for method in METHODS {
         simulate(|| {
             let nodes = fail_in(method, || StorageError::Full(io::ErrorKind::StorageFull.into()));
@@ -58,7 +58,7 @@ fn stopped_node_does_not_lead() {
 }
 
 #[test]
-fn read_for_a_follower_is_retried_after_a_shortage() {
+fn log_read_is_retried_after_resource_exhaustion() {
     simulate(|| {
         let nodes = Nodes::start(3);
         nodes.network.isolate(N3);
@@ -76,7 +76,7 @@ fn read_for_a_follower_is_retried_after_a_shortage() {
 }
 
 #[test]
-fn panic_of_the_storage_is_blamed_on_it() {
+fn storage_panic_is_attributed_to_storage() {
     for method in METHODS {
         simulate_with_panics(|| {
             let reason = fail_in(method, || panic!("it was told to")).status(N1).stopped.unwrap();

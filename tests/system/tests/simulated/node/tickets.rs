@@ -1,4 +1,4 @@
-//! The four ways to learn an outcome.
+//! Tests the four ways to get a ticket's outcome: blocking, polling, awaiting and a callback.
 
 use quorate_simulator::os::channel::unbounded;
 

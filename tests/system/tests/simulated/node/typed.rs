@@ -1,4 +1,4 @@
-//! Nodes that replicate a type of the user's own, also while they run different versions of it.
+//! Tests nodes that replicate an application-defined type, including mixed versions.
 
 use quorate::{
     Consistency, Replicated,
@@ -66,7 +66,7 @@ fn read<R: Replicated>(node: &Node<Typed<R>>, consistency: Consistency) -> R {
 }
 
 #[test]
-fn commands_and_reads_have_types_on_every_node() {
+fn typed_commands_and_reads_work_on_every_node() {
     simulate(|| {
         for (node, count) in launch_all(&Nodes::new(3)).iter().zip(1..) {
             assert_eq!(call(node, &add("a")), Outcome::Applied(count));
@@ -142,7 +142,7 @@ fn leader_rejects_unknown_commands_from_clients_and_followers() {
 }
 
 #[test]
-fn node_stops_at_an_unknown_committed_command_until_it_is_updated() {
+fn unknown_committed_command_stops_node_until_upgrade() {
     simulate(|| {
         let nodes = Nodes::new(3);
         let ([leader, _second], older) =
@@ -163,7 +163,7 @@ fn node_stops_at_an_unknown_committed_command_until_it_is_updated() {
 }
 
 #[test]
-fn command_that_its_encoding_would_change_is_rejected() {
+fn command_that_does_not_round_trip_is_rejected() {
     /// A small `Long` would be decoded as a `Short`.
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
@@ -172,7 +172,7 @@ fn command_that_its_encoding_would_change_is_rejected() {
         Long(u64),
     }
 
-    assert!(matches!(encode(&Some(Ambiguous::Long(1))), Err(EncodingError::NotPreserved(_))));
+    assert!(matches!(encode(&Some(Ambiguous::Long(1))), Err(EncodingError::RoundTripMismatch(_))));
 }
 
 /// Has a lease of ten seconds from its last command on. It replies whether the lease is held.
@@ -213,7 +213,7 @@ impl<const VERSION: u32> Replicated for Lease<VERSION> {
 }
 
 #[test]
-fn time_and_epoch_reach_the_state_of_every_node_also_through_a_snapshot() {
+fn time_and_epoch_are_replicated_and_survive_snapshot() {
     simulate(|| {
         let mut nodes = Nodes::new(3);
         nodes.options.epoch = 7;
@@ -236,7 +236,7 @@ fn time_and_epoch_reach_the_state_of_every_node_also_through_a_snapshot() {
 }
 
 #[test]
-fn state_with_versions_is_rejected() {
+fn versioned_state_machine_is_rejected() {
     simulate(|| {
         let state = Typed::<Lease<2>>::default();
         let transport = MemNetwork::new().transport(N1);

@@ -1,4 +1,4 @@
-//! A node finishes the work of a message although no tick, request or other message follows.
+//! Tests that a node fully processes a message even if no tick, request or other message follows.
 
 use quorate::{
     GroupId,
@@ -61,7 +61,7 @@ fn in_each_way(test: impl Fn(Alone)) {
 /// the work was never done.
 /// <https://github.com/databendlabs/openraft/commit/c37ac891>
 #[test]
-fn j28_follower_acts_on_a_message_without_waiting_for_the_next() {
+fn follower_acts_on_a_message_without_waiting_for_the_next() {
     in_each_way(|follower| {
         let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "x")]).unwrap();
         follower.receive(Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(1) });
@@ -71,8 +71,10 @@ fn j28_follower_acts_on_a_message_without_waiting_for_the_next() {
 }
 
 /// A leader tells its followers and clients of a commit, though no message follows the acknowledgement that led to it.
+///
+/// Regression test for known bug J28.
 #[test]
-fn j28_leader_acts_on_a_message_without_waiting_for_the_next() {
+fn leader_acts_on_a_message_without_waiting_for_the_next() {
     in_each_way(|leader| {
         leader.node.handle().campaign();
         leader.sends("pre_vote_request");

@@ -1,4 +1,4 @@
-//! States on disk that sync on another thread.
+//! Tests on-disk state machines that sync on a background thread.
 
 use quorate::{
     node::{ConditionKind, StopReason},
@@ -89,7 +89,7 @@ fn snapshots(server: &Server<Durable>) -> u64 {
 }
 
 #[test]
-fn commands_go_on_during_a_sync_and_the_log_stays_until_it_has_ended() {
+fn background_sync_delays_compaction_but_not_commands() {
     simulate(|| {
         let server = start_alone();
         let hold = Step::Sync.hold(&directory(ADDRESS));
@@ -104,7 +104,7 @@ fn commands_go_on_during_a_sync_and_the_log_stays_until_it_has_ended() {
 }
 
 #[test]
-fn a_replica_does_not_quiesce_while_its_commits_wait_for_the_next_sync() {
+fn replica_does_not_quiesce_while_its_commits_wait_for_the_next_sync() {
     simulate(|| {
         let server = start_alone();
         let group = server.group("orders").start(state()).unwrap();
@@ -122,7 +122,7 @@ fn a_replica_does_not_quiesce_while_its_commits_wait_for_the_next_sync() {
 }
 
 #[test]
-fn a_stop_and_a_backup_wait_for_a_sync() {
+fn stop_and_backup_wait_for_sync() {
     simulate(|| {
         let server = start_alone();
         let hold = Step::Sync.hold(&directory(ADDRESS));
@@ -143,7 +143,7 @@ fn a_stop_and_a_backup_wait_for_a_sync() {
 }
 
 #[test]
-fn a_sync_that_fails_stops_the_server_and_loses_nothing() {
+fn sync_that_fails_stops_the_server_and_loses_nothing() {
     simulate(|| {
         let server = start_alone();
         server.call(add("unsyncable")).unwrap();
@@ -156,7 +156,7 @@ fn a_sync_that_fails_stops_the_server_and_loses_nothing() {
 }
 
 #[test]
-fn a_leader_whose_sync_hangs_hands_over_and_says_why() {
+fn hung_sync_transfers_leadership_and_raises_condition() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = addresses.each_ref().map(|it| (builder(it).cluster(&addresses), state()));

@@ -1,4 +1,4 @@
-//! Servers and groups whose states are durable by themselves.
+//! Tests servers and groups with on-disk state machines.
 
 mod background_sync;
 mod reads;
@@ -101,7 +101,7 @@ pub(super) enum Step {
     Open,
     Restore,
     Apply,
-    /// Only on another thread.
+    /// Only background syncs can be made to hang.
     Sync,
     Drop,
 }
@@ -161,7 +161,7 @@ fn cluster_recovers_from_a_lost_majority() {
             assert_eq!(servers[0].call(add("word")).unwrap(), count);
             assert_eq!(groups[1].call(add("word")).unwrap(), count);
         }
-        // Both logs begin with receipts now. The next group commits nothing yet.
+        // Wait until both logs start with a checkpoint marker. The next group commits nothing yet.
         wait_until("the logs are cut", || {
             let made = groups[2].status().map_or(0, |status| status.counters.snapshots_created);
             made > 0 && servers[2].status().unwrap().counters.snapshots_created > 0
@@ -209,7 +209,7 @@ fn cluster_recovers_from_a_lost_majority() {
 }
 
 #[test]
-fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
+fn state_machine_may_be_ahead_of_gap_in_recovered_log() {
     simulate(|| {
         let [old, first, second] = addresses();
         let server = start(server(&old));
@@ -227,7 +227,7 @@ fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
 }
 
 #[test]
-fn a_recovery_that_succeeds_despite_a_disk_error_survives_a_power_failure() {
+fn recovery_that_succeeds_despite_a_disk_error_survives_a_power_failure() {
     simulate(|| {
         let machine = machine(1);
 
@@ -246,7 +246,7 @@ fn a_recovery_that_succeeds_despite_a_disk_error_survives_a_power_failure() {
             let recover = move || {
                 let plan = RecoveryPlan::of([directory(ON_MACHINES[0])]).unwrap();
                 let failing = disk.statistics().operations() + operation;
-                disk.fail_at(failing, Fault::Broken);
+                disk.fail_at(failing, Fault::IoError);
                 let is_done = plan.execute("/new", |_, _| ()).is_ok();
                 disk.stop_failing();
                 (is_done, disk.statistics().operations() < failing)
@@ -285,7 +285,7 @@ fn cluster_is_restored_from_a_backup() {
 }
 
 #[test]
-fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
+fn backup_fails_if_snapshot_cannot_be_restored() {
     simulate(|| {
         let [address] = addresses();
         let (file, server) = (Path::new("/backup"), start(builder(&address)));
@@ -306,7 +306,7 @@ fn synced(directory: &Path) -> Option<u64> {
 }
 
 #[test]
-fn a_state_on_disk_is_synced_a_second_after_a_command_but_not_a_read() {
+fn state_machine_syncs_after_commands_but_not_reads() {
     simulate(|| {
         let server = start(lone_server());
         // The start has left something to sync too.
@@ -331,7 +331,7 @@ fn never_syncing(builder: ServerBuilder<OnDisk<Book>>) -> ServerBuilder<OnDisk<B
 }
 
 #[test]
-fn a_state_on_disk_is_synced_when_its_server_stops() {
+fn state_machine_syncs_on_stop() {
     simulate(|| {
         let server = start(never_syncing(lone_server()));
         assert_eq!(server.call(add("word")), Ok(1));
@@ -343,7 +343,7 @@ fn a_state_on_disk_is_synced_when_its_server_stops() {
 }
 
 #[test]
-fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
+fn state_machine_syncs_before_compaction() {
     simulate(|| {
         let [address] = addresses();
         let server = start(never_syncing(builder(&address)));
@@ -356,7 +356,7 @@ fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
 }
 
 #[test]
-fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
+fn hung_commit_triggers_leadership_transfer() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster(&addresses);
@@ -375,7 +375,7 @@ fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
 }
 
 #[test]
-fn log_is_compacted_although_no_run_writes_enough() {
+fn compaction_threshold_accumulates_across_restarts() {
     simulate(|| {
         let mut snapshots = 0;
         for _ in 0..12 {

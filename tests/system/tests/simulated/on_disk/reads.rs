@@ -1,4 +1,4 @@
-//! Slow reads run in the background, for states on disk and in memory.
+//! Tests background reads of on-disk and in-memory state machines.
 
 use quorate::{Group, state::State};
 use quorate_simulator::os;
@@ -31,7 +31,7 @@ where
 }
 
 #[test]
-fn writes_do_not_wait_for_reads_of_a_state_on_disk() {
+fn on_disk_reads_do_not_block_writes() {
     simulate(|| {
         let [address] = addresses();
         writes_do_not_wait_for_reads(&start(builder(&address)), &client::<OnDisk<Book>>(&[&address]));
@@ -39,7 +39,7 @@ fn writes_do_not_wait_for_reads_of_a_state_on_disk() {
 }
 
 #[test]
-fn writes_do_not_wait_for_background_reads_of_a_state_in_memory() {
+fn in_memory_background_reads_do_not_block_writes() {
     simulate(|| {
         let [address] = addresses();
         let server = server(&address).start(Words::default()).unwrap();
@@ -67,7 +67,7 @@ fn reads_take_their_views_when_one_of_sixteen_threads_is_free() {
 }
 
 #[test]
-fn a_read_that_panics_in_the_background_ends_only_itself() {
+fn background_read_panic_is_isolated() {
     simulate_with_panics(|| {
         let server = start(lone_server());
         let reader = server.clone();
@@ -78,7 +78,7 @@ fn a_read_that_panics_in_the_background_ends_only_itself() {
 }
 
 #[test]
-fn a_closure_waits_while_its_replica_restarts_but_fails_at_once_without_one() {
+fn closure_waits_while_its_replica_restarts_but_fails_at_once_without_one() {
     simulate(|| {
         let addresses = addresses();
         let servers = cluster(&addresses);

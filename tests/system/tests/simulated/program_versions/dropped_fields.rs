@@ -1,4 +1,4 @@
-//! A program loads a snapshot with a field that its state does not have.
+//! Tests loading a snapshot with a field that the state machine no longer has.
 
 use quorate::{Replicated, Server};
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,7 @@ fn reported<S: Replicated>(server: &Server<S>) -> Vec<String> {
 }
 
 #[test]
-fn field_that_is_dropped_from_a_snapshot_is_named() {
+fn dropped_snapshot_field_is_reported() {
     simulate(|| {
         let [first, second] = addresses();
         let old = builder(&first).start(Old::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Clients and servers whose programs differ.
+//! Tests clients and servers that run different application versions.
 
 use std::marker::PhantomData;
 
@@ -42,7 +42,7 @@ enum New {
 }
 
 #[test]
-fn a_client_that_is_updated_first_waits_for_the_servers() {
+fn upgraded_client_waits_for_server_upgrade() {
     simulate(|| {
         let addresses = addresses::<1>();
         let old = server(&addresses[0]).start(Counter::<Old>::default()).unwrap();
@@ -86,7 +86,7 @@ fn query_unknown_to_an_older_server_fails_and_halts_nothing() {
 }
 
 #[test]
-fn a_report_shows_the_version_that_each_server_knows() {
+fn status_shows_supported_versions() {
     simulate(|| {
         let addresses = addresses();
         let [first, second, _third] = start_version_1(&addresses);
@@ -99,7 +99,7 @@ fn a_report_shows_the_version_that_each_server_knows() {
 }
 
 #[test]
-fn old_program_stops_at_the_version_switch_and_loses_nothing() {
+fn old_application_stops_at_version_switch_without_data_loss() {
     simulate(|| {
         let old = || lone_server().start(version_1::Points::default()).unwrap();
         let new = || lone_server().start(version_2::Points::default()).unwrap();
@@ -109,7 +109,7 @@ fn old_program_stops_at_the_version_switch_and_loses_nothing() {
         assert_eq!(server.call(version_2::Command::Buy { cents: 150 }), Ok(3));
         drop(server);
 
-        // The search for a call that ends the process would blame one at the fourth start.
+        // Restart five times, because crash loop detection would blame a call at the fourth start.
         for _ in 0..5 {
             let server = old();
             let reason = eventually("the old program stops", || server.stop_reason()).to_string();
@@ -120,7 +120,7 @@ fn old_program_stops_at_the_version_switch_and_loses_nothing() {
 }
 
 #[test]
-fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
+fn old_application_rejects_newer_snapshot() {
     simulate(|| {
         let builder = lone_server().configure(|config| config.node.compact_after_bytes = 1_000);
         let server = builder.start(version_2::Points::default()).unwrap();

@@ -1,4 +1,4 @@
-//! The guide's page on updates: three servers, and three versions of their program, one after the other.
+//! Tests the guide's rolling upgrade example: three servers go through three application versions.
 
 #![expect(unreachable_pub, reason = "the guide shows the three programs as a user would write them")]
 
@@ -46,7 +46,7 @@ impl<Points: Replicated + Debug> Program for Server<Points> {
     }
 }
 
-/// Returns the builder of a server that also learns from snapshots in which version the state is.
+/// Returns a builder that takes frequent snapshots, so that the version is also recovered from snapshots.
 fn builder<Points: Replicated>(address: &str) -> ServerBuilder<Points> {
     server(address).configure(|config| config.node.compact_after_bytes = 2_000)
 }
@@ -100,7 +100,7 @@ fn rolling_upgrades_switch_versions_together_while_a_client_writes() {
         is_over.store(true, Ordering::Relaxed);
         let (points, balance) = (buying(), redeem().wait(TIMEOUT).unwrap());
 
-        // Each version has had its time, and none has come back.
+        // Both rounding rules were used, and the version never went back.
         assert!(points.contains(&1) && points.contains(&2) && points.is_sorted(), "{points:?}");
         assert_eq!(balance, points.iter().sum::<u64>() - 1);
         let state = format!("V3 {{ balance: {balance}, redeemed: 1 }}");
@@ -115,7 +115,7 @@ fn rolling_upgrades_switch_versions_together_while_a_client_writes() {
 }
 
 #[test]
-fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
+fn replica_does_not_move_to_outdated_server() {
     simulate(|| {
         let (addresses, log) = (addresses::<4>(), Log::default());
         let builder = |address: &String| server(address).cluster(&addresses).logger(log.logger());
@@ -133,7 +133,7 @@ fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
         assert!(error.contains("the application on n4 supports only up to version 1"), "{error}");
         assert!(outdated.status().is_none());
 
-        // When a server leaves, the catalogue chooses another one for its replica, and does not know the programs.
+        // When a server is removed, its replica is reassigned without regard to application versions.
         let mut removal = servers[0].admin().remove(&addresses[2]);
         // The warning is due after ten seconds, at the next attempt.
         let is_logged = || log.count("supports only up to") > 0;
@@ -150,7 +150,7 @@ fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
 }
 
 #[test]
-fn commands_that_wait_for_a_version_hold_up_no_others() {
+fn version_gated_commands_do_not_block_others() {
     use version_3::Command::{Buy, Redeem};
     for count in [1, 1_100] {
         simulate(|| {

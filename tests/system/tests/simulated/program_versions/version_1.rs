@@ -1,4 +1,4 @@
-//! The first version of the program that the guide updates.
+//! Version 1 of the application in the guide's upgrade example.
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};

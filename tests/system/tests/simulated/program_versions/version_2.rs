@@ -1,4 +1,4 @@
-//! The second version: an existing command has another effect.
+//! Version 2 changes the behavior of an existing command.
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The third version: there is a new command, and the state has a new field.
+//! Version 3 adds a command and a state field.
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};

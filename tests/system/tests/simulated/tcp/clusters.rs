@@ -1,4 +1,4 @@
-//! Whole clusters on a network that fails.
+//! Tests whole clusters under network faults.
 
 use std::{
     io::{Read as _, Write as _},
@@ -62,7 +62,8 @@ fn leader_with_silent_connections_is_replaced() {
     });
 }
 
-/// Passes connections on to `target`, and flips a bit in as many pieces after the hello as `damage` says. Returns its address.
+/// Starts a proxy to `target` and returns its address. `corruption` is the number of chunks after the hello
+/// in which the proxy flips a bit.
 fn relay(target: SocketAddr, corruption: Arc<AtomicU32>) -> String {
     let pump = |mut from: &TcpStream, mut to: &TcpStream, corruption: &AtomicU32| {
         let (mut piece, mut passed) = (vec![0; 32 << 10], 0);
@@ -92,7 +93,7 @@ fn relay(target: SocketAddr, corruption: Arc<AtomicU32>) -> String {
 }
 
 #[test]
-fn bytes_that_are_changed_in_flight_reach_no_node() {
+fn corrupt_frames_are_never_delivered() {
     for tcp in [defaults(), secured()] {
         simulate(|| {
             let (nodes, _) = over_tcp(&tcp, |_| {});
@@ -123,7 +124,7 @@ fn bytes_that_are_changed_in_flight_reach_no_node() {
 }
 
 #[test]
-fn slow_and_broken_connections_only_cost_time() {
+fn replication_survives_slow_and_reset_connections() {
     simulate(|| {
         let (nodes, _) = over_tcp(&defaults(), |_| {});
         os().set_default_link(Link {

@@ -1,4 +1,4 @@
-//! What a transport logs when it lacks its node, an address, or a peer.
+//! Tests what a transport logs when no node is attached, an address is unknown, or a peer is unreachable.
 
 use std::net::Shutdown;
 

@@ -1,4 +1,4 @@
-//! On a healthy network, the outcomes of a follower are as definite as those of the leader.
+//! Tests that, on a healthy network, forwarded proposals have definite outcomes, just like the leader's own.
 
 use quorate::node::{Outcome, Ticket};
 
@@ -48,7 +48,7 @@ fn outcomes_are_definite_when_the_leader_goes_down() {
 }
 
 #[test]
-fn outcomes_are_definite_in_a_burst_that_exceeds_the_queue_of_the_transport() {
+fn outcomes_are_definite_when_send_queue_overflows() {
     simulate(|| {
         throttle(1_000_000_000 / 8);
         let (nodes, leader) = over_tcp(&defaults(), |_| {});
@@ -78,7 +78,7 @@ fn transfer_fails_behind_a_backlog_that_takes_longer_than_an_election_timeout() 
         throttle(100_000_000 / 8);
         let (nodes, leader) = over_tcp(&defaults(), |_| {});
         let backlog = nodes.handle(leader).propose_all(vec!["x".repeat(1 << 20); 10]);
-        assert!(matches!(outcome(nodes.handle(leader).transfer_leader(next(leader))), Outcome::Refused(_)));
+        assert!(matches!(outcome(nodes.handle(leader).transfer_leader(next(leader))), Outcome::Rejected(_)));
         outcome(backlog).applied().unwrap();
     });
 }

@@ -1,4 +1,4 @@
-//! Several groups that share the connection between two servers.
+//! Tests multiplexing several groups over the connection between two servers.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn message_for_a_missing_replica_reaches_no_other() {
 }
 
 #[test]
-fn message_in_the_name_of_another_server_is_refused() {
+fn message_with_forged_sender_is_rejected() {
     simulate(|| {
         let (one, two) = Endpoint::pair(&defaults());
         let (sender, receiver) = (one.replica(ORDERS, 1), two.replica(ORDERS, 2));
@@ -106,7 +106,7 @@ fn peer_is_reported_as_down_once_and_only_after_its_connection_ends() {
 }
 
 #[test]
-fn replica_whose_id_names_another_server_is_refused() {
+fn replica_id_of_another_server_is_rejected() {
     simulate(|| {
         let one = Endpoint::new(1, defaults());
         for (group, replica) in [(ORDERS, 1 << 32 | 7), (ORDERS, 107), (GroupId::DEFAULT, later(1))] {

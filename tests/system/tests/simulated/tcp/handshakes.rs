@@ -1,4 +1,4 @@
-//! Which callers are accepted, and what the others are told.
+//! Tests which handshakes are accepted, and the reasons given for rejecting the others.
 
 use std::{io::Write as _, net::Shutdown, path::Path};
 
@@ -7,7 +7,7 @@ use quorate_simulator::os::file_system;
 
 use super::*;
 
-/// Where an answer has the reason for a refusal.
+/// The offset of the refusal code in a handshake response.
 const WORD: usize = 10;
 
 /// Starts a node that has lost its disk.
@@ -16,7 +16,7 @@ fn wiped(node: u64) -> Endpoint {
 }
 
 #[test]
-fn each_wrong_hello_is_answered_with_its_reason() {
+fn invalid_hello_is_rejected_with_reason() {
     simulate(|| {
         let (endpoint, good) = (Endpoint::with_defaults(1), Hello::GOOD);
         endpoint.transport.set_peer(N2, NOWHERE);
@@ -52,7 +52,7 @@ fn nodes_of_two_clusters_refuse_each_other() {
 }
 
 #[test]
-fn another_node_at_the_address_is_not_taken_for_the_peer() {
+fn wrong_node_at_peer_address_is_detected() {
     simulate(|| {
         let [one, three] = [1, 3].map(Endpoint::with_defaults);
         one.knows(2, &three);
@@ -61,7 +61,7 @@ fn another_node_at_the_address_is_not_taken_for_the_peer() {
 }
 
 #[test]
-fn another_program_at_the_address_is_not_taken_for_the_peer() {
+fn wrong_protocol_at_peer_address_is_detected() {
     simulate(|| {
         let (listener, one) = (TcpListener::bind(ANY_PORT).unwrap(), Endpoint::with_defaults(1));
         one.transport.set_peer(N2, listener.local_addr().unwrap().to_string());
@@ -71,8 +71,9 @@ fn another_program_at_the_address_is_not_taken_for_the_peer() {
     });
 }
 
+/// Regression test for known bug C17.
 #[test]
-fn c17_a_node_that_lost_its_disk_is_refused_by_all_who_have_met_it() {
+fn wiped_node_is_refused_by_former_peers() {
     simulate(|| {
         let (one, _) = Endpoint::pair(&defaults());
         let two = wiped(2);
@@ -102,8 +103,10 @@ fn node_that_was_restarted_with_its_disk_is_accepted() {
 
 /// An earlier version of this library had this bug: by default, a node forgot the incarnations of its peers when it
 /// restarted. An emptied node and a lagging one restarted together, and elected a leader without an acknowledged write.
+///
+/// Regression test for known bug C17.
 #[test]
-fn c17_a_transport_forgets_incarnations_only_if_it_is_told_to() {
+fn incarnations_file_is_required_by_default() {
     simulate(|| {
         let error = TcpTransport::bind(ANY_PORT, identity(1), defaults(), log::to_trace()).unwrap_err();
         assert!(matches!(error, TcpError::NoIncarnationsFile), "{error}");
@@ -111,8 +114,9 @@ fn c17_a_transport_forgets_incarnations_only_if_it_is_told_to() {
     });
 }
 
+/// Regression test for known bug C17.
 #[test]
-fn c17_a_node_that_lost_its_disk_is_refused_by_restarted_peers() {
+fn wiped_node_is_refused_by_restarted_peers() {
     simulate(|| {
         let file = Path::new("/data/incarnations");
         file_system().create_directories(file.parent().unwrap()).unwrap();
@@ -130,7 +134,7 @@ fn c17_a_node_that_lost_its_disk_is_refused_by_restarted_peers() {
     });
 }
 
-/// Each copy is a node that has forgotten nothing, and together they could vote twice.
+/// Each copy has intact data, but together they could vote twice.
 #[test]
 fn two_processes_with_the_same_data_are_refused_until_one_stops() {
     simulate(|| {

@@ -1,4 +1,4 @@
-//! Inboxes that panic, or that call their transport.
+//! Tests inboxes that panic or call back into their transport.
 
 use std::panic::resume_unwind;
 

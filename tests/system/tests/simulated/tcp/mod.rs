@@ -1,4 +1,4 @@
-//! The TCP transport, alone and with nodes, on the simulated network.
+//! Tests the TCP transport on the simulated network, with and without nodes.
 
 mod clusters;
 mod conditions;

@@ -1,4 +1,4 @@
-//! Requests, replies and downloads between servers leave room for the heartbeats on their link.
+//! Tests that requests, replies and downloads between servers do not starve heartbeats on the same link.
 
 use std::{array, io};
 
@@ -106,7 +106,7 @@ fn download_for_a_backup_causes_no_election() {
 }
 
 #[test]
-fn window_is_small_again_after_a_pause_in_which_the_link_has_become_slow() {
+fn window_resets_after_idle_period() {
     simulate(|| {
         let cluster = Cluster::start(fast(), "n1");
         for _ in 0..5 {

@@ -1,4 +1,4 @@
-//! Peers that come, go, move and fail, and what is queued for them.
+//! Tests send queues, and peers that are added, are removed, change address or fail.
 
 use quorate::consensus::{Envelope, Term};
 
@@ -56,7 +56,7 @@ fn full_queue_drops_new_messages_and_reports_it() {
 }
 
 #[test]
-fn a_burst_of_small_messages_does_not_wait_for_pongs() {
+fn burst_of_small_messages_does_not_wait_for_pongs() {
     simulate(|| {
         let latency = 100 * MILLISECOND;
         os().set_default_link(Link {
@@ -113,7 +113,7 @@ fn queue_is_bounded_in_bytes_too() {
 }
 
 #[test]
-fn appends_that_wait_for_a_follower_have_no_gaps_and_no_duplicates() {
+fn queued_appends_have_no_gaps_or_duplicates() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
         let of = |indexes| append(1, 2, indexes, 100);
@@ -129,7 +129,7 @@ fn appends_that_wait_for_a_follower_have_no_gaps_and_no_duplicates() {
 }
 
 #[test]
-fn message_that_is_too_large_for_the_peer_is_dropped_alone() {
+fn oversized_message_is_dropped_without_disconnect() {
     simulate(|| {
         let (one, two) = apart(defaults(), TcpOptions { max_message_bytes: 10_000, ..defaults() });
         one.send(append(1, 2, 1..2, 20_000));
@@ -140,7 +140,7 @@ fn message_that_is_too_large_for_the_peer_is_dropped_alone() {
 }
 
 #[test]
-fn absent_peer_is_reported_and_reached_when_it_comes() {
+fn unreachable_peer_is_reported_and_retried() {
     simulate(|| {
         let one = Endpoint::with_defaults(1);
         one.transport.set_peer(N2, NOWHERE);
@@ -157,7 +157,7 @@ fn absent_peer_is_reported_and_reached_when_it_comes() {
 }
 
 #[test]
-fn pauses_between_failed_attempts_grow() {
+fn reconnect_backoff_grows() {
     simulate(|| {
         let one = Endpoint::with_defaults(1);
         one.transport.set_peer(N2, NOWHERE);
@@ -169,7 +169,7 @@ fn pauses_between_failed_attempts_grow() {
 }
 
 #[test]
-fn peer_that_calls_is_called_back_at_once() {
+fn inbound_connection_triggers_immediate_reconnect() {
     simulate(|| {
         let (one, address) = (Endpoint::new(1, with_backoff(40 * 3600 * SECOND)), "127.0.0.1:7000");
         one.transport.set_peer(N2, address);
@@ -193,8 +193,8 @@ fn peer_that_has_moved_is_reached_at_its_new_address() {
     });
 }
 
-/// A server may learn of two moves of another one in the wrong order. The other connects and announces where it is now, and
-/// then the directory says that it has moved to the place before.
+/// A server may learn of a peer's address changes out of order: the peer announces its current address, and
+/// the metadata then reports the previous one.
 #[test]
 fn peer_is_reached_at_its_announced_address_if_the_set_one_fails() {
     simulate(|| {
@@ -208,7 +208,7 @@ fn peer_is_reached_at_its_announced_address_if_the_set_one_fails() {
 }
 
 #[test]
-fn unknown_caller_is_answered_where_it_listens() {
+fn unknown_peer_is_reached_at_its_listen_address() {
     for address in ["10.0.0.1:7000", "0.0.0.0:7000"] {
         simulate(move || {
             let one = move || bind(address, identity(1), secured(), log::to_trace()).unwrap();
@@ -283,7 +283,7 @@ fn counters_of_a_peer_continue_after_it_was_removed_and_added_again() {
 }
 
 #[test]
-fn stop_ends_all_threads_at_once_whatever_they_wait_for() {
+fn stop_interrupts_all_blocked_threads() {
     simulate(|| {
         let hour = 3600 * SECOND;
         let (one, two) = Endpoint::pair(&TcpOptions { timeout: hour, ..with_backoff(40 * hour) });

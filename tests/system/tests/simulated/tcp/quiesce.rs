@@ -1,4 +1,4 @@
-//! Groups that three sites share, and that quiesce when they have nothing to do.
+//! Tests quiescence of idle groups that share three sites.
 
 use quorate::LeadershipChange;
 
@@ -82,7 +82,7 @@ fn quiesced_groups_elect_leaders_when_the_connections_of_a_server_close() {
 }
 
 #[test]
-fn leader_that_stops_while_its_server_goes_on_is_replaced() {
+fn stopped_leader_on_live_server_is_replaced() {
     simulate(|| {
         let mut groups = quiesced(ELECTION_TIMEOUT);
         let nodes = &mut groups[2];

@@ -1,4 +1,4 @@
-//! A server without a replica does not fill slow links with copies of its commands.
+//! Tests that a server without a replica does not flood slow links with retransmitted commands.
 
 use std::array;
 
@@ -67,7 +67,7 @@ fn commands_stay_with_a_leader_that_is_silent_for_a_moment() {
 }
 
 #[test]
-fn commands_leave_a_leader_that_stays_silent() {
+fn commands_fail_over_from_unresponsive_leader() {
     simulate(|| {
         let entries = additional_entries(|_| {
             sleep(DELAY + 2 * SECOND);
@@ -89,7 +89,7 @@ fn unsent_commands_go_only_to_the_new_leader() {
 }
 
 #[test]
-fn crash_of_the_leader_causes_at_most_one_copy() {
+fn leader_crash_causes_at_most_one_duplicate() {
     simulate(|| {
         let entries = additional_entries(|servers| {
             sleep(DELAY + 2 * SECOND);

@@ -1,4 +1,4 @@
-//! Nodes that share a secret.
+//! Tests shared-secret authentication between nodes.
 
 use std::io::Read as _;
 
@@ -35,7 +35,7 @@ fn nodes_with_and_without_a_secret_refuse_each_other() {
 
 /// These are the steps in the documentation of `Secret`.
 #[test]
-fn nodes_in_neighbouring_steps_of_a_change_of_secrets_connect() {
+fn adjacent_secret_rotation_steps_interoperate() {
     simulate(|| {
         let [old, new] =
             ["the secret of old", "the secret to come"].map(|text| Secret::from_bytes(text).unwrap());
@@ -51,7 +51,7 @@ fn nodes_in_neighbouring_steps_of_a_change_of_secrets_connect() {
 }
 
 #[test]
-fn stranger_who_sends_random_bytes_learns_nothing() {
+fn random_bytes_elicit_no_information() {
     simulate(|| {
         let (endpoint, mut random) = (Endpoint::new(1, secured()), rand_pcg::Pcg64Mcg::seed_from_u64(7));
         let begins = [&b"quorate+\0\x01\0\0\0\0\0\0"[..], b"quorate+", b"quorate\n", b"\x16\x03\x01", b""];

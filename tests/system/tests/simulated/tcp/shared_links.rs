@@ -1,4 +1,4 @@
-//! The flow control tells its own queues from a delay that the servers have not caused.
+//! Tests that flow control distinguishes its own queueing delay from externally caused delay.
 
 use super::*;
 
@@ -98,14 +98,14 @@ fn check_writes_go_on(delayed: Link, bytes: usize) {
 }
 
 #[test]
-fn writes_go_on_beside_a_foreign_transfer() {
+fn writes_continue_under_cross_traffic() {
     check_writes_go_on(Link { foreign_queue: 250 * MILLISECOND, ..link(50) }, 20_000);
 }
 
 /// A CUBIC flow keeps a router's buffer between 70 and 100 % full. With a 250 ms buffer, that oscillation
 /// must not drain the window in each cycle.
 #[test]
-fn writes_keep_up_while_a_foreign_queue_oscillates() {
+fn writes_keep_up_under_oscillating_cross_traffic() {
     simulate(|| {
         let cluster = Cluster::start(3, link(50));
         let before = cluster.pre_votes();
@@ -129,7 +129,7 @@ fn writes_keep_up_while_a_foreign_queue_oscillates() {
 
 /// The first latency does not shrink the window, but keeps it from growing.
 #[test]
-fn writes_go_on_when_the_latency_of_a_busy_link_grows() {
+fn writes_continue_when_latency_increases() {
     for (millis, bytes) in [(90, 30_000), (400, 10_000)] {
         let latency = millis * MILLISECOND;
         check_writes_go_on(Link { min_latency: latency, max_latency: latency, ..link(50) }, bytes);
@@ -138,7 +138,7 @@ fn writes_go_on_when_the_latency_of_a_busy_link_grows() {
 
 /// Each pair of servers measures alone, and sees the queues of the others as a delay that it has not caused.
 #[test]
-fn own_queues_do_not_grow_on_a_full_link_with_a_deep_buffer() {
+fn queueing_delay_is_bounded_on_saturated_link() {
     for (followers, megabits, millis_max) in [(3, 20, 130), (3, 5, 200), (1, 1, 250)] {
         simulate(|| {
             let cluster = Cluster::start(followers + 1, link(megabits));

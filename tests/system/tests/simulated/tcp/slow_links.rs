@@ -1,4 +1,4 @@
-//! Messages and snapshots that need a long time to cross a link.
+//! Tests messages and snapshots on slow links.
 
 use quorate::{
     consensus::{EntryId, LogIndex, Message, Proposal},
@@ -70,7 +70,7 @@ fn large_commands_cause_no_election_on_slow_links_with_large_buffers() {
 }
 
 #[test]
-fn snapshot_above_the_limit_is_offered_ever_less_often_and_a_condition_says_why() {
+fn oversized_snapshot_backs_off_and_raises_condition() {
     simulate(|| {
         let tcp = TcpOptions { max_snapshot_bytes: 1_000, ..with_backoff(TICK) };
         let (nodes, leader) = over_tcp(&tcp, |nodes| {
@@ -112,7 +112,7 @@ fn proposals_and_appends_share_a_link() {
 
 /// This is a limit that the guide lists.
 #[test]
-fn entries_of_all_groups_cross_a_link_in_their_order() {
+fn entries_are_sent_in_fifo_order_across_groups() {
     simulate(|| {
         throttle(10_000_000 / 8);
         let (one, two) = apart(defaults(), defaults());
@@ -174,7 +174,7 @@ impl Behind {
 /// In another implementation, and in an earlier version of this library, the leader cancelled the transfer after a
 /// fixed time, and started again with a newer snapshot.
 #[test]
-fn large_snapshot_arrives_while_writes_go_on() {
+fn large_snapshot_completes_under_writes() {
     simulate(|| {
         let behind = Behind::start();
         behind.wait_for_bytes(SNAPSHOT_BYTES / 8);

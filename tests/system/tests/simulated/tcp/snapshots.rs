@@ -1,4 +1,4 @@
-//! Snapshots between two transports.
+//! Tests snapshot transfer between two transports.
 
 use std::{
     io::{self, Read},
@@ -80,7 +80,7 @@ fn snapshot_arrives_whole_and_is_acknowledged() {
 }
 
 #[test]
-fn file_of_a_snapshot_is_removed_when_the_snapshot_is_dropped() {
+fn dropping_snapshot_deletes_its_file() {
     simulate(|| {
         let (one, two) = apart_with(true);
         one.send(snapshot(1, 2, 1, pattern(SIZE)));
@@ -106,8 +106,9 @@ fn partial_snapshot_is_discarded_after_ten_minutes_without_its_sender() {
     });
 }
 
+/// Regression test for known bug D14.
 #[test]
-fn d14_snapshot_that_is_too_large_is_refused_before_it_is_sent() {
+fn oversized_snapshot_is_rejected_before_transfer() {
     simulate(|| {
         let (one, _two) = apart(defaults(), TcpOptions { max_snapshot_bytes: 1000, ..defaults() });
         one.send(snapshot(1, 2, 1, pattern(1001)));
@@ -118,8 +119,9 @@ fn d14_snapshot_that_is_too_large_is_refused_before_it_is_sent() {
     });
 }
 
+/// Regression test for known bug D1.
 #[test]
-fn d1_snapshot_whose_connection_breaks_is_reported() {
+fn snapshot_whose_connection_breaks_is_reported() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
         send_half(&one);
@@ -186,7 +188,7 @@ fn snapshot_is_resumed_where_its_connection_broke() {
 /// <https://github.com/deventlab/d-engine/issues/368>
 /// <https://github.com/camunda/camunda/issues/57874>
 #[test]
-fn j17_pieces_of_two_snapshots_never_mix() {
+fn chunks_of_different_snapshots_never_mix() {
     // The next snapshot has the same size. It is a later one, or claims to be the same, or is from the next leader or term.
     for (from, index, term, in_files) in
         [(1, 9, 1, false), (1, 5, 1, false), (3, 5, 2, true), (1, 9, 2, true)]
@@ -212,7 +214,7 @@ fn j17_pieces_of_two_snapshots_never_mix() {
 }
 
 #[test]
-fn newer_snapshot_does_not_cancel_one_that_is_on_its_way() {
+fn newer_snapshot_does_not_cancel_one_in_flight() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
         send_half(&one);
@@ -222,8 +224,9 @@ fn newer_snapshot_does_not_cancel_one_that_is_on_its_way() {
     });
 }
 
+/// Regression test for known bug D13.
 #[test]
-fn d13_snapshot_of_a_newer_term_replaces_one_that_is_on_its_way() {
+fn snapshot_from_newer_term_replaces_one_in_flight() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
         send_half(&one);
@@ -237,7 +240,7 @@ fn d13_snapshot_of_a_newer_term_replaces_one_that_is_on_its_way() {
 
 /// Otherwise, the former leader would use half of a slow link for a snapshot that nobody needs.
 #[test]
-fn snapshot_of_a_new_leader_ends_that_of_the_former_one() {
+fn snapshot_from_new_leader_cancels_old_transfer() {
     simulate(|| {
         let ((one, two), three) = (apart(defaults(), defaults()), Endpoint::with_defaults(3));
         three.knows(2, &two);
@@ -310,7 +313,7 @@ fn waiting_snapshots_of_a_removed_peer_are_not_sent() {
 }
 
 #[test]
-fn snapshot_that_cannot_be_read_to_its_end_does_not_arrive() {
+fn truncated_snapshot_is_not_delivered() {
     simulate(|| {
         let (one, two) = Endpoint::pair(&defaults());
         one.send(from_source(100_000, || io::repeat(7).take(50_000)));

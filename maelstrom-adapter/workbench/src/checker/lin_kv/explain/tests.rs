@@ -1,4 +1,4 @@
-//! Tests the explanation of conflicts. The search itself is tested in [`linearizability`].
+//! Tests for conflict explanations. The search itself is tested in [`linearizability`].
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use crate::checker::lin_kv::{
     values::{ValueId, Values},
 };
 
-/// Returns the smallest window of the operations that cannot be ordered. The key does not exist at the
-/// beginning.
+/// Returns the smallest window of operations that cannot be ordered, assuming that the key is initially
+/// missing.
 fn conflict(operations: &[Operation]) -> Option<super::Conflict> {
     let error = linearizability::check::<Register>(operations, &Register::MISSING).err()?;
     Some(super::conflict(operations, &error.operations))
 }
 
-/// Returns the ids of values 0 to 4, which come after null.
+/// Returns the ID of `number` when the integers from 0 are interned in order, after null.
 fn value(number: u32) -> ValueId {
     let mut values = Values::default();
     (0..=number).map(|n| values.intern(&json!(n))).last().unwrap()
@@ -38,7 +38,7 @@ fn read(call: u64, answer: u64, number: u32) -> Operation {
 }
 
 #[test]
-fn a_missing_key_is_read_as_missing_or_null() {
+fn missing_key_reads_as_missing_or_null() {
     let missing = operation(1, 2, Action::Read(None));
     let null = operation(1, 2, Action::Read(Some(ValueId::NULL)));
     assert!(conflict(&[missing]).is_none());
@@ -49,7 +49,7 @@ fn a_missing_key_is_read_as_missing_or_null() {
 }
 
 #[test]
-fn a_stale_read_is_shown_with_the_write_it_missed() {
+fn stale_read_is_shown_with_missed_write() {
     let mut history: Vec<Operation> = (0..50).map(|n| write(4 * n, 4 * n + 1, 0)).collect();
     history.extend((0..50).map(|n| read(4 * n + 2, 4 * n + 3, 0)));
     history.extend([write(300, 310, 1), read(320, 330, 0), read(331, 332, 1), write(340, 350, 2)]);
@@ -82,7 +82,7 @@ fn correct_history(length: u64, every_unknown: u64) -> Vec<Operation> {
 }
 
 #[test]
-fn a_lost_write_amid_pending_operations_is_found() {
+fn lost_write_is_found_among_pending_operations() {
     let mut history = correct_history(300, 15);
     let values: Vec<u32> = (5..8).collect();
     history.extend([write(9000, 9001, values[0]), write(9010, 9011, values[1]), read(9020, 9021, values[0])]);

@@ -1,4 +1,4 @@
-//! Counts work that simulated clusters do more often than necessary, because this does not break anything.
+//! Checks for redundant work, which the correctness checks cannot detect.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn plan() -> Plan {
     plan
 }
 
-fn carry_out(plan: Plan) -> Report {
+fn execute(plan: Plan) -> Report {
     let report = simulate(plan, false);
     assert_eq!(report.violation, None);
     assert!(report.counts.of(Count::Commits) > 50, "{}", report.counts);
@@ -35,15 +35,15 @@ fn carry_out(plan: Plan) -> Report {
 }
 
 #[test]
-fn a_follower_with_a_slow_disk_is_sent_each_entry_once() {
+fn slow_follower_disk_causes_no_retransmissions() {
     for ticks in [2, 5, 10] {
         let mut plan = plan();
         let slow = |number| Fault::SlowDisk(plan.nodes.tick * ticks).on(Target::Machine(number), 7 * SECOND);
         // The first election must be over, because a new leader may have to search for the end of a
         // follower's log.
         plan.actions = (1..=3).map(|number| Planned::new(8 * SECOND, slow(number))).collect();
-        let counts = carry_out(plan).counts;
+        let counts = execute(plan).counts;
         let (sent, again) = (counts.of(Count::EntriesSent), counts.of(Count::EntriesSentAgain));
-        assert_eq!(again, 0, "of {sent} entries, with syncs of {ticks} ticks");
+        assert_eq!(again, 0, "retransmissions among {sent} entries, with fsyncs of {ticks} ticks");
     }
 }

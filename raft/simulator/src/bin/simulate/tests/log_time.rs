@@ -1,4 +1,4 @@
-//! Compares the log's time with the true time of the simulation.
+//! Compares log time with the simulation's true time.
 
 use std::{cell::RefCell, ops::Range, time::Duration};
 
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The log's time is rounded down to this.
+/// Log time is rounded down to this resolution.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// A state that answers each command with the log's time. It has no `time_until_deadline`.
+/// A state machine that replies to each command with the log time. It has no `time_until_deadline`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Stopwatch(Duration);
 
@@ -37,7 +37,7 @@ impl Replicated for Stopwatch {
     fn query(&self, (): ()) {}
 }
 
-/// Clients that ask for the time, except during a quiet period. It is counted from the first reply.
+/// Clients that request the log time, except during a quiet period measured from the first reply.
 struct Timing {
     quiet: Range<Duration>,
     /// How much the log's time may fall behind during the run. `None` if faults can delay it without limit.
@@ -73,15 +73,14 @@ impl TypedWorkload for Timing {
     fn check_end(&self, _state: &Stopwatch) -> Result<(), String> {
         let mut readings = self.readings.take();
         readings.sort();
-        // A lease that is granted by one command must not have ended for a later one before its length has
-        // passed.
+        // Log time must not advance faster than true time between two commands, or leases would expire early.
         let mut strictest = readings[0];
         for later in &readings {
             let earlier = strictest;
             if later.time > earlier.time
                 && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION
             {
-                return Err(format!("the log's time has run ahead between {earlier:?} and {later:?}"));
+                return Err(format!("log time ran ahead between {earlier:?} and {later:?}"));
             }
             if later.sent + earlier.time > earlier.sent + later.time {
                 strictest = *later;
@@ -91,7 +90,7 @@ impl TypedWorkload for Timing {
         let (first, last) = (readings[0], readings[readings.len() - 1]);
         assert!(last.sent >= first.answered + self.quiet.end, "{first:?}, {last:?}");
         let loss = (last.sent - first.answered).saturating_sub(last.time - first.time);
-        if allowed.contains(&loss) { Ok(()) } else { Err(format!("the log's time has lost {loss:?}")) }
+        if allowed.contains(&loss) { Ok(()) } else { Err(format!("log time fell behind by {loss:?}")) }
     }
 }
 
@@ -104,8 +103,8 @@ fn log_time_never_runs_ahead_without_clock_faults() {
     Simulation::check(1..=3, settings, timing);
 }
 
-/// Runs a cluster in which no command comes for 65 s, while `actions` happen at these seconds. Checks that
-/// the log's time has fallen behind by `loss`.
+/// Runs a cluster that is idle for 65 s, with `actions` scheduled at the given seconds. Checks that log time
+/// falls behind by `loss`.
 fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
     let mut plan = Plan {
         spares: 0,
@@ -126,16 +125,16 @@ fn crash(target: Target, down: Duration) -> Action {
 }
 
 #[test]
-fn a_long_quiet_time_counts_in_full() {
+fn log_time_includes_long_idle_period() {
     check_loss(Vec::new(), Duration::ZERO..RESOLUTION);
 }
 
 #[test]
-fn a_change_of_leader_loses_no_more_than_the_time_without_one() {
+fn failover_loses_only_leaderless_time() {
     check_loss(vec![(59, crash(Target::Leader, SECOND))], Duration::ZERO..SECOND);
 }
 
-/// The new leader has not seen the quiet time itself, so it relies on the timestamps of the old one.
+/// The new leader did not observe the idle period, so it relies on the old leader's timestamps.
 #[test]
 fn log_time_excludes_a_full_outage_but_includes_the_time_before_it() {
     let (down, election, refresh) = (13 * SECOND, 3 * SECOND, 5 * SECOND);
@@ -143,7 +142,7 @@ fn log_time_excludes_a_full_outage_but_includes_the_time_before_it() {
 }
 
 #[test]
-fn the_time_without_a_majority_does_not_count() {
+fn log_time_excludes_quorum_loss() {
     let (down, election) = (20 * SECOND, 3 * SECOND);
     let actions = vec![(30, crash(Target::Follower, down)), (30, crash(Target::Follower, down))];
     check_loss(actions, down - election..down + election + 5 * SECOND);

@@ -1,6 +1,6 @@
-//! Runs simulated clusters. These tests need optimization: `cargo test-simulations` runs them.
+//! Runs simulated clusters. These tests need an optimized build, so run them with `cargo test-simulations`.
 //!
-//! `QUORATE_SEEDS` sets the number of seeds of each profile.
+//! `QUORATE_SEEDS` sets the number of seeds per profile.
 
 mod efficiency;
 mod log_time;
@@ -18,13 +18,14 @@ fn number_of_seeds(usual: u64) -> u64 {
     env::var("QUORATE_SEEDS").map_or(usual, number)
 }
 
-/// Stores a plan, and returns the command that carries it out again.
+/// Stores a plan and returns the command that replays it.
 fn replay(plan: &Plan) -> String {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../target/failures")
         .join(format!("{}-{}", plan.profile, plan.seed));
     let path = directory.join("plan.json");
-    fs::create_dir_all(&directory).expect("the folder can be created");
-    fs::write(&path, serde_json::to_vec_pretty(plan).expect("a plan is data")).expect("it can be written");
+    fs::create_dir_all(&directory).expect("the directory can be created");
+    fs::write(&path, serde_json::to_vec_pretty(plan).expect("plans are serializable"))
+        .expect("the plan can be written");
     format!("cargo simulate --plan {}", path.display())
 }

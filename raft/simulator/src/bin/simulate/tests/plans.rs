@@ -1,7 +1,7 @@
-//! Executes plans that have once caused a violation, and that seeds seldom draw.
+//! Regression plans: each once caused a violation that random seeds rarely trigger.
 //!
-//! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back,
-//! then `cargo mutants-check` tells when the plan no longer shows it.
+//! A plan reproduces its bug only as long as the thread schedule stays the same. If the bug has a mutant,
+//! `cargo mutants-check` reports when the plan stops reproducing it.
 
 use crate::simulate;
 use quorate_simulator::{plan::Plan, run};
@@ -26,53 +26,55 @@ macro_rules! stored {
 }
 
 stored! {
-    /// A server whose state was blocked refused some reads with a timeout, and the next ones as busy. Its
-    /// client took that for a recovery, and never tried another server.
+    /// A server with a blocked state machine timed out some reads and rejected the next ones as busy. The
+    /// client mistook that for a recovery and never tried another server.
     busy_rejection_hides_a_blocked_state,
-    /// All servers had damaged entries and new addresses, and only one was given the list. The others asked
-    /// only at the old addresses, because a server began to look for its peers after its repair.
+    /// All servers had corrupt entries and new addresses, and only one was given the new address list. The
+    /// others tried only the old addresses, because peer discovery did not start until after the repair.
     corrupt_server_misses_new_addresses,
-    /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time,
-    /// its check for a quorum had just forgotten which followers had answered, so it found none.
+    /// A leader with a hung on-disk state machine looked for a successor every five election timeouts. Each
+    /// time, its quorum check had just reset the set of active followers, so it found none.
     hung_leader_finds_no_successor,
-    /// A server that owed only the response to a hung watch sent no pongs, as it should. When the client sent
-    /// it another request, that silence counted against the server, and the watch went to a second one.
+    /// A server whose only pending request was a hung watch correctly sent no pongs. When the client sent
+    /// another request, it treated the server as unresponsive and retried the watch on a second server.
     hung_watch_reaches_a_second_server,
-    /// A group was removed and created again after a backup. The simulated client got a handle of the newer
-    /// group from old servers, and kept it, although that group counts as removed in the restored cluster.
+    /// A group was removed and recreated after a backup. The simulated client got a handle to the newer group
+    /// from old servers and kept it, although the restored cluster treats that group as removed.
     old_servers_show_a_group_newer_than_the_backup,
-    /// A power failure brought back the marker of a call that had returned. After a second one, the server
-    /// blamed that call for ending the process.
+    /// A power failure resurrected the marker of a completed call. After a second power failure, the server
+    /// blamed that call for crashing the process.
     power_failure_revives_a_marker,
-    /// A rebuild stopped the leader of two voters before the other one knew the last commit. Each further
-    /// attempt stopped it again before the next election.
+    /// In a two-voter group, a rebuild stopped the leader before the follower learned the latest commit
+    /// index. Each retry stopped it again before the next election.
     rebuild_waits_for_a_commit_without_a_quorum,
     /// The only voter stopped for its rebuild right after its election, before its learner knew of a commit.
     rebuilt_sole_voter_leaves_its_learner_behind,
-    /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it,
-    /// and so differed.
+    /// A recovery kept an on-disk state machine that had applied a lost entry. A new server replayed the log
+    /// without that entry and diverged.
     recovered_state_has_a_lost_entry,
-    /// A server started from a snapshot after which nothing was committed. The checker took it for behind.
+    /// A server started from a snapshot after which nothing was committed. The checker wrongly reported it as
+    /// lagging.
     server_is_current_with_only_its_snapshot,
-    /// A repair waited for the answer of a server that was replaced.
+    /// A repair waited for a response from a server that had been replaced.
     torn_write_waits_for_a_lost_server,
-    /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
+    /// One server lost its directory and started to replace its old identity. Meanwhile, a power failure tore
+    /// a write on another server.
     torn_write_waits_for_lost_voter,
-    /// One server lost its directory, and a failed sync cut off a write on another one. A new server could
-    /// not join meanwhile.
+    /// One server lost its directory, and a failed fsync tore a write on another. A new server could not join
+    /// in the meantime.
     torn_write_waits_while_another_server_joins,
 }
 
-/// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait
-/// for that.
+/// A failed on-disk state machine takes no snapshots, so a new server cannot catch up. Skipping the failed
+/// command must not wait for that server.
 #[test]
-fn a_server_joins_while_a_state_on_disk_has_failed() {
+fn server_joins_after_on_disk_state_machine_failure() {
     pass_with_many_seeds(&include_str!("../../../../plans/join_after_failure.json").parse().unwrap());
 }
 
-/// The same for a server that was down while the others compacted their logs.
+/// Skipping a failed command must not wait for a server that was down while the others compacted their logs.
 #[test]
-fn a_server_is_behind_while_a_state_on_disk_has_failed() {
+fn server_lags_after_on_disk_state_machine_failure() {
     pass_with_many_seeds(&include_str!("../../../../plans/lag_after_failure.json").parse().unwrap());
 }
 

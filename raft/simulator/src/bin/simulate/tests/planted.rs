@@ -1,5 +1,4 @@
-//! Tests that planted bugs are found, that their plans are made smaller and stored, and that they can be
-//! repeated.
+//! Tests that planted bugs are detected, and that their plans are shrunk, stored and reproducible.
 
 mod workload;
 
@@ -61,7 +60,7 @@ fn divergence_after_a_restart_is_found_shrunk_and_replayed() {
     repeat(&directory);
 }
 
-/// Repeats a stored plan, with the bug and without it.
+/// Replays a stored plan with and without the bug.
 fn repeat(directory: &Path) {
     let path = directory.join("plan.json");
     let trace = fs::read(directory.join("trace.txt")).unwrap();
@@ -70,11 +69,14 @@ fn repeat(directory: &Path) {
     let mut told = Vec::new();
     assert!(!replay(workload::another_after_restart, &path, false, &mut told).unwrap());
     assert!(String::from_utf8(told).unwrap().contains("VIOLATION of the same guarantee: "));
-    assert!(fs::read(directory.join("trace.txt")).unwrap() == trace, "the same happens");
+    assert!(
+        fs::read(directory.join("trace.txt")).unwrap() == trace,
+        "the replay must produce the same trace"
+    );
 
     let mut told = Vec::new();
     assert!(replay(crate::simulate, &path, false, &mut told).unwrap());
-    assert!(String::from_utf8(told).unwrap().contains("no guarantee is violated any more"));
+    assert!(String::from_utf8(told).unwrap().contains("the violation no longer reproduces"));
 }
 
 #[test]
@@ -86,14 +88,14 @@ fn panic_is_reported_as_a_violation() {
     assert!(told.contains("absence of panics is violated") && told.contains("is too much"), "{told}");
     assert!(told.contains("planted/workload.rs:"), "where it panicked: {told}");
     assert_eq!(fs::read_dir(store.path()).unwrap().count(), 1, "the others violate the same guarantee");
-    assert_eq!(told.matches("once more: cargo simulate --seeds 1 ").count() as u64, found - 1);
+    assert_eq!(told.matches("run it again: cargo simulate --seeds 1 ").count() as u64, found - 1);
     let (_, plan) = stored(store.path());
-    assert_eq!(plan.actions, [], "it takes no fault");
+    assert_eq!(plan.actions, [], "the bug needs no fault");
     assert!(plan.clients.requests < 200, "{:?}", plan.clients);
 }
 
 #[test]
-fn a_workload_that_is_not_deterministic_is_found() {
+fn batch_detects_nondeterministic_workload() {
     let store = tempfile::tempdir().unwrap();
     let (summary, told) = run(workload::remembers, 1, store.path());
     assert_eq!(summary.violations(), 1, "the first seed of a batch is run twice");
@@ -112,11 +114,11 @@ fn invalid_plan_file_is_rejected_with_advice() {
     let plan = Profile::Mixed.draw(1, Some(3));
     let mut voterless = plan;
     voterless.voters = 0;
-    assert!(rejection("{").contains("is no plan"));
+    assert!(rejection("{").contains("cannot parse plan"));
     assert!(rejection("{\"seed\": 1}").contains("missing field"));
     let rejected = rejection(&serde_json::to_string(&voterless).unwrap());
-    assert!(rejected.contains("voters is 0: make it 1 to 32"), "{rejected}");
+    assert!(rejected.contains("voters is 0, but must be between 1 and 32"), "{rejected}");
 
     let rejected = replay(crate::simulate, &directory.path().join("none"), false, &mut Vec::new());
-    assert!(rejected.unwrap_err().to_string().contains("give --plan the plan.json of a violation"));
+    assert!(rejected.unwrap_err().to_string().contains("pass the path of a saved plan.json to --plan"));
 }

@@ -1,6 +1,6 @@
-//! Tests that there are no violations with seeds of each profile, and that the same seed always gives the
-//! same result. `QUORATE_CASE=clients:7` runs only that seed of that profile, and `QUORATE_CASE=clients` only
-//! that profile.
+//! Tests that every profile runs without violations and that each seed is deterministic.
+//! `QUORATE_CASE=clients:7` runs a single seed of one profile, and `QUORATE_CASE=clients` runs a single
+//! profile.
 
 use std::{
     env,
@@ -24,10 +24,10 @@ use quorate_simulator::{Report, plan::Profile};
 
 use super::{number_of_seeds, replay};
 
-/// The number of seeds of each profile. `.ci/run` runs many more with the command.
+/// Seeds per profile. `.ci/run` runs many more through `cargo simulate`.
 const SEEDS: u64 = 1;
 
-/// With at least this number of seeds, the test also checks that each profile exercises what it is for.
+/// With at least this many seeds, the test also checks each profile's expected coverage.
 const THOROUGH_SEEDS: u64 = 10;
 
 fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
@@ -37,15 +37,15 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
     let report = attempt(simulate, &plan, times, false);
     if let Some(violation) = &report.violation {
         has_failed.store(true, Ordering::Relaxed);
-        // Unlike `eprintln!`, this is shown at once. `cargo mutants-check` records it.
+        // Unlike `eprintln!`, this bypasses output capture. `cargo mutants-check` records the line.
         let _ = writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed);
         panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
     }
     report
 }
 
-/// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds
-/// while the profile has not exercised everything, until the summary reports that.
+/// Runs a profile's seeds, stopping once any profile fails. A thorough run adds seeds while coverage is
+/// incomplete, up to the count at which the summary reports the gap.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
     let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
     for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {

@@ -1,4 +1,4 @@
-//! Scenarios in which no server that runs has an intact copy of a committed entry.
+//! Scenarios in which no running server has an intact copy of a committed entry.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const CONFIRMATION: Duration = Duration::from_millis(750);
 /// How long a group must wait. That is enough for several elections.
 const WAIT: Duration = Duration::from_secs(6);
 
-/// Damages a committed entry on all servers.
+/// Corrupts a committed entry on all servers.
 pub(super) fn corrupt_all_copies(
     cluster: &mut ServerCluster,
     group: usize,
@@ -55,7 +55,7 @@ pub(super) fn corrupt_all_copies(
     finish_scenario(cluster)
 }
 
-/// Lets a bare majority commit an entry, and damages it on all of these servers except for one, which starts
+/// Commits an entry on a bare majority, then corrupts it on all but one of those servers, which restarts
 /// last.
 pub(super) fn corrupt_last_write(
     cluster: &mut ServerCluster,
@@ -92,8 +92,8 @@ pub(super) fn corrupt_last_write(
     defects.map(drop)
 }
 
-/// Damages both copies of some records on a running server. It must notice that, and be able to start again
-/// afterwards.
+/// Corrupts both copies of some records on a running server, which must detect this and remain able to
+/// restart.
 pub(super) fn corrupt_both_zones(
     cluster: &mut ServerCluster,
     group: usize,
@@ -126,13 +126,13 @@ pub(super) fn corrupt_both_zones(
     Err(cluster.context.violate(
         0,
         REPAIR,
-        format!("{} runs with a log from which it could not start", names::server(at)),
+        format!("{} is running with a log that it could not restart from", names::server(at)),
     ))
 }
 
 /// Ends all faults, and returns the id of the group.
 fn prepare_scenario(cluster: &mut ServerCluster, group: usize) -> Step<GroupId> {
-    require(!workload::exists(), "a user's state has other commands")?;
+    require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
     require(
         cluster.repairs.copies(&cluster.hosts).logs.len() == cluster.hosts.wanted().len(),
@@ -179,9 +179,9 @@ fn defects_in(
         );
         let log = defect.apply(&disk).ok().and_then(|_| read_log(&disk).ok());
         let log = log.filter(|log| promises(log) == promises(&copies.logs[&at]));
-        let log = log.ok_or(Abort::Skipped("the record of the entry is damaged too"))?;
+        let log = log.ok_or(Abort::Skipped("the entry's record would be corrupted too"))?;
         let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
-        require(is_hit, "the page has only zeros of the entry")?;
+        require(is_hit, "the entry has only zeros in that page")?;
         // If another server has the entry, it may be unconfirmed here. Later entries may be on no other
         // server.
         let runs = log.groups.iter().flat_map(|(id, it)| it.report.corrupt.iter().map(|run| (*id, run)));
@@ -195,7 +195,7 @@ fn defects_in(
     Ok(defects)
 }
 
-/// Waits until no running server needs a damaged entry any more.
+/// Waits until no running server needs the corrupt entry.
 fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId) -> Step {
     let bad_blocks =
         |cluster: &ServerCluster| cluster.hosts.iter().filter(|host| host.disk_history.has_bad_block).count();
@@ -223,12 +223,12 @@ fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId
     Err(cluster.context.violate(
         0,
         REPAIR,
-        format!("no running server has replaced entry {entry} of {group}"),
+        format!("no running server replaced corrupt entry {entry} of {group}"),
     ))
 }
 
-/// Damages servers that are down. After their start, the group must not answer, and each of them must say
-/// why.
+/// Corrupts the logs of stopped servers. After they restart, the group must not respond, and each server must
+/// report why.
 fn expect_wait(
     cluster: &mut ServerCluster,
     group: usize,
@@ -249,7 +249,7 @@ fn expect_wait(
         return Err(cluster.context.violate(
             group,
             REPAIR,
-            format!("a command is answered without entry {entry}"),
+            format!("a command completed although entry {entry} is unavailable"),
         ));
     }
     for (at, _) in defects {
@@ -262,7 +262,7 @@ fn expect_wait(
             return Err(cluster.context.violate(
                 group,
                 REPAIR,
-                format!("{} does not say what is missing", names::server(*at)),
+                format!("{} did not report the missing entries", names::server(*at)),
             ));
         }
     }

@@ -1,15 +1,15 @@
-//! Damages the files of servers, which must repair them without an operator as long as an intact copy of each
-//! committed entry exists.
+//! Corrupts server files. The servers must repair them automatically as long as every committed entry has an
+//! intact copy.
 //!
-//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact
-//! copy, or both copies of a record. A later fault may still do that: a server with the last copy is removed,
-//! or a power failure tears a write next to a damaged page. Then the damage is taken back, and the simulation
-//! goes on.
+//! Each defect is first tried on a copy of the disk, and is skipped if it would destroy the last intact copy
+//! of an entry or both copies of a record. A later fault may still cause such a loss, for example if the
+//! server with the last copy is removed or a power failure tears a write next to a corrupt page. The
+//! corruption is then reverted and the simulation continues.
 //!
 //! | file | |
 //! |---|---|
 //! | `places` | chooses a defect |
-//! | `last_copy` | scenarios in which no server that runs has an intact copy of an entry |
+//! | `last_copy` | scenarios in which no running server has an intact copy of an entry |
 
 mod last_copy;
 pub(in crate::servers) mod places;
@@ -70,7 +70,7 @@ fn scatter_corruption(
     }
     let hosts =
         targets.iter().map(|target| cluster.hosts.resolve(group, *target)).collect::<Step<BTreeSet<_>>>()?;
-    // The end of these logs is whole: no write is torn.
+    // Find the hosts whose logs cannot end in a torn write.
     let is_whole = |host: &Host| {
         let since = host.running.as_ref().filter(|_| host.status().is_some()).map(|running| running.since);
         since.is_some_and(|since| since + 2 * CHECK_INTERVAL < cluster.now())

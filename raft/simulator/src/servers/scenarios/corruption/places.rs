@@ -1,4 +1,4 @@
-//! Chooses a place in the files of a server, and what happens to it.
+//! Chooses where and how to corrupt a server's files.
 
 use std::{
     io,
@@ -15,12 +15,13 @@ const PAGE: u64 = 4096;
 /// The size of the fields in a segment's header, in bytes.
 const HEADER_BYTES: u64 = 32;
 
-/// Damage to one bit, or to a range of pages.
+/// Corruption of one bit or a range of pages.
 #[derive(Clone, Debug)]
 pub(in crate::servers) struct Defect {
     pub(in crate::servers) kind: Kind,
     pub(in crate::servers) path: PathBuf,
-    /// The bit is in the first byte. Other kinds take all pages that these bytes touch.
+    /// The affected bytes. A bit flip hits the first byte; other kinds hit every page that overlaps the
+    /// range.
     bytes: Range<u64>,
 }
 
@@ -29,7 +30,8 @@ pub(in crate::servers) enum Kind {
     FlipBit,
     Zero,
     Unreadable,
-    /// Each page gets the contents of the one that is this many pages further, around the end of the file.
+    /// Each page is overwritten with the page this many positions later, wrapping around at the end of the
+    /// file.
     Misplaced(u64),
 }
 
@@ -65,7 +67,7 @@ impl Defect {
         any_place(disk, "", random).map(|(path, offset)| Self::at(path, offset, random))
     }
 
-    /// Chooses a defect that destroys this entry. Returns `None` if it is damaged already.
+    /// Chooses a defect that destroys this entry. Returns `None` if it is already corrupt.
     pub(super) fn in_entry(entry: &StoredEntry, random: &mut Random) -> Option<Self> {
         let (path, bytes) = entry.place.clone()?;
         Some(Self::at(path, bytes.start + random.below(bytes.end - bytes.start), random))
@@ -96,14 +98,14 @@ impl Defect {
         Self { bytes: self.bytes.start.saturating_sub(more())..self.bytes.end + more(), ..self }
     }
 
-    /// Returns whether this may take both copies of a record. The index zone is the first eighth of a
-    /// segment.
+    /// Returns whether this defect may destroy both copies of a record. The index zone is the first eighth of
+    /// a segment.
     pub(super) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
         let size = disk.contents(&self.path).map_or(0, |contents| contents.len() as u64);
         (self.bytes.start + 1..self.bytes.end).contains(&(size / 8).next_multiple_of(PAGE))
     }
 
-    /// Damages the disk, and returns what to count.
+    /// Corrupts the disk and returns the counter to increment.
     pub(in crate::servers) fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<Count> {
         let Self { kind, path, bytes } = self;
         disk.write_back(path)?;

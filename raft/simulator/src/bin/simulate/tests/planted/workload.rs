@@ -11,14 +11,13 @@ use quorate_simulator::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bug {
     /// After a restart, a node adds one more with each command.
     AnotherAfterRestart,
     /// An assertion fails when the number reaches 300.
     Panic,
-    /// Each simulation continues with the state of the one before.
+    /// State leaks from one simulation into the next.
     Memory,
 }
 
@@ -38,7 +37,7 @@ pub(crate) fn remembers(plan: Plan, keeps_records: bool) -> Report {
 }
 
 thread_local! {
-    /// How many simulations this thread has begun.
+    /// The number of simulations started on this thread.
     static BEGUN: Cell<usize> = const { Cell::new(0) };
 }
 
