@@ -206,7 +206,7 @@ impl Node {
             match read.outcome {
                 ReadOutcome::At(_) => reply(&request, self.execute(&request)?)?,
                 ReadOutcome::Lost => {
-                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "lost contact with the leader"))?
+                    reply(&request, error(TEMPORARILY_UNAVAILABLE, "lost contact with the leader"))?;
                 }
             }
         }

@@ -130,7 +130,7 @@ impl Task {
             (Some(address), answer) => address.answer(&answer),
             (None, Ok(_)) => {}
             (None, Err(error)) => {
-                notice(&format!("cannot handle message from {}: {error}", self.node.sender()))
+                notice(&format!("cannot handle message from {}: {error}", self.node.sender()));
             }
         }
     }

@@ -196,7 +196,7 @@ impl Test {
             match record {
                 Ok(Ok(record)) => self.histories.add(record),
                 Ok(Err(error)) => {
-                    self.report.violations.push(format!("a client received an unexpected error: {error}"))
+                    self.report.violations.push(format!("a client received an unexpected error: {error}"));
                 }
                 Err(_) => self.report.violations.push("a test client panicked".to_owned()),
             }

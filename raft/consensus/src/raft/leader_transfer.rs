@@ -111,7 +111,7 @@ impl Raft {
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         match self.campaign_for_transfer() {
             Ok(()) => {
-                info!(self.logger, # "election", "starting an election: {from} is transferring leadership to this node")
+                info!(self.logger, # "election", "starting an election: {from} is transferring leadership to this node");
             }
             Err(error) => debug!(self.logger, "{error} -> do not take leadership from {from}"),
         }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use harness::add_learner;
 use quorate_consensus::{
-    Config, Entries, EntryId, Envelope, LogIndex, MemStorage, Membership, NewError, NodeId, RaftState,
-    RawNode, Snapshot, Storage, StorageError, StorageWriter as _, Term, discard_logger,
+    ConfChange, Config, Entries, EntryId, Envelope, LogIndex, MemStorage, Membership, NewError, NodeId,
+    RaftState, RawNode, Snapshot, Storage, StorageError, StorageWriter as _, Term, discard_logger,
 };
 
 /// A durable state machine that concatenates its commands.
@@ -107,7 +107,7 @@ fn compacted_database() -> Database {
     let mut node = database.start_node().unwrap();
     node.campaign().unwrap();
     database.drive(&mut node);
-    node.propose_conf_change(&add_learner(2)).unwrap();
+    node.propose_conf_change(&ConfChange::single(add_learner(2))).unwrap();
     database.drive(&mut node);
     database.compacted = node.applied();
     node.propose("a").unwrap();

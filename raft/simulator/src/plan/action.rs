@@ -464,11 +464,8 @@ impl fmt::Display for Action {
                 f.write_str(&fault.describe(&target.to_string(), name, *lasts))
             }
             Self::Endure { target, fault } => {
-                write!(
-                    f,
-                    "{}, until a client is served",
-                    fault.describe(&target.to_string(), name, Duration::ZERO)
-                )
+                let fault = fault.describe(&target.to_string(), name, Duration::ZERO);
+                write!(f, "{fault}, until a client is served")
             }
             Self::SlowDisks { fsync, .. } => write!(f, "the leader crashes while fsyncs take {fsync:?}"),
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),

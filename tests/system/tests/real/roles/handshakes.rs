@@ -110,11 +110,8 @@ fn peer_connection_requires_server_certificate() {
 fn client_cannot_block_bootstrap() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let start = |address: &String| {
-        let builder = server(
-            &data.path().join(crate::support::directory_name(address)),
-            address,
-            derived(&secret(), Role::Server),
-        );
+        let builder =
+            server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server));
         builder.cluster(&addresses).start(Words::default()).unwrap()
     };
     thread::scope(|scope| {

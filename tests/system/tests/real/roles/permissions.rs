@@ -188,12 +188,8 @@ fn remote_restore_command_is_rejected() {
 fn forwarding_does_not_escalate_privileges() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let builder = |address: &String| {
-        server(
-            &data.path().join(crate::support::directory_name(address)),
-            address,
-            derived(&secret(), Role::Server),
-        )
-        .cluster(&addresses)
+        server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server))
+            .cluster(&addresses)
     };
     let servers = support::start(addresses.each_ref().map(builder)).map(Result::unwrap);
     let orders = servers[0].group("orders").on([&addresses[0]]).start(Words::default()).unwrap();

@@ -30,7 +30,7 @@ fn secret_rotates_without_restart() {
     replace(&file, &old.expose());
     replace(&client_file, &old.derive(Role::Client).unwrap().expose());
     let builder = |address: &String| {
-        server(&data.path().join(crate::support::directory_name(address)), address, TcpOptions::default())
+        server(&data.path().join(directory_name(address)), address, TcpOptions::default())
             .secret_file(&file)
             .unwrap()
             .cluster(&addresses)
