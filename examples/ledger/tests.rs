@@ -92,6 +92,7 @@ fn start_fails_if_the_ledger_file_was_lost() {
 
 /// The snapshot is read only after the database has overwritten much of its file.
 #[test]
+#[cfg_attr(windows, ignore = "reads the database file while redb has it locked")]
 fn snapshot_is_unaffected_by_later_writes() {
     let directory = tempfile::tempdir().unwrap();
     let mut ledger = Ledger::open(directory.path()).unwrap();

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use crate::platform;
+
 /// The file and directory operations that the log needs.
 ///
 /// Creating, renaming or removing a file is durable only after [`sync_directory`](Self::sync_directory) on
@@ -208,6 +210,8 @@ pub fn sync_directories_above(files: &dyn FileSystem, directory: &Path) -> Resul
             Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {
                 break;
             }
+            // On Windows, any application can hold a directory open and deny write access to others.
+            Err(error) if platform::is_sharing_violation(&error) => {}
             synced => synced.map_err(|error| (above.to_owned(), error))?,
         }
     }
@@ -216,7 +220,7 @@ pub fn sync_directories_above(files: &dyn FileSystem, directory: &Path) -> Resul
 
 /// Returns whether the process or the whole system has run out of file descriptors.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
-    error.raw_os_error().is_some_and(|code| crate::platform::OUT_OF_DESCRIPTORS.contains(&code))
+    error.raw_os_error().is_some_and(|code| platform::OUT_OF_DESCRIPTORS.contains(&code))
 }
 
 /// The operating system's file system.

@@ -12,6 +12,9 @@ use super::{
 /// Maximum number of events per poll.
 const EVENTS: usize = 256;
 
+/// Upper bound on one wait. macOS rejects timeouts above `i32::MAX` seconds.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
 const WAKER: Token = Token(usize::MAX);
 
 /// Waits for readiness events on many connections. Events are edge-triggered, so the caller must read or
@@ -48,12 +51,12 @@ impl Poller {
         }
     }
 
-    /// Blocks until an event, a wake-up or `timeout`. Replaces the contents of `events`.
+    /// Blocks until an event, a wake-up or `timeout`. Replaces the contents of `events`. May return early.
     pub fn poll(&mut self, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()> {
         events.clear();
         match &mut self.0 {
             Socket::Real((poll, real)) => {
-                poll.poll(real, timeout)?;
+                poll.poll(real, timeout.map(|timeout| timeout.min(TIMEOUT_MAX)))?;
                 events.extend(real.iter().filter(|event| event.token() != WAKER).map(|event| Event {
                     token: event.token().0,
                     is_readable: event.is_readable(),

@@ -101,6 +101,8 @@ fn node_with_corrupt_log_rejects_init() {
 fn corrupt(directory: &Path, text: &[u8]) {
     let place = |bytes: &[u8]| bytes.windows(text.len()).position(|window| window == text);
     let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    // Windows does not allow reading a locked file.
+    let paths = paths.filter(|path| !path.ends_with("lock"));
     let contents = paths.map(|path| (std::fs::read(&path).unwrap(), path));
     let (mut bytes, path) = contents.into_iter().find(|(bytes, _)| place(bytes).is_some()).unwrap();
     let place = place(&bytes).unwrap();

@@ -40,9 +40,7 @@ mod dashboard;
 #[cfg(test)]
 pub(crate) mod format_tests;
 mod group_builder;
-
 mod repair;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a simulation has no signals")]
 mod startup;
 #[cfg(feature = "test-cluster")]
 mod test_cluster;

@@ -8,6 +8,7 @@ use super::guest::in_own_process;
 use crate::support::*;
 
 fn start_cluster() -> TestCluster<Words> {
+    crash::servers::raise_descriptor_limit();
     let start = Instant::now();
     let cluster = TestCluster::start(3, Words::default()).unwrap();
     eprintln!("cluster started in {:?}", start.elapsed());
@@ -105,7 +106,7 @@ fn data_is_small_and_drop_deletes_it() {
 fn eight_clusters_run_with_1024_file_descriptors() {
     in_own_process(|| {
         super::descriptor_limit::limit_descriptors(1024);
-        let starting = [(); 8].map(|()| spawn(start_cluster));
+        let starting = [(); 8].map(|()| spawn(|| TestCluster::start(3, Words::default()).unwrap()));
         let mut clusters = starting.map(|join| join());
         std::thread::scope(|scope| {
             for cluster in &mut clusters {

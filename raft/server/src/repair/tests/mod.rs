@@ -72,6 +72,8 @@ struct Image(BTreeMap<OsString, Vec<u8>>);
 impl Image {
     fn of(directory: &Path) -> Self {
         let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
+        // Windows does not allow reading a locked file.
+        let files = files.filter(|file| file.file_name() != "lock");
         Self(files.map(|file| (file.file_name(), fs::read(file.path()).unwrap())).collect())
     }
 

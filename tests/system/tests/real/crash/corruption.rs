@@ -69,6 +69,10 @@ impl Cluster {
         let mut flipped = 0;
         for file in fs::read_dir(self.servers.data(id).join("log")).unwrap() {
             let path = file.unwrap().path();
+            // Windows does not allow reading a locked file.
+            if path.ends_with("lock") {
+                continue;
+            }
             let bytes = fs::read(&path).unwrap();
             for (at, _) in (0..).zip(bytes.windows(encoded.len())).filter(|(_, bytes)| *bytes == encoded) {
                 LocalFileSystem.open(&path, OpenMode::ReadWrite).unwrap().write_all_at(&[0], at).unwrap();

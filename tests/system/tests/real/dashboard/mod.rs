@@ -28,6 +28,7 @@ fn cluster_with_page(data: &Path) -> ([Server<Words>; 3], SocketAddr) {
 
 /// A server by itself, which shows the page at `address`.
 fn server_with_page(address: &str) -> (TempDir, Server<Words>, SocketAddr) {
+    crash::servers::raise_descriptor_limit();
     let data = tempfile::tempdir().unwrap();
     let server = lone_server_in(data.path()).dashboard(address).start(Words::default()).unwrap();
     let page = server.dashboard_address().unwrap();
@@ -139,7 +140,8 @@ fn slow_connections_do_not_block_dashboard() {
     // Exceed the dashboard's connection limit with clients that send only a partial request.
     let slow: Vec<_> = (0..200)
         .map(|_| {
-            let mut stream = TcpStream::connect(page).unwrap();
+            // macOS and Windows refuse connections while the listen backlog is full.
+            let mut stream = eventually("a connection succeeds", || TcpStream::connect(page).ok());
             // The page may have closed the connection already, to make room for the next.
             let _sent = stream.write_all(b"GET / HT");
             stream
@@ -155,6 +157,8 @@ fn slow_connections_do_not_block_dashboard() {
     wait_until("all of them are sent away", || slow.iter().all(is_closed));
 }
 
+/// Other systems would show a firewall prompt.
+#[cfg(target_os = "linux")]
 #[test]
 fn public_address_causes_a_warning() {
     let (_data, server, _) = server_with_page("0.0.0.0:0");
