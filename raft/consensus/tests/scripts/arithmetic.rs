@@ -13,7 +13,7 @@ pub(crate) fn change(membership: &mut Membership, change: &ConfChange) -> String
             *membership = next;
             format!("{} -> {membership}", show::change(change))
         }
-        Err(error) => format!("{}: {error} -> refuse", show::change(change)),
+        Err(error) => format!("{}: {error} -> reject", show::change(change)),
     }
 }
 

@@ -112,7 +112,7 @@ fn window(progress: &Progress) -> String {
     let full = if progress.paused { ", full" } else { "" };
     match progress.inflight_messages {
         0 => String::new(),
-        count => format!(", {count} under way{full}"),
+        count => format!(", {count} in flight{full}"),
     }
 }
 
@@ -151,8 +151,8 @@ impl Requests {
             let name = self.name(id, "forward", forward.id);
             lines.push(match forward.outcome {
                 ForwardOutcome::Appended(entry) => format!("{name} -> {entry}"),
-                ForwardOutcome::Rejected => format!("{name} -> refused"),
-                ForwardOutcome::StorageFull => format!("{name} -> refused, disk full"),
+                ForwardOutcome::Rejected => format!("{name} -> rejected"),
+                ForwardOutcome::StorageFull => format!("{name} -> rejected, disk full"),
                 ForwardOutcome::Unknown => format!("{name} -> unknown"),
             });
         }
