@@ -185,6 +185,7 @@ pub enum Message {
         first: LogIndex,
     },
     /// *Leader → follower.* The leader rejected these proposals, and will never append them.
+    #[cfg_attr(feature = "serde", serde(rename = "ProposeRefused"))]
     ProposeRejected {
         /// The proposals' sequence numbers ([`ForwardId`](super::ForwardId)).
         sequences: Vec<u64>,

@@ -22,8 +22,10 @@ pub struct LogSummary {
     /// The index of the last entry in the current snapshot, or 0.
     pub snapshot: u64,
     /// Whether the current snapshot is unreadable.
+    #[serde(rename = "is_snapshot_damaged")]
     pub is_snapshot_corrupt: bool,
     /// The corrupt entry ranges, in ascending order.
+    #[serde(rename = "damaged")]
     pub corrupt: Vec<CorruptEntries>,
 }
 
