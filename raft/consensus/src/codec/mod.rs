@@ -25,7 +25,7 @@ pub enum WireError {
     #[error("unknown membership change type {0}")]
     UnknownChangeType(i32),
     /// The sender, the receiver or a member has the reserved node ID 0.
-    #[error("sender, receiver or member has node ID 0; node IDs must start at 1")]
+    #[error("sender, receiver or member has node ID 0; node IDs must be nonzero")]
     ZeroId,
     /// The entries are not contiguous.
     #[error(transparent)]

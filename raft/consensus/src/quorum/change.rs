@@ -102,7 +102,7 @@ pub enum ChangeError {
     #[error("this node does not know any voters yet; start it with the initial membership")]
     NotBootstrapped,
     /// 0 is not a valid node ID.
-    #[error("node 0 cannot be a member; node IDs must start at 1")]
+    #[error("node 0 cannot be a member; node IDs must be nonzero")]
     ZeroId,
 }
 

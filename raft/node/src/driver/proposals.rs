@@ -203,7 +203,7 @@ impl Proposals {
     }
 
     /// Holds back new commands for `time`, replacing any earlier pause. Sends `client` the commit index once
-    /// this node's earlier commands are decided, or after half of `time` at the latest.
+    /// this node's earlier commands are decided, or after `time / 2`, whichever comes first.
     pub(crate) fn pause(
         &mut self,
         time: Duration,

@@ -288,8 +288,8 @@ impl<S> Handle<S> {
     /// Holds back new commands for `time`, for example to copy several groups at the same point in time. A
     /// duration of zero lifts the pause. Commands forwarded by other nodes are not held back.
     ///
-    /// The ticket completes with the commit index once earlier commands are decided, or after half of `time`
-    /// at the latest.
+    /// The ticket completes with the commit index once earlier commands are decided, or after `time / 2`,
+    /// whichever comes first.
     pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
     }

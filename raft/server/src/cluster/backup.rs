@@ -240,8 +240,8 @@ impl Backups {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
         if sources.len() == 2 && sources.on(self.metadata.server).len() == 2 && is_listed_exactly(sources) {
-            // No pause is needed if the main group is the only one. The copy brings the metadata up to date,
-            // which reveals any group created in the meantime.
+            // Without named groups, the backup is consistent without pausing commands. Copying also syncs the
+            // metadata, so check afterward that no group was created concurrently.
             let (cut, _) = self.copy_states(sources)?;
             return if is_listed_exactly(sources) { Ok(cut) } else { Err(CutError::GroupCreated) };
         }

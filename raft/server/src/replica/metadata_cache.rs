@@ -39,7 +39,8 @@ pub(crate) trait PeerAddresses: Send + Sync {
     fn set_peer(&self, node: ServerId, address: &str);
     /// Rejects messages from a node that was removed from the cluster.
     fn refuse_peer(&self, node: ServerId);
-    /// Records that this cluster was restored from `cluster`, whose servers are told so when they connect.
+    /// Records that this cluster was restored from `cluster`, so that the handshake can tell the old
+    /// servers why they are refused.
     fn add_predecessor(&self, cluster: u64);
 }
 
