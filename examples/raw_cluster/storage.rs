@@ -55,7 +55,8 @@ impl FileStorage {
         sync_directory(&directory.join(".."))?;
         // Rewriting the file truncates a torn tail. It also fsyncs records that a killed process left in the
         // page cache, which the node would otherwise acknowledge before they are durable.
-        let file = replace_log(directory, &contents[..contents.len() - rest.len()])?;
+        let file = write_new_log(directory, &contents[..contents.len() - rest.len()])?;
+        replace_log(directory)?;
         Ok(Self { memory, file, directory: directory.to_owned() })
     }
 
@@ -104,22 +105,27 @@ impl StorageWriter for FileStorage {
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.memory.compact(snapshot.clone(), keep)?;
-        self.file = replace_log(&self.directory, &record(&self.encode_all(&snapshot)?))?;
+        // Close the old file first: not every Windows file system can replace an open file.
+        self.file = write_new_log(&self.directory, &record(&self.encode_all(&snapshot)?))?;
+        replace_log(&self.directory)?;
         Ok(())
     }
 }
 
-/// Atomically replaces the log file and returns it for appending. A crash leaves either the old or the new
-/// contents.
-fn replace_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
+/// Writes and fsyncs the next version of the log under a temporary name. Returns it, open for appending.
+fn write_new_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
     // A crash may have left the temporary file behind. Unlike `create`, `create_new` never follows a symlink.
     let _absent = fs::remove_file(directory.join("log.new"));
     let mut file = File::create_new(directory.join("log.new"))?;
     file.write_all(contents)?;
     file.sync_all()?;
-    fs::rename(directory.join("log.new"), directory.join("log"))?;
-    sync_directory(directory)?;
     Ok(file)
+}
+
+/// Atomically replaces the log with its next version. A crash leaves either the old or the new contents.
+fn replace_log(directory: &Path) -> io::Result<()> {
+    fs::rename(directory.join("log.new"), directory.join("log"))?;
+    sync_directory(directory)
 }
 
 /// Fsyncs a directory to make its entries durable. The standard library supports this only on Unix.

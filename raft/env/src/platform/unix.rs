@@ -17,6 +17,9 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
+#[cfg(feature = "signals")]
+pub(crate) use self::signals::SignalListener;
+
 /// Files and directories are accessible only to their owner, because they contain the application's data.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
@@ -154,23 +157,77 @@ pub(crate) fn register(registry: &mio::Registry, stream: &TcpStream, token: mio:
     registry.register(&mut mio::unix::SourceFd(&stream.as_raw_fd()), token, interest)
 }
 
-/// Receives signals until it is dropped.
 #[cfg(feature = "signals")]
-pub(crate) struct SignalListener(signal_hook::iterator::Signals);
+mod signals {
+    use std::{
+        io,
+        sync::{
+            Arc,
+            atomic::{AtomicBool, Ordering},
+        },
+    };
 
-#[cfg(feature = "signals")]
-impl SignalListener {
-    pub(crate) fn new(signals: &[i32]) -> io::Result<Self> {
-        signal_hook::iterator::Signals::new(signals).map(Self)
+    use parking_lot::Mutex;
+    use signal_hook::{
+        consts::{SIGINT, SIGTERM},
+        flag,
+        iterator::Signals,
+    };
+
+    const SHUTDOWN_SIGNALS: [i32; 2] = [SIGTERM, SIGINT];
+
+    static LISTENERS: Mutex<Listeners> = Mutex::new(Listeners { count: 0, should_exit: None });
+
+    /// Tracks the listeners in this process.
+    struct Listeners {
+        count: usize,
+        /// A signal handler cannot be uninstalled, so it terminates the process itself while this flag is set.
+        /// `None` until the handler is installed.
+        should_exit: Option<Arc<AtomicBool>>,
     }
 
-    pub(crate) fn wait(&mut self) -> bool {
-        self.0.forever().next().is_some()
+    impl Listeners {
+        fn update_flag(&self) {
+            if let Some(should_exit) = &self.should_exit {
+                should_exit.store(self.count == 0, Ordering::SeqCst);
+            }
+        }
     }
 
-    pub(crate) fn canceller(&self) -> impl FnOnce() + Send + use<> {
-        let handle = self.0.handle();
-        move || handle.close()
+    /// Receives shutdown signals until it is dropped.
+    pub(crate) struct SignalListener(Signals);
+
+    impl SignalListener {
+        pub(crate) fn new() -> io::Result<Self> {
+            let mut listeners = LISTENERS.lock();
+            if listeners.should_exit.is_none() {
+                let should_exit = listeners.should_exit.insert(Arc::new(AtomicBool::new(true)));
+                for signal in SHUTDOWN_SIGNALS {
+                    flag::register_conditional_default(signal, Arc::clone(should_exit))?;
+                }
+            }
+            let signals = Signals::new(SHUTDOWN_SIGNALS)?;
+            listeners.count += 1;
+            listeners.update_flag();
+            Ok(Self(signals))
+        }
+
+        pub(crate) fn wait(&mut self) -> bool {
+            self.0.forever().next().is_some()
+        }
+
+        pub(crate) fn canceller(&self) -> impl FnOnce() + Send + use<> {
+            let handle = self.0.handle();
+            move || handle.close()
+        }
+    }
+
+    impl Drop for SignalListener {
+        fn drop(&mut self) {
+            let mut listeners = LISTENERS.lock();
+            listeners.count -= 1;
+            listeners.update_flag();
+        }
     }
 }
 

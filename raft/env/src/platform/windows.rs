@@ -29,7 +29,7 @@ const FILE_FLAG_OPEN_REPARSE_POINT: u32 = 0x0020_0000;
 const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
 const FILE_FLAG_WRITE_THROUGH: u32 = 0x8000_0000;
 
-/// How often a waiting thread checks for a socket shutdown or a signal, neither of which can wake it.
+/// How often a blocked read or write checks whether its socket was shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Error codes for handle exhaustion, which has no [`ErrorKind`].
@@ -204,55 +204,58 @@ impl Write for &TcpStream {
 
 #[cfg(feature = "signals")]
 mod signals {
-    use std::{
-        io,
-        sync::{
-            Arc,
-            atomic::{AtomicBool, Ordering},
-        },
-        thread,
-    };
+    use std::{io, process};
 
-    use signal_hook::{SigId, flag, low_level};
+    use crossbeam_channel::{Receiver, Sender, unbounded};
+    use parking_lot::Mutex;
 
-    /// Receives signals until it is dropped. The C runtime delivers Ctrl-C as SIGINT.
-    #[derive(Default)]
+    /// The exit code of a process that Ctrl-C terminates.
+    const STATUS_CONTROL_C_EXIT: u32 = 0xC000_013A;
+
+    /// `None` until the console handler is installed.
+    static LISTENERS: Mutex<Option<Vec<Sender<Wakeup>>>> = Mutex::new(None);
+
+    enum Wakeup {
+        Signal,
+        Cancel,
+    }
+
+    /// Receives Ctrl-C and Ctrl-Break until it is dropped.
     pub(crate) struct SignalListener {
-        handlers: Vec<SigId>,
-        is_signaled: Arc<AtomicBool>,
-        is_canceled: Arc<AtomicBool>,
+        sender: Sender<Wakeup>,
+        receiver: Receiver<Wakeup>,
     }
 
     impl SignalListener {
-        pub(crate) fn new(signals: &[i32]) -> io::Result<Self> {
-            let mut listener = Self::default();
-            for &signal in signals {
-                listener.handlers.push(flag::register(signal, Arc::clone(&listener.is_signaled))?);
+        pub(crate) fn new() -> io::Result<Self> {
+            let mut listeners = LISTENERS.lock();
+            if listeners.is_none() {
+                ctrlc::set_handler(on_signal).map_err(io::Error::other)?;
             }
-            Ok(listener)
+            let (sender, receiver) = unbounded();
+            listeners.get_or_insert_default().push(sender.clone());
+            Ok(Self { sender, receiver })
         }
 
         pub(crate) fn wait(&mut self) -> bool {
-            while !self.is_canceled.load(Ordering::SeqCst) {
-                if self.is_signaled.swap(false, Ordering::SeqCst) {
-                    return true;
-                }
-                thread::sleep(super::POLL_INTERVAL);
-            }
-            false
+            matches!(self.receiver.recv(), Ok(Wakeup::Signal))
         }
 
         pub(crate) fn canceller(&self) -> impl FnOnce() + Send + use<> {
-            let is_canceled = Arc::clone(&self.is_canceled);
-            move || is_canceled.store(true, Ordering::SeqCst)
+            let sender = self.sender.clone();
+            move || {
+                let _dropped = sender.send(Wakeup::Cancel);
+            }
         }
     }
 
-    impl Drop for SignalListener {
-        fn drop(&mut self) {
-            for &handler in &self.handlers {
-                low_level::unregister(handler);
-            }
+    /// The handler cannot be uninstalled, so it terminates the process itself if no listener is left.
+    fn on_signal() {
+        let mut listeners = LISTENERS.lock();
+        let listeners = listeners.get_or_insert_default();
+        listeners.retain(|listener| listener.send(Wakeup::Signal).is_ok());
+        if listeners.is_empty() {
+            process::exit(STATUS_CONTROL_C_EXIT.cast_signed());
         }
     }
 }

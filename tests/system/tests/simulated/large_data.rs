@@ -115,7 +115,8 @@ mod backlog {
             let (servers, groups) = start();
             servers[2].run(Server::stop).unwrap();
             write(&groups);
-            throttle_servers(BYTES_PER_SECOND / 4);
+            // Each group's backlog must take clearly longer than the 5 s after which the leader warns.
+            throttle_servers(BYTES_PER_SECOND / 8);
             let returned =
                 start_on_machine(&servers[2].process.machine(), configure).join().unwrap().unwrap();
             let behind = returned.run(start_groups);
