@@ -15,7 +15,9 @@ use quorate::{
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
-use crate::support::{self, Log, REAL_TIMEOUT, Words, add, real_addresses, secret, wait_until};
+use crate::support::{
+    self, Log, REAL_TIMEOUT, Words, add, directory_name, real_addresses, secret, wait_until,
+};
 
 /// A certificate authority.
 struct Authority {
