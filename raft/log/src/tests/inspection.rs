@@ -67,6 +67,7 @@ fn incremental_check_reads_as_many_bytes_as_a_full_check() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows may defer deleting an open file")]
 fn check_fails_after_segment_is_deleted() {
     let directory = directory();
     let log = DiskLog::open(

@@ -50,6 +50,7 @@ fn empty_and_chunk_aligned_snapshots_round_trip() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows may defer deleting an open file")]
 fn open_snapshot_stays_readable_after_its_file_is_removed() {
     let directory = directory();
     let mut storage = open(directory.path());

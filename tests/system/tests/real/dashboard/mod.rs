@@ -92,6 +92,7 @@ fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows may defer deleting an open file")]
 fn server_without_a_leader_is_live_but_not_ready() {
     let data = tempfile::tempdir().unwrap();
     let (servers, page) = cluster_with_page(data.path());
