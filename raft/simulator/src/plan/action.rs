@@ -488,11 +488,8 @@ impl fmt::Display for Action {
             }
             Self::CancelReplace { target, .. } => write!(f, "the replacement of {target} is canceled"),
             Self::Renumber { rotates, informs_all, has_latecomer, again } => {
-                f.write_str(if *rotates {
-                    "servers rotate their addresses"
-                } else {
-                    "servers get new addresses"
-                })?;
+                let change = if *rotates { "rotate their" } else { "get new" };
+                write!(f, "servers {change} addresses")?;
                 f.write_str(if *informs_all { "" } else { ", and only one gets the new list" })?;
                 f.write_str(if *has_latecomer { ", and one returns late" } else { "" })?;
                 if again.is_zero() { Ok(()) } else { write!(f, ", and again after {again:?}") }
