@@ -42,7 +42,7 @@ pub fn open(directory: &Path) -> Result<DiskStorage, Failure> {
 /// Returns a `Ready` with an entry for each payload, beginning at index `first`, and a hard state.
 ///
 /// # Errors
-/// Fails only if the caller makes a mistake.
+/// Fails if the entries are not contiguous, which is not expected: their indices are generated here.
 pub fn ready(first: u64, payloads: impl IntoIterator<Item = Bytes>) -> Result<Ready, Failure> {
     let ids = (first..).map(|index| EntryId::new(1, index));
     let entries: Vec<_> = ids.zip(payloads).map(|(id, payload)| Entry::command(id, payload)).collect();
@@ -60,8 +60,7 @@ pub fn ready(first: u64, payloads: impl IntoIterator<Item = Bytes>) -> Result<Re
     })
 }
 
-/// A file that was completely written once, like the segments of the log. So writing to it again only changes its
-/// contents, and no metadata.
+/// A prewritten file, like a log segment. Overwriting it changes only data, not metadata.
 pub struct RawFile {
     file: File,
     offset: u64,

@@ -12,10 +12,10 @@ use quorate_consensus::{
 fn node(voters: u64) -> (RawNode, MemStorage) {
     let storage = MemStorage::with_voters((1..=voters).map(NodeId));
     let node = RawNode::new(quorate_core_benches::lockstep::config(1), storage.clone(), discard_logger());
-    (node.expect("new storage is sound"), storage)
+    (node.expect("new storage is valid"), storage)
 }
 
-/// Executes everything that the node wants done; nobody hears its messages.
+/// Processes the node's `Ready`s until it is idle, and discards its messages.
 fn settle(node: &mut RawNode, storage: &mut MemStorage) {
     while node.has_ready() {
         let ready = node.ready().expect("storage in memory can be read");
@@ -25,7 +25,7 @@ fn settle(node: &mut RawNode, storage: &mut MemStorage) {
     }
 }
 
-/// The leader of a cluster of its own.
+/// Returns the leader of a single-node cluster.
 fn leader() -> (RawNode, MemStorage) {
     let (mut node, mut storage) = node(1);
     node.campaign().expect("a single voter may stand for election");
@@ -37,7 +37,7 @@ fn leader() -> (RawNode, MemStorage) {
 fn append(index: u64) -> Envelope {
     let entry = Entry::command(EntryId::new(1, index), Bytes::from_static(b"a command"));
     let previous = EntryId::new(u64::from(index > 1), index - 1);
-    let entries = Entries::try_from(vec![entry]).expect("one entry is a run");
+    let entries = Entries::try_from(vec![entry]).expect("a single entry is contiguous");
     let message = Message::AppendRequest { previous, entries, commit: LogIndex(index - 1) };
     Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), message }
 }
@@ -56,7 +56,7 @@ fn raw_node(criterion: &mut Criterion) {
     group.bench_function("step", |bencher| {
         let follower = || {
             let (mut node, mut storage) = node(3);
-            node.step(append(1)).expect("a sound append is taken");
+            node.step(append(1)).expect("a valid append is accepted");
             settle(&mut node, &mut storage);
             (node, Some(append(2)))
         };
@@ -71,7 +71,7 @@ fn raw_node(criterion: &mut Criterion) {
         let mut index = 0;
         bencher.iter(|| {
             index += 1;
-            node.step(append(index)).expect("a sound append is taken");
+            node.step(append(index)).expect("a valid append is accepted");
             settle(&mut node, &mut storage);
             if index % 1024 == 0 {
                 let snapshot = node

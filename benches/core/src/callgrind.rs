@@ -20,11 +20,11 @@ pub fn is_installed() -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Tells how to install it.
+/// Installation advice for error messages.
 pub const REMEDY: &str = "install valgrind, on Debian by `apt-get install valgrind`";
 
-/// Runs a program under callgrind. Returns how many instructions it has executed in the functions whose names contain
-/// `function`, and in everything that they have called. None of them may call another one of them.
+/// Runs a program under callgrind. Returns the instruction count of the functions whose names contain
+/// `function`, including their callees. The matching functions must not call each other.
 ///
 /// # Errors
 /// Fails if valgrind or the program fails, or if there is no such function.
@@ -46,7 +46,7 @@ pub fn count<A: AsRef<OsStr>>(
     fs::remove_file(&profile)?;
     let total = text.lines().find_map(|line| line.strip_prefix("totals:"));
     match total.and_then(|count| count.trim().parse().ok()) {
-        None | Some(0) => Err(format!("no function is called like {function}: was it inlined?").into()),
+        None | Some(0) => Err(format!("no function matches {function}; was it inlined?").into()),
         Some(count) => Ok(count),
     }
 }

@@ -5,15 +5,15 @@ use crate::{
     lockstep::{Applied, Lockstep},
 };
 
-/// Independent groups of nodes. Each batch goes to the next group. So if there are many groups, the data of a group has
-/// left the processor's caches when its next batch arrives.
+/// Independent Raft groups that receive batches round-robin. With many groups, a group's data is evicted from
+/// the CPU caches before its next batch arrives.
 pub struct Groups<L> {
     groups: Vec<L>,
     latest: usize,
 }
 
 impl<L: Lockstep> Groups<L> {
-    /// Creates so many groups, at least one.
+    /// Creates `count` groups, but at least one.
     ///
     /// # Errors
     /// Returns the error of `make`.
@@ -46,7 +46,7 @@ impl<L: Lockstep> Lockstep for Groups<L> {
         self.groups[self.latest].lend_to(&mut next.groups[next.latest]);
     }
 
-    /// Returns what the nodes at the same position in all groups have applied together.
+    /// Returns the applied totals for each node position, summed over all groups.
     fn applied(&self) -> Vec<Applied> {
         let mut sums = Vec::new();
         for group in &self.groups {

@@ -22,7 +22,7 @@ use crate::Failure;
 /// The maximum size of an append message, in bytes of entries. It is the same for every library.
 pub const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
-/// The maximum number of unanswered appends to a follower. It is the same for every library.
+/// The maximum number of in-flight appends per follower. It is the same for every library.
 pub const MAX_INFLIGHT_MESSAGES: usize = 256;
 
 /// A cluster of nodes of one library.
@@ -40,8 +40,7 @@ pub trait Lockstep {
     /// Returns the error of the library.
     fn compact(&mut self, keep: u64) -> Result<(), Failure>;
 
-    /// Gives the next cluster the buffers that this one only needs while it works. A program with many clusters would
-    /// do the same.
+    /// Passes this cluster's scratch buffers to `next`, as an application with many clusters would.
     fn lend_to(&mut self, next: &mut Self)
     where
         Self: Sized;
@@ -126,8 +125,8 @@ impl Case {
         (0..self.log).step_by(BATCH).try_for_each(|_| cluster.commit(BATCH, &payload))
     }
 
-    /// Commits so many batches, and returns the time. Compaction is necessary to limit the memory, and is not included
-    /// in the time.
+    /// Commits `batches` batches and returns the elapsed time. This excludes compaction, which is needed to
+    /// bound memory usage.
     ///
     /// # Errors
     /// Returns the error of the library. Also fails if entries were lost or applied twice.
@@ -145,7 +144,7 @@ impl Case {
         for (before, after) in before.iter().zip(cluster.applied()) {
             if (after.entries - before.entries, after.bytes - before.bytes) != (entries, entries * self.size)
             {
-                return Err(format!("{entries} entries were to be applied: {before:?} → {after:?}").into());
+                return Err(format!("expected {entries} applied entries: {before:?} → {after:?}").into());
             }
         }
         Ok(time)
@@ -177,7 +176,7 @@ impl Case {
         Ok(counted as f64 / (ROUNDS * Self::BATCHES_BETWEEN_COMPACTIONS * self.batch) as f64)
     }
 
-    /// This is not inlined, so that a profiler can be told to measure only this function: [`Case::MEASURED_FUNCTION`].
+    /// Never inlined, so that a profiler can measure only this function. See [`Case::MEASURED_FUNCTION`].
     #[inline(never)]
     fn commit_batches(
         self,
@@ -226,7 +225,7 @@ struct Node<S> {
 }
 
 impl Cluster {
-    /// Creates a cluster of so many nodes with their logs in memory, and elects the leader.
+    /// Creates a cluster of `nodes` nodes with in-memory logs, and elects a leader.
     ///
     /// # Errors
     /// Fails if no leader is elected.
@@ -236,8 +235,8 @@ impl Cluster {
 }
 
 impl<S: StorageWriter> Cluster<S> {
-    /// Creates a cluster of so many nodes, and elects the leader. `open` is called with the id of each node and with all
-    /// voters, and returns a new storage that has these voters.
+    /// Creates a cluster of `nodes` nodes and elects a leader. `open` receives each node's ID and the voters,
+    /// and returns new storage initialized with those voters.
     ///
     /// # Errors
     /// Returns the error of `open`. Also fails if no leader is elected.

@@ -10,10 +10,10 @@ const TOLERANCE: f64 = 1.05;
 /// The tolerance for instruction counts if the baseline was recorded with a different compiler.
 const TOLERANCE_OF_OTHER_COMPILER: f64 = 1.25;
 
-/// Results, with the compiler that they belong to.
+/// Benchmark results and the compiler that produced them.
 #[derive(Deserialize)]
 pub(crate) struct Baseline {
-    /// The compiler, and the architecture of the processor.
+    /// The compiler version and CPU architecture.
     pub(crate) compiler: String,
     #[serde(rename = "case")]
     pub(crate) cases: Vec<Spent>,

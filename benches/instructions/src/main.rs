@@ -34,7 +34,7 @@ const ENTRY_BYTES: usize = 256;
 /// About how many entries are committed while instructions are counted.
 const ENTRIES: usize = 4_096;
 
-/// The maximum number of allocations for each entry and follower. It is not zero, because each batch needs some
+/// The maximum number of allocations per entry and follower. It is not zero, because each batch needs some
 /// allocations.
 const ALLOCATIONS_PER_FOLLOWER: f64 = 0.05;
 
@@ -86,7 +86,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let counted = Baseline::of_this_compiler(counted?)?;
     for spent in &counted.cases {
         let Spent { case, instructions, allocations } = spent;
-        writeln!(out, "{case}: {instructions:.0} instructions, {allocations:.2} allocations for each entry")?;
+        writeln!(out, "{case}: {instructions:.0} instructions, {allocations:.2} allocations per entry")?;
     }
     if arguments.accept {
         return counted.write();
@@ -107,11 +107,11 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if each further follower needs an allocation for each entry.
+/// Fails if the allocations per entry for each additional follower exceed [`ALLOCATIONS_PER_FOLLOWER`].
 fn check_followers(out: &mut impl Write) -> Result<(), Failure> {
     let [three, five] = [3, 5].map(|nodes| allocations(Case { nodes, ..Case::of(256, ENTRY_BYTES) }));
     let per_follower = (five? - three?) / 2.0;
-    writeln!(out, "batch=256: {per_follower:.3} allocations for each entry and follower")?;
+    writeln!(out, "batch=256: {per_follower:.3} allocations per entry and follower")?;
     if per_follower > ALLOCATIONS_PER_FOLLOWER {
         return Err("allocations grow per entry and follower; share the data sent to followers".into());
     }

@@ -15,10 +15,10 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to measure.
+    /// Starts a measurement.
     ///
     /// # Errors
-    /// No error is known to happen.
+    /// Fails if the histogram cannot be created, which is not expected with its fixed bounds.
     pub fn begin() -> Result<Self, Failure> {
         let latencies = Histogram::new_with_max(60_000_000_000, 3)?;
         Ok(Self { begin: Instant::now(), took: Duration::ZERO, latencies })
@@ -48,7 +48,7 @@ impl Load {
         self
     }
 
-    /// Combines the results of several clients that have worked at the same time and have finished now.
+    /// Merges the results of concurrent clients that finished at `now`.
     ///
     /// # Errors
     /// Fails if there are no results.

@@ -11,7 +11,7 @@ use std::{
 
 use serde::Serialize;
 
-/// The libraries that take part, as the lock file calls them.
+/// The crates compared with Quorate, as named in `Cargo.lock`.
 const PEERS: &[&str] = &["raft", "raft-engine", "openraft", "hiqlite"];
 
 /// The environment of a benchmark run.
@@ -21,9 +21,9 @@ pub struct Machine {
     pub date: String,
     /// The commit, marked `-dirty` if the files differ from it.
     pub commit: String,
-    /// How many threads run at once.
+    /// The number of logical CPUs available.
     pub cores: usize,
-    /// The processor.
+    /// The CPU model.
     pub processor: String,
     /// The operating system's kernel.
     pub kernel: String,
@@ -39,7 +39,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 impl Machine {
     /// Describes the current machine. Fields that cannot be determined are `unknown`.
     #[must_use]
-    pub fn of_this_moment() -> Self {
+    pub fn current() -> Self {
         Self {
             date: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             commit: output_of("git", &["describe", "--always", "--dirty", "--exclude=*"]),
@@ -63,8 +63,8 @@ impl Machine {
     }
 }
 
-/// The version of a library, as this package was built with it; `unknown` if it was not. Of several versions
-/// it is the latest, because hiqlite brings an older openraft than the one that we compare with.
+/// Returns the version of a dependency, or `unknown` if there is no such dependency. If there are several
+/// versions, returns the latest, because hiqlite pulls in an older openraft than the one we compare with.
 #[must_use]
 pub fn version_of(name: &str) -> &'static str {
     let lock: &'static str = include_str!("../Cargo.lock");
@@ -89,7 +89,7 @@ pub fn directory() -> io::Result<PathBuf> {
     fs::create_dir_all(&directory).map(|()| directory)
 }
 
-/// The type of the file system that a directory is on; `unknown` if it cannot be found out.
+/// Returns the file system type of `directory`, or `unknown` if it cannot be determined.
 #[must_use]
 pub fn file_system_of(directory: &Path) -> String {
     let table = text_of(Command::new("df").arg("--output=fstype").arg(directory).output());
@@ -100,7 +100,7 @@ pub fn file_system_of(directory: &Path) -> String {
 #[must_use]
 pub fn cpu_seconds(process: &str) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name comes second, in brackets, and may hold anything. After it, time in user mode is the 12th field.
+    // Field 2 is the name, in parentheses, and may contain any character. `utime` is the 12th after it.
     let (_, fields) = stat.rsplit_once(')')?;
     let times = fields.split_whitespace().skip(11).take(2);
     times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>().map(|ticks| ticks / TICKS_PER_SECOND)

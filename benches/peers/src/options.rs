@@ -61,7 +61,7 @@ impl Options {
         Ok(selected)
     }
 
-    /// Whether the case of this name is asked for.
+    /// Returns whether the case `name` matches the filter.
     #[must_use]
     pub fn selects(&self, name: &str) -> bool {
         self.words.iter().all(|word| name.split_whitespace().any(|part| part == word))

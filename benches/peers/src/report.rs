@@ -17,15 +17,15 @@ pub enum Better {
 /// The measurements for one case.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Row {
-    /// Its name: words such as `batch=16`, by which it can be selected.
+    /// The case name, made of words such as `batch=16` that `--only` can match.
     pub case: String,
     /// The unit, such as `ns/entry`.
     pub unit: &'static str,
     /// Whether higher or lower values are better.
     pub better: Better,
-    /// Ours, one for each round.
+    /// Quorate's measurements, one per round.
     pub ours: Vec<f64>,
-    /// The peer's, one for each round, in the same order.
+    /// The peer's measurements, one per round, in the same order.
     pub theirs: Vec<f64>,
 }
 
@@ -45,7 +45,7 @@ pub struct Comparison {
 /// The median and range of a sample.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Spread {
-    /// The median: the upper of the two in the middle, if there are two. Not a number if there are no values.
+    /// The median (the upper one for an even count), or NaN if there are no values.
     pub median: f64,
     /// The minimum.
     pub least: f64,

@@ -29,7 +29,7 @@ const ROUNDS: usize = 7;
 #[derive(Clone, Copy)]
 struct Case {
     name: &'static str,
-    /// Whether each write includes a page in a distant part of the file, as that of our log does.
+    /// Whether each write includes a page in a distant part of the file, as in Quorate's log.
     has_second_page: bool,
     /// Whether each server passes a put between threads four times, about as often as ours do.
     has_hand_offs: bool,
@@ -135,7 +135,7 @@ fn connection() -> io::Result<(TcpStream, TcpStream)> {
     Ok((caller, callee))
 }
 
-/// Returns the mean time of a put. The servers end when their connections are closed.
+/// Returns the mean put latency. The servers exit when their connections close.
 fn measure(case: Case, directory: &Path) -> io::Result<Duration> {
     let start_follower = || {
         let (to_follower, to_leader) = connection()?;

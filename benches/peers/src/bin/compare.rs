@@ -111,7 +111,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         words: words().filter(|word| !is_name(word)).map(str::to_owned).collect(),
         directory: machine::directory()?,
     };
-    let (machine, mut out) = (Machine::of_this_moment(), io::stdout());
+    let (machine, mut out) = (Machine::current(), io::stdout());
     machine.write(&mut out)?;
     writeln!(out, "{} rounds", options.rounds)?;
     let (mut comparisons, mut omitted) = (Vec::new(), Vec::new());

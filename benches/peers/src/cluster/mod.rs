@@ -30,7 +30,7 @@ enum Kind {
 }
 
 impl Cluster {
-    /// Starts as many nodes as the case wants, elects their leader, and fills their logs.
+    /// Starts the nodes for `case`, elects a leader in each group, and fills the logs.
     ///
     /// # Errors
     /// Fails if the election or the initial replication fails.

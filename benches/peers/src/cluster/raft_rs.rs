@@ -80,7 +80,7 @@ impl Node {
         Ok(Self { raw, storage, applied: Applied::default(), last_applied: 0 })
     }
 
-    /// In the order of `examples/single_mem_node` of raft-rs.
+    /// Processes a `Ready` in the same order as raft-rs's `examples/single_mem_node`.
     fn process_ready(&mut self, network: &mut Vec<Message>) -> Result<(), Failure> {
         let mut ready = self.raw.ready();
         network.append(&mut ready.take_messages());

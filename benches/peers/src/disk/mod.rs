@@ -36,7 +36,7 @@ use crate::{
 
 const ENTRY_BYTES: usize = 256;
 const BATCHES: [usize; 3] = [1, 16, 256];
-/// How long one side works in a round.
+/// The run time per side and round.
 const TURN: Duration = Duration::from_millis(500);
 /// Fixed, so that every run uses the same payloads.
 const SEED: u64 = 1;
@@ -74,7 +74,11 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let cases = options.select(BATCHES.into_iter().flat_map(of_batch))?;
     let file_system = machine::file_system_of(&options.directory);
     if file_system == "tmpfs" {
-        return Err(format!("{} is in memory: build on a disk", options.directory.display()).into());
+        return Err(format!(
+            "{} is on an in-memory file system; move the repository to a disk",
+            options.directory.display()
+        )
+        .into());
     }
     let directory = TempDir::with_prefix_in("disk-", &options.directory)?;
     let mut payloads = Payloads::new();

@@ -25,17 +25,17 @@ pub(super) const SERVERS: usize = 3;
 /// How long servers may take until they agree on a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How the servers of one kind are started and reached. They have numbers from 0.
+/// Starts and connects to one store's servers, which are numbered from 0.
 pub(super) trait Store {
     fn name(&self) -> &'static str;
 
     /// Returns the program of a server, followed by its arguments.
     fn command_line(&self, server: usize) -> Vec<OsString>;
 
-    /// Returns the leader, if all servers answer and agree on it.
+    /// Returns the leader, if all servers respond and agree on it.
     fn leader(&self, runtime: &Runtime) -> Option<Leader>;
 
-    /// Returns a client that begins with this server.
+    /// Returns a client that connects to `server` first.
     fn client(&self, runtime: &Runtime, server: usize) -> Result<Client, LoadError>;
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Cost {
     pub(super) servers: f64,
     /// The client's CPU time per response, in microseconds.
     pub(super) client: f64,
-    /// The number of terms that have begun during the load.
+    /// The number of new terms during the load run.
     pub(super) elections: u64,
 }
 
@@ -92,7 +92,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills all servers, and starts them again when the last one has ended.
+    /// Kills all servers, and restarts them once all have exited.
     pub(super) fn restart_all(&mut self) -> io::Result<()> {
         for process in &mut self.processes {
             process.kill()?;
@@ -118,7 +118,7 @@ impl Cluster {
             .spawn()
     }
 
-    /// Writes every key and reads it, so that a load finds all keys, and warm servers.
+    /// Writes and reads every key, to populate the store and warm up the servers.
     pub(super) fn fill(&mut self, data: Data, in_flight: usize) -> Result<(), EndToEndError> {
         let extent = Extent::Count(data.keys);
         for operation in [Operation::Put, Operation::Read] {
@@ -127,7 +127,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs a load with new clients of the leader.
+    /// Runs a load with new clients connected to the leader.
     pub(super) fn measure(&mut self, load: &Load) -> Result<Cost, EndToEndError> {
         let leader = self.wait_for_leader()?;
         let clients = self.connect(leader, load).map_err(|error| self.failed(error))?;

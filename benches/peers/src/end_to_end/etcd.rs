@@ -20,10 +20,10 @@ use super::{
 };
 use crate::{Failure, Omitted};
 
-/// How long a server may take to tell its status.
+/// The timeout for a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Three processes of etcd. The only setting is a larger quota, because nothing compacts the old versions of keys.
+/// Three etcd processes. Their storage quota is raised, because nothing compacts old key versions.
 pub(super) struct Etcd {
     program: PathBuf,
     directory: PathBuf,

@@ -21,10 +21,10 @@ use super::{
     load::Data,
 };
 
-/// The client writes at least for this time before the signal, and for twice this time after it.
+/// The minimum time that the client writes before the signal. It writes for twice as long afterward.
 const CALM: Duration = Duration::from_millis(500);
 
-/// The old leader may still answer for this time after the signal. A later gap has another cause.
+/// How long after the signal the old leader may still respond. A gap that starts later has another cause.
 const SIGNAL_WINDOW: Duration = Duration::from_millis(50);
 
 /// Election timeouts are random, so fewer rounds than this would only show noise.
@@ -33,7 +33,7 @@ pub(super) const ROUNDS_MIN: usize = 10;
 /// The etcd client's retry interval.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How long a put may take with all its attempts.
+/// The timeout for a put, including retries.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ pub(super) enum Signal {
     Stop,
 }
 
-/// Sends the signal to the leader, and returns the time between two writes that this causes. Then restarts that server.
+/// Signals the leader and returns the resulting gap between writes. Then restarts that server.
 pub(super) fn gap_at_signal(
     cluster: &mut Cluster,
     signal: Signal,
@@ -56,7 +56,7 @@ pub(super) fn gap_at_signal(
         Signal::Term => process::Signal::TERM,
         Signal::Stop => process::Signal::STOP,
     };
-    // Another thread sends the signal, so that it comes at any point of a write, and of the servers' timers.
+    // Signal from another thread, at a random point relative to the writes and the servers' timers.
     let delay = CALM.mul_f64(Pcg64::seed_from_u64(seed).random_range(1.0..2.0));
     let send = move || {
         thread::sleep(delay);
@@ -80,7 +80,7 @@ async fn write_until_calm(
         times.push(write(client).await?);
     }
     let sent = signal.join().map_err(|_| io::Error::other("a thread has panicked"))??;
-    // The old leader may still answer for a moment. So stop only after many writes that came long after the signal.
+    // The old leader may still respond briefly, so wait for many writes well after the signal.
     while times.iter().rev().take_while(|time| **time > sent + 2 * CALM).nth(100).is_none() {
         times.push(write(client).await?);
     }

@@ -32,7 +32,7 @@ pub(super) enum EndToEndError {
     #[error("cannot start the servers ({0}); check for a missing `setpriv` (util-linux) or a full disk")]
     Start(#[from] io::Error),
     /// The data directory is on an in-memory file system.
-    #[error("{} is in memory: build on a disk", path.display())]
+    #[error("{} is on an in-memory file system; move the repository to a disk", path.display())]
     InMemory { path: PathBuf },
     /// The servers did not agree on a leader.
     #[error("{name} elected no leader within 30 s; check that the machine can run six servers")]

@@ -153,7 +153,7 @@ impl HiqliteClient {
     pub(super) async fn read(&self, key: String) -> Result<Option<String>, LoadError> {
         let mut rows = loop {
             match self.0.query_consistent(READ, vec![key.clone().into()]).await {
-                // A busy leader may not get its confirmation in time. Our client would try again too.
+                // A busy leader may fail to confirm its leadership in time. Our client would retry too.
                 Err(hiqlite::Error::CheckIsLeaderError(_)) => {}
                 result => break result?,
             }

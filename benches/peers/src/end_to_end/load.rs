@@ -13,10 +13,10 @@ use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use super::{client::Client, failure::LoadError};
 
-/// How much longer than planned a load may take.
+/// How far a load run may exceed its expected duration.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time that is planned for each request of a load with a fixed number of them.
+/// The expected time per request for [`Extent::Count`].
 const TIME_PER_REQUEST: Duration = Duration::from_millis(1);
 
 const BATCH: usize = 64;
@@ -49,12 +49,12 @@ pub(super) enum Operation {
     Read,
 }
 
-/// How long a load goes on.
+/// The length of a load run.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extent {
-    /// For this number of requests. They use every key once, in order, and then random keys.
+    /// A fixed number of requests, which use every key once in order, and then random keys.
     Count(u32),
-    /// For this time, with random keys.
+    /// A fixed duration, with random keys.
     Time(Duration),
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Load {
     pub(super) data: Data,
     /// The number of clients. Each has its own connection.
     pub(super) clients: usize,
-    /// The number of unanswered requests of each client. Each answer is followed by a new request.
+    /// The number of in-flight requests per client. Each response triggers a new request.
     pub(super) in_flight: usize,
     pub(super) extent: Extent,
     /// The seed for choosing keys.
@@ -81,11 +81,11 @@ struct Progress {
 
 /// The result of a load.
 pub(super) struct Measured {
-    /// The time from the first request to the last answer.
+    /// The time from the first request to the last response.
     elapsed: Duration,
-    /// How long each answer took, the shortest first.
+    /// Request latencies, in ascending order.
     latencies: Vec<Duration>,
-    /// The longest time in which no request was answered.
+    /// The longest interval without a response.
     pub(super) longest_gap: Duration,
 }
 
@@ -122,7 +122,7 @@ impl Load {
         Ok(Measured { elapsed, latencies, longest_gap: progress.lock().longest_gap })
     }
 
-    /// Sends one request after another, until the load is over. Returns how long each took.
+    /// Sends requests sequentially until the load run ends. Returns their latencies.
     async fn repeat(
         self,
         mut client: Client,
@@ -178,7 +178,7 @@ impl Measured {
         self.latencies.len() as f64
     }
 
-    /// Returns the number of answers per second.
+    /// Returns the number of responses per second.
     pub(super) fn rate(&self) -> f64 {
         self.answers() / self.elapsed.as_secs_f64()
     }

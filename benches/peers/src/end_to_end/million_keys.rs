@@ -79,19 +79,19 @@ impl MillionKeys {
         let puts = Load { operation: Operation::Put, data, clients: 1, in_flight: 256, extent, seed: 1 };
         let cost = cluster.measure(&puts)?;
         writeln!(out, "  {:.0} puts/s, {} elections", cost.measured.rate(), cost.elections)?;
-        writeln!(out, "  longest time without an answer: {} ms", cost.measured.longest_gap.as_millis())?;
+        writeln!(out, "  longest gap between responses: {} ms", cost.measured.longest_gap.as_millis())?;
         writeln!(out, "  peak memory of a server: {} MiB", peak_mebibytes(&cluster)?)?;
 
         cluster.restart_all()?;
         writeln!(out, "  first put after the restart: {:.1} s", time_first_put(&cluster)?.as_secs_f64())?;
         let reads = Load { operation: Operation::Read, extent: Extent::Time(SAMPLING), seed: 2, ..puts };
         let found = cluster.measure(&reads)?.measured.answers();
-        writeln!(out, "  all {found} reads of random keys have found a value")?;
+        writeln!(out, "  all {found} random reads found a value")?;
         Ok(writeln!(out, "  peak memory since the restart: {} MiB", peak_mebibytes(&cluster)?)?)
     }
 }
 
-/// Returns the most resident memory that any of the running servers has had.
+/// Returns the highest peak resident memory among the running servers, in MiB.
 fn peak_mebibytes(cluster: &Cluster) -> Result<u64, Failure> {
     let mut kibibytes = 0;
     for process in &cluster.processes {

@@ -52,7 +52,7 @@ use crate::{
 /// How long one store is under load in a round. Cases with slow requests get twice as long.
 const TURN: Duration = Duration::from_secs(2);
 
-/// The pause before each turn, so that work which one store has postponed does not slow down the other.
+/// The pause before each measurement, so that one store's deferred work does not slow down the other.
 const REST: Duration = Duration::from_millis(300);
 
 /// The round-trip time between regions.
@@ -80,7 +80,7 @@ struct LoadCase {
 /// Measures puts, linearizable reads and failovers.
 ///
 /// # Errors
-/// Fails if etcd is not installed, if no case is selected, or if servers do not serve.
+/// Fails if etcd is not installed, no case is selected, or the servers fail to serve requests.
 pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let cases = options.select(Case::all())?;
     let (program, version) = etcd::find()?;
@@ -179,7 +179,7 @@ impl LoadCase {
         }
     }
 
-    /// Returns what the load costs each of the filled clusters in each round.
+    /// Measures the cost of the load on each prefilled cluster, once per round.
     fn measure(
         self,
         clusters: &mut [Cluster; 2],

@@ -23,7 +23,7 @@ pub(super) struct Endpoint {
 
 /// Returns endpoints at which no server listens yet. Unless `round_trip` is zero, each is behind a proxy.
 pub(super) fn endpoints(count: usize, round_trip: Duration) -> io::Result<Vec<Endpoint>> {
-    // All ports are held until the last one is known, so that none comes twice.
+    // Keep all ports bound until the last one is chosen, so that they are distinct.
     let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
     let mut endpoints = Vec::new();
     for listener in &listeners {
@@ -39,8 +39,8 @@ pub(super) fn endpoints(count: usize, round_trip: Duration) -> io::Result<Vec<En
     Ok(endpoints)
 }
 
-/// Forwards connections, and delays each byte in each direction. It goes on reading while earlier bytes wait,
-/// so the delay does not limit the bandwidth.
+/// A TCP proxy that adds latency in both directions. It keeps reading while earlier bytes are delayed, so the
+/// latency does not limit the bandwidth.
 struct Proxy {
     address: SocketAddr,
     is_stopped: Arc<AtomicBool>,

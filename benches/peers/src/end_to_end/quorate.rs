@@ -32,7 +32,7 @@ pub(super) struct Quorate {
     directory: PathBuf,
     endpoints: Vec<Endpoint>,
     secret: Secret,
-    /// Whether the servers do not verify their snapshots.
+    /// Whether snapshot verification is disabled.
     pub(super) is_unverified: bool,
 }
 
@@ -142,7 +142,7 @@ impl Quorate {
         ]
     }
 
-    /// Returns a client that begins with this server.
+    /// Returns a client that connects to `server` first.
     pub(super) fn connect<R: Replicated>(&self, server: usize) -> io::Result<quorate::Client<R>> {
         let mut addresses = self.addresses();
         addresses.rotate_left(server);

@@ -38,7 +38,7 @@ const ROWS: Data = Data { keys: 2_000, ..Data::SMALL };
 /// Measures writes and linearizable reads of single rows.
 ///
 /// # Errors
-/// Fails if no case is selected, if the example cannot be built, or if servers do not serve.
+/// Fails if no case is selected, the example cannot be built, or the servers fail to serve requests.
 pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let case = |operation, in_flight| LoadCase { data: ROWS, ..LoadCase::new(operation, in_flight) };
     let cases = options.select([
@@ -67,8 +67,8 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     Ok(Comparison { name: "sqlite", peer, rows, notes })
 }
 
-/// Builds the example, and returns its program. It cannot be a dependency, because hiqlite needs another
-/// release of SQLite, and a program can link only one.
+/// Builds the example and returns the path of its binary. It cannot be a dependency, because hiqlite needs a
+/// different SQLite version, and a binary can link only one.
 fn build_example() -> Result<PathBuf, Failure> {
     let this_program = env::current_exe()?;
     let target = this_program.ancestors().nth(2).ok_or("this program is not in a target directory")?;
@@ -135,7 +135,7 @@ impl ExampleClient {
     }
 }
 
-/// Tells the client the types of commands and replies. They are encoded like those of the example.
+/// Defines the client's command and reply types, which have the same encoding as the example's.
 #[derive(Clone, Serialize, Deserialize)]
 struct RemoteDatabase;
 

@@ -33,7 +33,7 @@ use crate::{
     report::{Better, Comparison, Row},
 };
 
-/// How long one side works in a round.
+/// The run time per side and round.
 const TURN: Duration = Duration::from_millis(400);
 
 /// The workload.

@@ -15,7 +15,7 @@ use crate::{
     report::{Better, Comparison, Row},
 };
 
-/// How long one library works in a round.
+/// The run time per library and round.
 const TURN: Duration = Duration::from_millis(60);
 
 /// Measures each library's time per entry in the selected cases, and its instruction count if requested.
@@ -45,7 +45,7 @@ fn measure(case: Case, options: &Options) -> Result<Row, Failure> {
     let mut ours = Cluster::new(Library::Quorate, case)?;
     let mut theirs = Cluster::new(Library::RaftRs, case)?;
     let turn = options.turn(TURN);
-    // Also warms both up. Each does as many batches as fit the time, so both are measured equally long.
+    // Calibrate the batch counts so that both libraries run equally long. This also warms them up.
     let (batches, their_batches) =
         (batches_within(turn, &mut ours, case)?, batches_within(turn, &mut theirs, case)?);
     let mut row = Row::new(case.to_string(), "ns/entry", Better::Lower);

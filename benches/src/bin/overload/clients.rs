@@ -27,7 +27,7 @@ pub(crate) struct Clients<'a> {
     pub(crate) address: &'a str,
     pub(crate) load: Load,
     pub(crate) command: &'a Bytes,
-    /// The number of requests that a connection has outstanding.
+    /// The number of outstanding requests per connection.
     pub(crate) depth: usize,
     pub(crate) end: Instant,
     /// The number of replies that were received before the end.
@@ -37,13 +37,13 @@ pub(crate) struct Clients<'a> {
 /// The latencies and failures that the modest client observed.
 #[derive(Default)]
 pub(crate) struct Service {
-    /// The durations of its requests, the shortest first.
+    /// Request latencies, in ascending order.
     pub(crate) times: Vec<Duration>,
     pub(crate) failures: usize,
 }
 
 impl Clients<'_> {
-    /// Runs `client` on a connection with outstanding requests, and again on a new one whenever it has ended.
+    /// Sends `depth` requests on a new connection and runs `client` on it. Reconnects when `client` returns.
     pub(crate) fn run(&self, client: impl Fn(&Self, RawClient) -> io::Result<()>) {
         self.reconnect(|mut connection| {
             connection.send_load(GroupId::MAIN, self.load, self.command, self.depth)?;
@@ -82,7 +82,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Closes the connection when the server has begun to work, and comes back after `interval`.
+    /// Disconnects after the first response, and waits for `interval` before reconnecting.
     pub(crate) fn vanishing(&self, mut connection: RawClient, interval: Duration) -> io::Result<()> {
         let received = connection.receive_load();
         drop(connection);
@@ -90,8 +90,8 @@ impl Clients<'_> {
         received.map(drop)
     }
 
-    /// Widens the window of a connection with commands that cost nothing, and then sends a burst of the expensive ones. Begins
-    /// again on a new connection when a tenth of those are applied.
+    /// Grows the connection's window with cheap commands, then sends a burst of expensive ones. Starts over
+    /// on a new connection once a tenth of those are applied.
     pub(crate) fn bursting(&self, cheap: &Bytes) {
         self.reconnect(|mut connection| {
             for (command, sent, received) in

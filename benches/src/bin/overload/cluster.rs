@@ -32,7 +32,7 @@ pub(crate) enum Command {
     Put(u32, String),
     /// Replies with all values, to measure commands with large replies.
     Export,
-    /// Takes this number of milliseconds.
+    /// Sleeps for this many milliseconds.
     Sleep(u64),
 }
 
@@ -66,7 +66,7 @@ impl Replicated for Store {
     }
 }
 
-/// Runs a server with the default settings, except for a `cap` of its window, until the benchmark closes the standard input.
+/// Runs a server with default settings until stdin closes. `cap` overrides `max_client_commands`.
 pub(crate) fn serve(
     directory: &Path,
     address: &str,
@@ -113,7 +113,7 @@ impl Cluster {
         Client::new(&self.addresses)
     }
 
-    /// Asks for the status, on new connections, and returns the report of the leader. Fails unless all servers answer.
+    /// Returns the leader's status, fetched over new connections. Fails unless all servers respond.
     pub(crate) fn leader(&self) -> Result<ServerStatus, Failure> {
         let mut status = Admin::builder(&self.addresses).build().status()?;
         if let Some((server, error)) = status.unreachable.first_key_value() {
@@ -122,12 +122,12 @@ impl Cluster {
         Ok(status.leader.and_then(|leader| status.servers.remove(&leader)).ok_or("there is no leader")?)
     }
 
-    /// Returns the greatest value of a line of `/proc/PID/status` among the servers, in bytes.
+    /// Returns the maximum of the `/proc/PID/status` field `name` across all servers, in bytes.
     pub(crate) fn memory(&self, name: &str) -> Result<usize, Failure> {
         let mut greatest = 0;
         for process in &self.processes {
             let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;
-            let line = status.lines().find_map(|line| line.strip_prefix(name)).ok_or("a server has ended")?;
+            let line = status.lines().find_map(|line| line.strip_prefix(name)).ok_or("a server exited")?;
             greatest = greatest.max(line.trim().trim_end_matches(" kB").parse::<usize>()? << 10);
         }
         Ok(greatest)
@@ -137,7 +137,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended already.
+            // The process may have exited already.
             let _ended = process.kill().and_then(|()| process.wait());
         }
     }

@@ -37,14 +37,15 @@ const MIB: usize = 1 << 20;
 /// The number of connections of each kind of client.
 const CONNECTIONS: usize = 4;
 
-/// The modest client may wait for a narrow window of commands, and for one request of each other connection.
+/// How many commands may precede the modest client's: a small window, plus one per other connection.
 const MODEST_COMMANDS: usize = 256 + 3 * CONNECTIONS;
 
 /// The modest client's minimum latency limit. Other clients' reads delay it by up to a second, and the
 /// machine may be busy.
 const MODEST_TIME: Duration = Duration::from_secs(2);
 
-/// After cheap commands, the default window takes a whole burst. The modest client must not wait for a second one.
+/// The latency limit for `Bursts`. After cheap commands, the default window admits a whole burst, but the
+/// modest client must not wait for a second one.
 const BURST_TIME: Duration = Duration::from_secs(25);
 
 /// Overloads a cluster. Fails if that causes an election, takes too much memory, or starves a modest client or an operator
@@ -84,10 +85,10 @@ enum Case {
 /// The result of one measurement.
 #[derive(Default)]
 struct Measurement {
-    /// The replies that greedy clients have received, or the commands that were applied, in a second.
+    /// Replies received by greedy clients, or commands applied, per second.
     throughput: f64,
     modest: Service,
-    /// The number of requests for the status, and how many of them failed.
+    /// The number of status requests, and how many of them failed.
     statuses: (usize, usize),
 }
 
@@ -134,10 +135,7 @@ impl Arguments {
         };
         let gates = [
             (elections == 0, format!("elections: {elections}")),
-            (
-                peak <= allowed,
-                format!("peak memory: {} MiB, and the formula allows {}", peak / MIB, allowed / MIB),
-            ),
+            (peak <= allowed, format!("peak memory: {} MiB (limit: {} MiB)", peak / MIB, allowed / MIB)),
             (
                 failures == 0 && slowest <= limit,
                 format!(
@@ -166,14 +164,14 @@ fn overload(case: Case, cluster: &Cluster, time: Duration) -> Result<Measurement
         "{case:?}: at best {best:.0}/s; {CONNECTIONS} × {capacity} outstanding requests reach 90 % of that"
     );
     let rates: Vec<_> = rates.iter().map(|(depth, rate)| format!("{depth}: {rate:.0}/s")).collect();
-    println!("  by outstanding requests of a connection: {}", rates.join(", "));
+    println!("  by outstanding requests per connection: {}", rates.join(", "));
     println!("  overload: {CONNECTIONS} × {depth} from each of greedy, non-reading and vanishing clients");
     let found = measure(case, cluster, depth, time, Some(best))?;
     println!("  throughput: {:.0}/s, which is {:.2} of the best", found.throughput, found.throughput / best);
     Ok(found)
 }
 
-/// Returns the guide's bound for the memory of a server with the default settings, which uses `idle` without any load.
+/// Returns the guide's memory bound for a server with default settings. `idle` is its usage without load.
 fn formula(idle: usize, case: Case) -> usize {
     let state = KEYS as usize * VALUE_BYTES;
     let message =
@@ -207,7 +205,7 @@ fn measure(
     let before = cluster.leader()?;
     let begin = Instant::now();
     let clients = Clients {
-        address: before.address.as_deref().ok_or("the leader does not listen")?,
+        address: before.address.as_deref().ok_or("the leader has no listen address")?,
         load,
         command: &command,
         depth,

@@ -76,7 +76,7 @@ impl fmt::Display for Command {
 
 type Raft = openraft::Raft<Types, StateMachine>;
 
-/// Is called with the outcome of a command.
+/// A callback that receives a command's outcome.
 pub(super) struct Callback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T: Send + 'static> Responder<Types, T> for Callback<T> {
@@ -103,7 +103,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes and has a leader elected.
+    /// Starts the nodes and elects a leader.
     pub(super) fn start() -> Result<Self, Failure> {
         let of_nodes = Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
         let of_client = Builder::new_current_thread().enable_all().build()?;
@@ -121,7 +121,7 @@ impl Cluster {
                     load_in_batches(leader, outstanding / batch, batch, time).await
                 }
                 Case::One { outstanding } => load(leader, outstanding, time).await,
-                Case::Many { .. } | Case::Idle { .. } => Err("this is no case for one client".into()),
+                Case::Many { .. } | Case::Idle { .. } => Err("not a single-client case".into()),
             }
         };
         match client {
@@ -180,7 +180,7 @@ async fn start() -> Result<Vec<Raft>, Failure> {
         // As in openraft's own benchmark.
         max_payload_entries: 1_024,
         purge_batch_size: 1_024,
-        // Rare enough to cost nothing, and often enough to bound memory, as ours.
+        // As with Quorate, snapshots are rare enough to cost nothing, but still bound memory usage.
         snapshot_policy: SnapshotPolicy::LogsSinceLast(100_000),
         replication_lag_threshold: 1_000_000,
         ..Config::default()
@@ -196,7 +196,7 @@ async fn start() -> Result<Vec<Raft>, Failure> {
     }
     if let Some(first) = nodes.first() {
         first.initialize(ids).await?;
-        first.wait(Some(TIMEOUT)).current_leader(1, "the first node is to lead").await?;
+        first.wait(Some(TIMEOUT)).current_leader(1, "the first node becomes leader").await?;
     }
     Ok(nodes)
 }

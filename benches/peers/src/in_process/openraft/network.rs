@@ -33,7 +33,7 @@ pub(super) struct Link {
 impl Link {
     fn node(&self) -> Result<Raft, Unreachable<Types>> {
         let node = self.network.nodes.read().get(&self.to).cloned();
-        node.ok_or_else(|| unreachable(&io::Error::other("it is not attached")))
+        node.ok_or_else(|| unreachable(&io::Error::other("the target node is not attached")))
     }
 }
 

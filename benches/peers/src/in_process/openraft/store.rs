@@ -33,7 +33,7 @@ pub(super) struct Log {
 struct Held {
     vote: Option<Vote>,
     purged: Option<LogId>,
-    /// Contiguous; the first one stands at `first`.
+    /// Contiguous entries, starting at index `first`.
     entries: VecDeque<Entry>,
     first: u64,
 }
