@@ -26,18 +26,18 @@ use crate::{
     health::Conditions,
     log::{internals::LogRepair as _, internals::ReaderRepair as _},
     metadata::ServerId,
-    node::{Export, internals::HandleExt as _},
+    node::Export,
     protocol::{AdminCommand, AdminRequest, Response},
     replica::{Replica, Replicas, Suspended},
     task::{block_on, timeout},
 };
 
 /// A rebuild fails if the source does not catch up with the diverged replica within this time.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a replica cannot be rebuilt from the chosen source.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RebuildError {
+enum RebuildError {
     #[error("{0} has no replica of the group; choose another server")]
     NoReplica(ServerId),
     #[error("source {0} is not responding or is not running the group")]
@@ -46,27 +46,19 @@ pub(super) enum RebuildError {
     StateMachineFailed(ServerId),
     #[error("the group would have no majority during the rebuild; start its other servers first")]
     NoMajority,
-    #[error("the group has no leader, or the source replica is not applying its log")]
-    Behind,
     #[error("the group has no leader or cannot transfer leadership; check its other voter")]
     CannotStepDown,
     #[error("{0} has not caught up with this replica; retry when it has")]
     SourceBehind(ServerId),
-    #[error("the source replica cannot take a snapshot; see its server's log")]
-    NoSnapshot,
 }
 
 impl RebuildError {
     const fn cause(&self) -> RejectionCause {
         match self {
-            Self::NotRunning(_)
-            | Self::NoMajority
-            | Self::Behind
-            | Self::CannotStepDown
-            | Self::SourceBehind(_) => RejectionCause::Unhealthy,
-            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::NoSnapshot => {
-                RejectionCause::NotPossible
+            Self::NotRunning(_) | Self::NoMajority | Self::CannotStepDown | Self::SourceBehind(_) => {
+                RejectionCause::Unhealthy
             }
+            Self::NoReplica(_) | Self::StateMachineFailed(_) => RejectionCause::NotPossible,
         }
     }
 }
@@ -255,30 +247,4 @@ fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
         None
     });
     commit.map_err(|_| RebuildError::CannotStepDown)
-}
-
-/// Persists the source replica's state once it has applied `at_least`. Otherwise, the replica would replay
-/// its log after a restart, possibly with a different result.
-pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), RebuildError> {
-    let node = &replica.node;
-    // Each request waits for its result, and is retried only if a busy or slow node rejects it.
-    if node.last_applied() < at_least {
-        let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
-            block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
-        });
-        caught_up.map_err(|_| RebuildError::Behind)?;
-    }
-    let last = node.last_applied().max(at_least);
-    let failed_before = node.status().counters.snapshots_failed;
-    let stored = retry(replica, OPERATION_TIMEOUT, |rest| {
-        let status = node.status();
-        if status.failure.is_some()
-            || status.stopped.is_some()
-            || status.counters.snapshots_failed > failed_before
-        {
-            return Some(Err(AdminError::Aborted));
-        }
-        block_on(timeout(rest, node.discard_log(last)))?.applied().map(|_| Ok(()))
-    });
-    stored.map_err(|_| RebuildError::NoSnapshot)
 }

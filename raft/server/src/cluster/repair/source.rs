@@ -7,14 +7,18 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{rebuild::store_state, state_copy};
+use super::{rebuild::CATCH_UP_TIMEOUT, state_copy};
 use crate::{
+    admin::AdminError,
     backup::export_of,
-    cluster::{COPY_TIMEOUT, retry},
+    cluster::{COPY_TIMEOUT, OPERATION_TIMEOUT, retry},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::{DiskLog, internals::LogRepair as _},
-    node::{Consistency, Export, Outcome, RejectionReason, internals::checkpoint_index},
+    node::{
+        Consistency, Export, Outcome, RejectionReason,
+        internals::{HandleExt as _, checkpoint_index},
+    },
     protocol::{LogSummaries, ReplicaSummary},
     replica::{Replica, Replicas},
     task::{block_on, timeout},
@@ -87,7 +91,7 @@ impl RepairSource {
                 .replicas
                 .running(group)
                 .ok_or_else(|| io::Error::other("the source replica is not running"))?;
-            store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
+            store_state(&replica, LogIndex(least))?;
         }
         let stored = self.stored_snapshot(group);
         let replica = self.replicas.running(group);
@@ -119,4 +123,32 @@ fn copy_state(replica: &Replica) -> io::Result<Export> {
     let outcome =
         outcome.map_err(|_| io::Error::other("the source's state machine is hung or slow; retry later"))?;
     outcome.into_result().map_err(io::Error::other)
+}
+
+/// Persists the source replica's state once it has applied `at_least`. Otherwise, the replica would replay
+/// its log after a restart, possibly with a different result.
+fn store_state(replica: &Replica, at_least: LogIndex) -> io::Result<()> {
+    let node = &replica.node;
+    // Each request waits for its result, and is retried only if a busy or slow node rejects it.
+    if node.last_applied() < at_least {
+        let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
+            block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
+        });
+        caught_up.map_err(|_| {
+            io::Error::other("the group has no leader, or the source replica is not applying its log")
+        })?;
+    }
+    let last = node.last_applied().max(at_least);
+    let failed_before = node.status().counters.snapshots_failed;
+    let stored = retry(replica, OPERATION_TIMEOUT, |rest| {
+        let status = node.status();
+        if status.failure.is_some()
+            || status.stopped.is_some()
+            || status.counters.snapshots_failed > failed_before
+        {
+            return Some(Err(AdminError::Aborted));
+        }
+        block_on(timeout(rest, node.discard_log(last)))?.applied().map(|_| Ok(()))
+    });
+    stored.map_err(|_| io::Error::other("the source replica cannot take a snapshot; see its server's log"))
 }
