@@ -140,8 +140,8 @@ fn write_segment(
     if !matches!(segment.condition, SegmentCondition::Corrupt(_)) || segment.frames > 0 {
         writeln!(f, "  {} frames up to offset {}", segment.frames, segment.end)?;
     }
-    for Corruption { offset, what, .. } in corruption.iter().filter(|place| place.path == segment.path) {
-        writeln!(f, "  corrupt at offset {offset}: {what}")?;
+    for Corruption { offset, reason, .. } in corruption.iter().filter(|place| place.path == segment.path) {
+        writeln!(f, "  corrupt at offset {offset}: {reason}")?;
     }
     writeln!(f, "  {}", segment.condition)
 }

@@ -162,21 +162,21 @@ impl OpenError {
 
 /// A location in a log where durable data differs from what was written.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, thiserror::Error)]
-#[error("{} is corrupt at offset {offset}: {what}", path.display())]
+#[error("{} is corrupt at offset {offset}: {reason}", path.display())]
 pub struct Corruption {
     /// The corrupt file.
     pub path: PathBuf,
     /// The byte offset in the file.
     pub offset: u64,
     /// A description of the corruption.
-    pub what: String,
+    pub reason: String,
 }
 
 quorate_consensus::debug_with_message!(Corruption);
 
 impl Corruption {
-    pub(super) fn new(path: &Path, offset: u64, what: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), offset, what: what.into() }
+    pub(super) fn new(path: &Path, offset: u64, reason: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), offset, reason: reason.into() }
     }
 }
 

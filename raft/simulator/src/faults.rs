@@ -48,7 +48,7 @@ impl Faults {
 
     const fn has(self, action: &Action) -> bool {
         match action {
-            Action::Fault { fault, .. } | Action::Endure { fault, .. } => self.has_fault(*fault),
+            Action::Fault { fault, .. } | Action::SustainedFault { fault, .. } => self.has_fault(*fault),
             Action::Admin { .. } | Action::Migrate { .. } | Action::Idle { .. } => self.operators,
             Action::Outage { .. }
             | Action::FailJoin { .. }

@@ -225,8 +225,8 @@ impl Replay {
             self.is_confirmed = *entries == end.data;
             self.is_closed = record.frames == [Frame::Close];
             is_sealed = record.frames == [Frame::Seal];
-            if let Err(what) = self.groups.apply(record, segment, *entries, defects) {
-                self.split(segment.sequence(), Corruption::new(&segment.path, *entries, what.to_string()));
+            if let Err(reason) = self.groups.apply(record, segment, *entries, defects) {
+                self.split(segment.sequence(), Corruption::new(&segment.path, *entries, reason.to_string()));
             }
         }
         if is_sealed {
@@ -274,8 +274,8 @@ impl Replay {
                 && on_corruption == OnCorruption::Reject
                 && let Some((segment, position)) = state.place(*index)
             {
-                let what = format!("entry {index} of {} does not match its checksum", group.id);
-                return Err(Corruption::new(&segment.path, position.offset(), what).into());
+                let reason = format!("entry {index} of {} does not match its checksum", group.id);
+                return Err(Corruption::new(&segment.path, position.offset(), reason).into());
             }
             let Some(last) = state.start.snapshot() else { continue };
             match SnapshotFile::open(files, directory, Owner { log, group: group.id }, last)
@@ -308,7 +308,7 @@ fn was_rotating(segments: &[Arc<Segment>], on_corruption: OnCorruption) -> Resul
 /// Checks that no part of a group's log is missing, which cannot be detected frame by frame.
 pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
     let mut state = group.state.write();
-    let corruption = |what| Err(Corruption::new(directory, 0, format!("{}: {what}", group.id)).into());
+    let corruption = |reason| Err(Corruption::new(directory, 0, format!("{}: {reason}", group.id)).into());
     if !state.is_complete() {
         let expected = state.start.base;
         let found = state.base();

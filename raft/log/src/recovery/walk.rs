@@ -173,8 +173,8 @@ impl Walk {
             return Ok(None);
         }
         self.last.1 = None;
-        let what = "both copies of a record are lost, so acknowledged data may be missing";
-        let gap = Corruption::new(&self.findings.segment.path, at.data, what);
+        let reason = "both copies of a record are lost, so acknowledged data may be missing";
+        let gap = Corruption::new(&self.findings.segment.path, at.data, reason);
         self.findings.corruption.push(gap.clone());
         Ok(Some(Step::Gap(gap)))
     }
@@ -261,11 +261,12 @@ impl Walk {
         for entries in write.invalid.chunk_by(|one, next| one.0 == next.0) {
             let (group, first, position) = entries[0];
             let (_, last, _) = entries[entries.len() - 1];
-            let what = format!("{} of {group} cannot be read", describe_entries(first.index.0, last.index.0));
+            let reason =
+                format!("{} of {group} cannot be read", describe_entries(first.index.0, last.index.0));
             self.findings.corruption.push(Corruption::new(
                 &self.findings.segment.path,
                 position.offset(),
-                what,
+                reason,
             ));
         }
         self.last = (at, heads);
@@ -380,8 +381,8 @@ impl Findings {
         if let Some(lost) = lost
             && !self.has_lost_copies
         {
-            let what = format!("one copy of a {lost} is unreadable, but the other is intact");
-            self.corruption.push(Corruption::new(&self.segment.path, offset, what));
+            let reason = format!("one copy of a {lost} is unreadable, but the other is intact");
+            self.corruption.push(Corruption::new(&self.segment.path, offset, reason));
             self.has_lost_copies = true;
         }
         self.patches.push((offset..offset + bytes.len() as u64, bytes));

@@ -160,8 +160,8 @@ impl SnapshotFile {
         let length = (self.size - number * CHUNK_BYTES).min(CHUNK_BYTES);
         let mut bytes = codec::read(&*self.file, &self.path, offset, length + CHECKSUM_BYTES)?;
         if bytes.split_off(to_usize(length)) != chunk_checksum(self.seed, number, &bytes) {
-            let what = "a snapshot chunk does not match its checksum, or the file is truncated";
-            return Err(Corruption::new(&self.path, offset, what).into());
+            let reason = "a snapshot chunk does not match its checksum, or the file is truncated";
+            return Err(Corruption::new(&self.path, offset, reason).into());
         }
         Ok(bytes)
     }

@@ -105,13 +105,13 @@ fn missing_and_truncated_segments_are_detected() {
         let directory = directory();
         let path = write(directory.path()).swap_remove(missing);
         fs::remove_file(&path).unwrap();
-        assert!(corruption(directory.path()).what.contains("missing"), "{}", path.display());
+        assert!(corruption(directory.path()).reason.contains("missing"), "{}", path.display());
     }
     for shortened in 0..count {
         let directory = directory();
         let path = write(directory.path()).swap_remove(shortened);
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(6000).unwrap();
-        assert_eq!(corruption(directory.path()).what, "the file is truncated", "{}", path.display());
+        assert_eq!(corruption(directory.path()).reason, "the file is truncated", "{}", path.display());
     }
 }
 
@@ -127,7 +127,7 @@ fn commit_index_beyond_the_log_is_rejected() {
     writer.flush().unwrap();
     drop(writer);
     kill(storage);
-    assert_eq!(corruption(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
+    assert_eq!(corruption(directory.path()).reason, "g0: entry 3 is committed, but the log ends at 2");
 }
 
 /// Overwrites a random part of the log with random bytes. This may be treated as corruption or as a torn

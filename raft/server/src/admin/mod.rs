@@ -359,7 +359,7 @@ impl GroupAdmin {
     /// periodically (`docs/guide/state_machines.md`).
     ///
     /// Verification appends a log entry and takes as long as the servers need to hash their states. If it
-    /// finds a divergence, the servers start [reporting](ServerStatus::differences) it shortly afterward,
+    /// finds a divergence, the servers start [reporting](ServerStatus::divergences) it shortly afterward,
     /// until it is resolved.
     ///
     /// # Errors

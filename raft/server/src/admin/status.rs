@@ -80,7 +80,7 @@ pub struct ServerStatus {
     /// The server's current problems, most severe first. Limited to 20 conditions per kind.
     pub conditions: Vec<Condition>,
     /// Up to 20 groups on this server whose replicas have diverged. Each is also reported as a condition.
-    pub differences: Vec<Comparison>,
+    pub divergences: Vec<Comparison>,
     /// The number of replicas on this server that are never checked for divergence, because their state
     /// machines provide no digest.
     pub replicas_without_digest: u64,

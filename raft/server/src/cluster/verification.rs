@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Maximum number of divergences reported in a status and in the metrics.
-const DIFFERENCES_MAX: usize = 20;
+const DIVERGENCES_MAX: usize = 20;
 
 /// The maximum number of comparisons in progress.
 const RUNNING_MAX: usize = 64;
@@ -43,7 +43,7 @@ struct CheckResults {
     /// The last index at which each replica matched the others.
     equal_at: BTreeMap<GroupId, u64>,
     /// For each group, the comparison that first revealed the current divergence.
-    differences: BTreeMap<GroupId, Comparison>,
+    divergences: BTreeMap<GroupId, Comparison>,
     equal: u64,
     different: u64,
     unchecked: u64,
@@ -59,7 +59,7 @@ impl CheckResults {
             (true, true) => &mut self.different,
         };
         *counter += 1;
-        let known = self.differences.get(&group);
+        let known = self.divergences.get(&group);
         // An unchecked replica may be the one that diverged.
         let is_complete = known
             .iter()
@@ -68,9 +68,9 @@ impl CheckResults {
         // Keep the first comparison that shows a divergence, because it has the narrowest range of suspect
         // entries.
         if comparison.differs() && known.is_none_or(|known| known.states != comparison.states) {
-            self.differences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
+            self.divergences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
         } else if comparison.is_alone() || (comparison.states.len() == 1 && is_complete) {
-            self.differences.remove(&group);
+            self.divergences.remove(&group);
             if is_compared {
                 self.equal_at.insert(group, comparison.index.0);
             }
@@ -175,7 +175,7 @@ impl Verifier {
         if self.replicas.get(group).is_some() {
             results.record(group, own, &comparison);
         }
-        if results.differences.contains_key(&group)
+        if results.divergences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
             self.digests.retry_later(group);
@@ -186,7 +186,7 @@ impl Verifier {
     pub(super) fn forget(&self, group: GroupId) {
         let mut results = self.results.lock();
         results.equal_at.remove(&group);
-        results.differences.remove(&group);
+        results.divergences.remove(&group);
     }
 
     /// Returns the last index at which the replica matched the others, or 0.
@@ -194,15 +194,15 @@ impl Verifier {
         self.results.lock().equal_at.get(&group).copied().unwrap_or(0)
     }
 
-    /// Returns up to `DIFFERENCES_MAX` of the divergences known to this server.
-    pub(super) fn differences(&self) -> Vec<Comparison> {
-        self.results.lock().differences.values().take(DIFFERENCES_MAX).cloned().collect()
+    /// Returns up to `DIVERGENCES_MAX` of the divergences known to this server.
+    pub(super) fn divergences(&self) -> Vec<Comparison> {
+        self.results.lock().divergences.values().take(DIVERGENCES_MAX).cloned().collect()
     }
 
     pub(super) fn collect_comparisons(&self, out: &mut Encoder<'_>) {
         let (outcomes, differing) = {
-            let CheckResults { equal, different, unchecked, differences, .. } = &*self.results.lock();
-            ([("equal", *equal), ("different", *different), ("unchecked", *unchecked)], differences.len())
+            let CheckResults { equal, different, unchecked, divergences, .. } = &*self.results.lock();
+            ([("equal", *equal), ("different", *different), ("unchecked", *unchecked)], divergences.len())
         };
         let help = "Comparisons of local replicas with replicas on other servers, by outcome";
         out.counters("quorate_comparisons", help, "outcome", outcomes);
@@ -216,8 +216,8 @@ impl Verifier {
         };
         let help = "1 for each `group` whose replicas have diverged, labeled with the `servers` grouped by state \
              and the suspect `entries`";
-        let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
-        out.labeled_gauges("quorate_replicas_diverged", help, differences);
+        let divergences = self.divergences().into_iter().map(|divergence| (labels(divergence), 1));
+        out.labeled_gauges("quorate_replicas_diverged", help, divergences);
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
         let mut results = CheckResults::default();
         let mut record = |comparison| {
             results.record(GroupId::MAIN, NodeId(1), &comparison);
-            results.differences.get(&GroupId::MAIN).map(|difference| difference.index.0)
+            results.divergences.get(&GroupId::MAIN).map(|divergence| divergence.index.0)
         };
         assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(5));
         assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "the divergence is already known");

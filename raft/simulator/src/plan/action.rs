@@ -37,7 +37,8 @@ pub enum Action {
         lasts: Duration,
     },
     /// Heals all faults, then injects a fault into one machine until the others have served a client.
-    Endure {
+    #[serde(rename = "endure")]
+    SustainedFault {
         /// The affected machine.
         target: Target,
         /// The fault to inject.
@@ -420,7 +421,7 @@ impl Action {
             Self::Corrupt(corruption) => corruption.times(),
             Self::Congest(Congestion { latency, foreign_queue }) => vec![latency, foreign_queue],
             Self::Outage { .. }
-            | Self::Endure { .. }
+            | Self::SustainedFault { .. }
             | Self::CatchUp
             | Self::CancelReplace { .. }
             | Self::Migrate { .. }
@@ -463,7 +464,7 @@ impl fmt::Display for Action {
             Self::Fault { target, fault, lasts } => {
                 f.write_str(&fault.describe(&target.to_string(), name, *lasts))
             }
-            Self::Endure { target, fault } => {
+            Self::SustainedFault { target, fault } => {
                 let fault = fault.describe(&target.to_string(), name, Duration::ZERO);
                 write!(f, "{fault}, until a client is served")
             }

@@ -25,7 +25,7 @@ pub enum Profile {
     /// State machine bugs, which must be detected and repaired.
     Bugs,
     /// Bits flip and pages are lost on all servers, which repair each other.
-    Damage,
+    Corruption,
     /// Bare nodes, with a transport that drops, duplicates and reorders messages.
     Nodes,
     /// Large commands and states, slow links, one slow server and graceful restarts, with no other faults.
@@ -56,7 +56,7 @@ impl Profile {
         Self::Disasters,
         Self::Sharded,
         Self::Bugs,
-        Self::Damage,
+        Self::Corruption,
         Self::Nodes,
         Self::Heavy,
     ];
@@ -72,7 +72,7 @@ impl Profile {
             Self::Disasters => "disasters",
             Self::Sharded => "sharded",
             Self::Bugs => "bugs",
-            Self::Damage => "damage",
+            Self::Corruption => "corruption",
             Self::Nodes => "nodes",
             Self::Heavy => "heavy",
         }

@@ -1,6 +1,6 @@
 //! Validates plans, which may be written by hand.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use super::{Action, Fault, NetworkConditions, Plan, Planned};
 use quorate::{NodeId, consensus::ConfigError, log::DiskOptions, node::OptionsError};
@@ -10,18 +10,18 @@ const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two ticks, and between two requests of a client. With less, a simulation would
 /// hardly make progress.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// The rate of a clock that has stopped, and of one that is eleven times too fast.
-const RATES: (i32, i32) = (-1_000_000, 10_000_000);
+/// Clock rate errors, from a stopped clock to one that runs eleven times too fast.
+const RATES: RangeInclusive<i32> = -1_000_000..=10_000_000;
 /// The maximum is small because disks are in memory.
-const SEGMENT_BYTES: (u64, u64) = (DiskOptions::SEGMENT_BYTES_MIN, 64 << 20);
+const SEGMENT_BYTES: RangeInclusive<u64> = DiskOptions::SEGMENT_BYTES_MIN..=(64 << 20);
 /// Limits both voters and spares, so that every machine fits in the [`Fault::Partition`] bitmask.
 const NODES_MAX: u64 = 32;
 /// Below the minimum bandwidth, heartbeats would never arrive.
-const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
+const BANDWIDTH: RangeInclusive<u64> = 1_000..=u64::MAX;
 const PROCESSORS_MAX: u64 = 256;
 const GROUPS_MAX: u64 = 1000;
-/// No transport carries longer messages.
-const MESSAGE_BYTES: (u64, u64) = (0, 8 << 20);
+/// No transport supports larger messages.
+const MESSAGE_BYTES: RangeInclusive<u64> = 0..=(8 << 20);
 const CLIENTS_MAX: u64 = 1000;
 
 /// The error returned for an invalid plan.
@@ -29,30 +29,30 @@ const CLIENTS_MAX: u64 = 1000;
 #[non_exhaustive]
 pub enum PlanError {
     /// A number is out of range.
-    #[error("{what} is {value}, but must be between {least} and {most}")]
+    #[error("{setting} is {value}, but must be between {min} and {max}")]
     Number {
         /// The name of the setting.
-        what: String,
+        setting: String,
         /// The invalid value.
         value: i128,
         /// The minimum.
-        least: i128,
+        min: i128,
         /// The maximum.
-        most: i128,
+        max: i128,
     },
     /// An interval is so short that simulated time would barely advance.
-    #[error("{what} is {time:?}, but must be at least {SHORTEST:?}")]
+    #[error("{setting} is {time:?}, but must be at least {SHORTEST:?}")]
     TooShort {
         /// The name of the setting.
-        what: String,
+        setting: String,
         /// The invalid value.
         time: Duration,
     },
     /// A duration exceeds the supported maximum.
-    #[error("{what} is {time:?}, but must be at most {LONGEST:?}")]
+    #[error("{setting} is {time:?}, but must be at most {LONGEST:?}")]
     TooLong {
         /// The name of the setting.
-        what: String,
+        setting: String,
         /// The invalid value.
         time: Duration,
     },
@@ -94,12 +94,12 @@ impl Plan {
     /// # Errors
     /// Returns a [`PlanError`] that describes what is wrong, and how to correct it.
     pub fn validate(&self) -> Result<(), PlanError> {
-        within("voters", self.voters, (1, NODES_MAX))?;
-        within("processors", self.processors as u64, (1, PROCESSORS_MAX))?;
-        within("spares", self.spares, (0, NODES_MAX))?;
-        within("clients.count", self.clients.count as u64, (0, CLIENTS_MAX))?;
+        within("voters", self.voters, 1..=NODES_MAX)?;
+        within("processors", self.processors as u64, 1..=PROCESSORS_MAX)?;
+        within("spares", self.spares, 0..=NODES_MAX)?;
+        within("clients.count", self.clients.count as u64, 0..=CLIENTS_MAX)?;
         within("nodes.segment_bytes", self.nodes.segment_bytes, SEGMENT_BYTES)?;
-        within("clients.lost", self.clients.lost, (0, 1000))?;
+        within("clients.lost", self.clients.lost, 0..=1000)?;
         self.nodes.config(NodeId(1), self.seed).validate()?;
         self.nodes.options().validate()?;
         lasting("nodes.tick", self.nodes.tick)?;
@@ -111,14 +111,14 @@ impl Plan {
         lasting("liveness_phase", self.liveness_phase)?;
         if let Some(load) = self.load {
             within("load.command_bytes", load.command_bytes as u64, MESSAGE_BYTES)?;
-            within("load.keys", load.keys, (0, 1 << 20))?;
+            within("load.keys", load.keys, 0..=(1 << 20))?;
             short("load.slow_time", load.slow_time)?;
         }
         conditions("network", &self.network)?;
         for (number, group) in self.groups.iter().enumerate() {
-            within(&format!("groups[{number}].voters"), group.voters.len() as u64, (0, NODES_MAX))?;
+            within(&format!("groups[{number}].voters"), group.voters.len() as u64, 0..=NODES_MAX)?;
             for voter in &group.voters {
-                within(&format!("groups[{number}].voters"), *voter, (1, self.voters + self.spares))?;
+                within(&format!("groups[{number}].voters"), *voter, 1..=self.voters + self.spares)?;
             }
         }
         self.actions.iter().enumerate().try_for_each(|(number, planned)| self.check(number, planned))
@@ -129,18 +129,18 @@ impl Plan {
         if *at > self.fault_phase {
             return Err(PlanError::AfterFaultPhase { number, at: *at });
         }
-        let what = format!("actions[{number}]");
-        within(&format!("{what}.group"), *group as u64, (0, self.groups.len() as u64))?;
-        action.clone().times().into_iter().try_for_each(|time| short(&what, *time))?;
+        let setting = format!("actions[{number}]");
+        within(&format!("{setting}.group"), *group as u64, 0..=self.groups.len() as u64)?;
+        action.clone().times().into_iter().try_for_each(|time| short(&setting, *time))?;
         if let Action::Fault { fault: Fault::DegradeNetwork(bad), .. } = action {
-            conditions(&what, bad)?;
+            conditions(&setting, bad)?;
         }
         if let Action::Fault { fault: Fault::Congestion(congestion), .. } = action {
-            short(&what, congestion.latency)?;
-            short(&what, congestion.foreign_queue)?;
+            short(&setting, congestion.latency)?;
+            short(&setting, congestion.foreign_queue)?;
         }
         if let Action::Fault { fault: Fault::ClockRate(rate), .. } = action {
-            within(&what, *rate, RATES)?;
+            within(&setting, *rate, RATES)?;
         }
         Ok(())
     }
@@ -148,47 +148,52 @@ impl Plan {
 
 /// Checks the size of a cluster before a plan is drawn for it.
 pub(crate) fn check_size(nodes: Option<u64>, groups: Option<usize>) -> Result<(), PlanError> {
-    within("nodes", nodes.unwrap_or(1), (1, NODES_MAX))?;
-    within("groups", groups.unwrap_or(0) as u64, (0, GROUPS_MAX))
+    within("nodes", nodes.unwrap_or(1), 1..=NODES_MAX)?;
+    within("groups", groups.unwrap_or(0) as u64, 0..=GROUPS_MAX)
 }
 
 /// Checks a range of durations, whose fields are called `…_min` and `…_max`.
-fn range(what: &str, least: Duration, most: Duration) -> Result<(), PlanError> {
-    short(&format!("{what}_max"), most)?;
+fn range(setting: &str, min: Duration, max: Duration) -> Result<(), PlanError> {
+    short(&format!("{setting}_max"), max)?;
     let micros = |time: Duration| i128::try_from(time.as_micros()).unwrap_or(i128::MAX);
-    within(&format!("{what}_min"), micros(least), (0, micros(most)))
+    within(&format!("{setting}_min"), micros(min), 0..=micros(max))
 }
 
-fn within<T: Into<i128>>(what: &str, value: T, (least, most): (T, T)) -> Result<(), PlanError> {
-    let [value, least, most] = [value, least, most].map(Into::into);
-    if (least..=most).contains(&value) {
+fn within<T: Into<i128> + Ord>(setting: &str, value: T, range: RangeInclusive<T>) -> Result<(), PlanError> {
+    if range.contains(&value) {
         return Ok(());
     }
-    Err(PlanError::Number { what: what.to_owned(), value, least, most })
+    let (min, max) = range.into_inner();
+    Err(PlanError::Number {
+        setting: setting.to_owned(),
+        value: value.into(),
+        min: min.into(),
+        max: max.into(),
+    })
 }
 
 /// Checks a duration that must be at least [`SHORTEST`].
-fn lasting(what: &str, time: Duration) -> Result<(), PlanError> {
+fn lasting(setting: &str, time: Duration) -> Result<(), PlanError> {
     if time < SHORTEST {
-        return Err(PlanError::TooShort { what: what.to_owned(), time });
+        return Err(PlanError::TooShort { setting: setting.to_owned(), time });
     }
-    short(what, time)
+    short(setting, time)
 }
 
 /// Checks a duration that may be zero.
-fn short(what: &str, time: Duration) -> Result<(), PlanError> {
+fn short(setting: &str, time: Duration) -> Result<(), PlanError> {
     if time > LONGEST {
-        return Err(PlanError::TooLong { what: what.to_owned(), time });
+        return Err(PlanError::TooLong { setting: setting.to_owned(), time });
     }
     Ok(())
 }
 
-fn conditions(what: &str, conditions: &NetworkConditions) -> Result<(), PlanError> {
+fn conditions(setting: &str, conditions: &NetworkConditions) -> Result<(), PlanError> {
     let NetworkConditions { delay_min, delay_max, lost, doubled, overtaken, bandwidth } = conditions;
-    within(&format!("{what}.bandwidth"), bandwidth.unwrap_or(BANDWIDTH.1), BANDWIDTH)?;
-    range(&format!("{what}.delay"), *delay_min, *delay_max)?;
+    within(&format!("{setting}.bandwidth"), bandwidth.unwrap_or(u64::MAX), BANDWIDTH)?;
+    range(&format!("{setting}.delay"), *delay_min, *delay_max)?;
     let chances = [("lost", lost), ("doubled", doubled), ("overtaken", overtaken)];
-    chances.into_iter().try_for_each(|(name, chance)| within(&format!("{what}.{name}"), *chance, (0, 1000)))
+    chances.into_iter().try_for_each(|(name, chance)| within(&format!("{setting}.{name}"), *chance, 0..=1000))
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ pub(super) struct Status {
     pub(super) groups: Vec<Placement>,
     /// The main group's session usage.
     pub(super) sessions: Option<SessionUsage>,
-    pub(super) differences: Vec<Comparison>,
+    pub(super) divergences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
     /// The incarnation of each group that the program has started.
@@ -283,14 +283,14 @@ impl Program {
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
                 sessions: self.server.session_usage(),
-                differences: own.differences,
+                divergences: own.divergences,
                 failures,
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
             for group in &status.groups {
                 names::set_group(group.id, &group.name);
             }
-            check_alarms(context, &status.differences);
+            check_alarms(context, &status.divergences);
             // A new server is a learner only for a moment, which the main thread must not miss.
             let is_joining = status.leader == Some(status.node)
                 && status.addresses.len() > status.voters.len() + status.learners.len();

@@ -10,7 +10,7 @@ mod story;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use html::html;
-pub use record::{Fate, Record, RecordKind};
+pub use record::{Delivery, Record, RecordKind};
 pub(crate) use story::StateStep;
 pub use story::Story;
 
@@ -53,27 +53,27 @@ impl Trace {
     }
 
     /// Adds a record about group 0, or about all groups.
-    pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: RecordKind) {
-        self.record_in(at, GroupId::DEFAULT, node, what);
+    pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, kind: RecordKind) {
+        self.record_in(at, GroupId::DEFAULT, node, kind);
     }
 
-    pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: RecordKind) {
+    pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, kind: RecordKind) {
         let nanoseconds = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
         self.fold(
             nanoseconds ^ u64::from(group.0).rotate_left(40) ^ node.map_or(0, |node| node.0).rotate_left(48),
         );
-        self.fold(what.fingerprint());
-        self.push(at, group, node, what);
+        self.fold(kind.fingerprint());
+        self.push(at, group, node, kind);
     }
 
     /// Adds a record that is not part of the hash, because it is only created if records are kept.
-    pub(crate) fn annotate(&mut self, at: Duration, what: RecordKind) {
-        self.push(at, GroupId::DEFAULT, None, what);
+    pub(crate) fn annotate(&mut self, at: Duration, kind: RecordKind) {
+        self.push(at, GroupId::DEFAULT, None, kind);
     }
 
-    fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: RecordKind) {
+    fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, kind: RecordKind) {
         if let Some(records) = &mut self.records {
-            records.push(Record { at, group, node, what });
+            records.push(Record { at, group, node, kind });
         }
     }
 
@@ -92,7 +92,12 @@ impl Trace {
         if self.keeps_records()
             && let Some(number) = self.in_flight.get_mut(&(group, envelope.to_string())).and_then(Vec::pop)
         {
-            self.push(at, group, Some(envelope.to), RecordKind::Ended { number, fate: Fate::Arrived });
+            self.push(
+                at,
+                group,
+                Some(envelope.to),
+                RecordKind::Ended { number, delivery: Delivery::Arrived },
+            );
         }
     }
 
@@ -112,16 +117,16 @@ impl Trace {
         let mut last_stops = BTreeMap::new();
         for (position, record) in (0..).zip(records.iter()) {
             self.groups.entry(record.group).or_insert_with(|| name_of(record.group));
-            if let RecordKind::Stopped(_) = record.what {
+            if let RecordKind::Stopped(_) = record.kind {
                 last_stops.insert((record.group, record.node), position);
-            } else if let RecordKind::Ended { number, .. } = record.what
+            } else if let RecordKind::Ended { number, .. } = record.kind
                 && let Some(sent) = at_position(records, number)
             {
                 last_arrivals.insert((record.group, sent.node, record.node), number);
             }
         }
         for number in std::mem::take(&mut self.in_flight).into_values().flatten() {
-            let Some(&Record { at, group, node, what: RecordKind::Sent { to, .. } }) =
+            let Some(&Record { at, group, node, kind: RecordKind::Sent { to, .. } }) =
                 at_position(records, number)
             else {
                 continue;
@@ -132,7 +137,7 @@ impl Trace {
                     at,
                     group,
                     node: Some(to),
-                    what: RecordKind::Ended { number, fate: Fate::Lost },
+                    kind: RecordKind::Ended { number, delivery: Delivery::Lost },
                 });
             }
         }
@@ -186,9 +191,9 @@ fn place(server: NodeId, group: &str) -> String {
 
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Record { at, group, node, what } in self.records() {
+        for Record { at, group, node, kind } in self.records() {
             let place = node.map_or("-".to_owned(), |node| self.place(*group, node));
-            writeln!(f, "{:>12.6} {place:<13} {what}", at.as_secs_f64())?;
+            writeln!(f, "{:>12.6} {place:<13} {kind}", at.as_secs_f64())?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ pub struct Record {
     /// The node, or `None` for a cluster-wide event.
     pub node: Option<NodeId>,
     /// The event.
-    pub what: RecordKind,
+    pub kind: RecordKind,
 }
 
 /// A trace event.
@@ -38,7 +38,7 @@ pub enum RecordKind {
         /// The message number.
         number: u64,
         /// Whether the message arrived.
-        fate: Fate,
+        delivery: Delivery,
     },
     /// The node's role, term or leader changed.
     Role {
@@ -79,7 +79,7 @@ pub enum RecordKind {
 /// A message's delivery outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Fate {
+pub enum Delivery {
     /// The message was delivered.
     Arrived,
     /// The message will never reach the receiver's core, which has stopped or already received a later
@@ -93,7 +93,7 @@ impl RecordKind {
         let text = |text: &str| u64::from(crc32fast::hash(text.as_bytes()));
         let (kind, value) = match self {
             Self::Sent { number, .. } => (1, *number),
-            Self::Ended { number, fate } => (2, number.rotate_left(8) ^ *fate as u64),
+            Self::Ended { number, delivery } => (2, number.rotate_left(8) ^ *delivery as u64),
             Self::Role { term, role, leader } => {
                 (3, term.0.rotate_left(24) ^ leader.map_or(0, |leader| leader.0 << 8) ^ *role as u64)
             }
@@ -117,8 +117,8 @@ impl fmt::Display for RecordKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sent { number, text, .. } => write!(f, "send #{number} {text}"),
-            Self::Ended { number, fate: Fate::Arrived } => write!(f, "receive #{number}"),
-            Self::Ended { number, fate: Fate::Lost } => write!(f, "lose #{number}"),
+            Self::Ended { number, delivery: Delivery::Arrived } => write!(f, "receive #{number}"),
+            Self::Ended { number, delivery: Delivery::Lost } => write!(f, "lose #{number}"),
             Self::Role { term, role, leader: Some(leader) } => write!(f, "{role} in {term}, {leader} leads"),
             Self::Role { term, role, leader: None } => write!(f, "{role} in {term}, no leader"),
             Self::Committed(index) => write!(f, "committed {index}"),
@@ -136,7 +136,7 @@ impl fmt::Display for RecordKind {
     }
 }
 
-impl Fate {
+impl Delivery {
     pub(super) const fn words(self) -> &'static str {
         match self {
             Self::Arrived => "arrived",

@@ -155,7 +155,7 @@ fn states(comparison: &Comparison) -> Vec<Vec<u64>> {
 }
 
 fn has_alarm<R: Replicated>(server: &Server<R>) -> bool {
-    !server.server_status().differences.is_empty()
+    !server.server_status().divergences.is_empty()
 }
 
 #[test]
@@ -182,10 +182,10 @@ fn hash_map_order_divergence_is_detected_automatically() {
         wait_until("all servers report it", || {
             servers
                 .iter()
-                .all(|server| server.server_status().differences.iter().any(|it| it.states.len() == 3))
+                .all(|server| server.server_status().divergences.iter().any(|it| it.states.len() == 3))
         });
         let report = servers[1].server_status();
-        let Comparison { equal_at, index, .. } = report.differences[0];
+        let Comparison { equal_at, index, .. } = report.divergences[0];
         assert!(before.index <= equal_at && equal_at < index, "{before:?}, then {report:?}");
         let entries = format!("{} to {index}", equal_at.next());
         let text = format!("the main group differ (n1 | n2 | n3), starting in entries {entries}");
@@ -399,7 +399,7 @@ fn find_difference_while_digests_hang(names: &[&str], hangs_on: [bool; 3]) {
         sleep(SECOND);
         servers.iter().all(has_alarm).then_some(())
     });
-    assert_eq!(servers[0].server_status().differences[0].group, "main");
+    assert_eq!(servers[0].server_status().divergences[0].group, "main");
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl Reporter {
             free_bytes: disk.free_bytes,
             totals: main.node.totals(),
             conditions: self.conditions.list(),
-            differences: self.verifier.differences(),
+            divergences: self.verifier.divergences(),
             replicas_without_digest: self.verifier.replicas_without_digest(),
             failures: self
                 .replicas

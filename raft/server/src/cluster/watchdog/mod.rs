@@ -309,9 +309,9 @@ impl Check<'_> {
 
     /// Adds conditions for groups that are working but need operator attention.
     fn groups(&mut self) {
-        for difference in self.watchdog.verifier.differences() {
-            let message = format!("{difference}; {ADVICE}");
-            self.add(&difference.group, Kind::ReplicasDiverged, message);
+        for divergence in self.watchdog.verifier.divergences() {
+            let message = format!("{divergence}; {ADVICE}");
+            self.add(&divergence.group, Kind::ReplicasDiverged, message);
         }
         let leads = self.watchdog.metadata.leads();
         let metadata = self.watchdog.metadata.snapshot();

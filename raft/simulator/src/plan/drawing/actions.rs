@@ -52,7 +52,7 @@ pub(super) enum Kind {
     Rebuild,
     Panic,
     Transfer,
-    Endure,
+    SustainedFault,
     CatchUp,
 }
 
@@ -74,7 +74,7 @@ impl Drawing<'_> {
             Kind::Network => self.network_fault(at, target),
             Kind::Empty => self.fault(at, target, Fault::EmptyDirectory),
             Kind::Transfer => self.admin(at, AdminOp::Transfer(target)),
-            Kind::Endure => self.endure(target),
+            Kind::SustainedFault => self.sustain_fault(target),
             Kind::CatchUp => self.add(at, Action::CatchUp),
             Kind::CorruptDirectory => self.corrupt_directory(at, target),
             Kind::Corrupt => self.corrupt(target),
@@ -189,13 +189,13 @@ impl Drawing<'_> {
         self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, latency, fault, hung_read }));
     }
 
-    fn endure(&mut self, target: Target) {
+    fn sustain_fault(&mut self, target: Target) {
         use Direction::{Both, Inbound, Outbound};
         use Fault::{FullDisk, Isolate, NoDescriptors, Pause, StallDisk, Unreachable};
         let of_network = [Isolate(Both), Isolate(Inbound), Isolate(Outbound), Unreachable];
         let fault = self.pick(&[of_network, [Pause, StallDisk, FullDisk, NoDescriptors]].concat());
         let target = self.pick(&[target, Target::Leader]);
-        self.add(self.at, Action::Endure { target, fault });
+        self.add(self.at, Action::SustainedFault { target, fault });
     }
 
     fn admin(&mut self, at: Duration, op: AdminOp) {

@@ -66,11 +66,11 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
             (Roles, 2),
         ],
-        Profile::Damage => &[
+        Profile::Corruption => &[
             (Kind::Corrupt, 18), (Process, 6), (Network, 4), (RestartAll, 1), (ServerOp, 5), (GroupOp, 2), (Roles, 2), (Outage, 1),
             (CorruptDirectory, 1), (Move, 1),
         ],
-        Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::Endure, 3), (Kind::CatchUp, 1)],
+        Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::SustainedFault, 3), (Kind::CatchUp, 1)],
         Profile::Heavy => &[],
         Profile::Nodes => &[(Transfer, 3), (Roles, 2), (Kind::CrashLoop, 1)],
         Profile::Membership => &[
@@ -109,7 +109,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
         Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
         Profile::Sharded => &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved],
         Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
-        Profile::Damage => &[
+        Profile::Corruption => &[
             Count::BitsFlipped,
             Count::PagesZeroed,
             Count::PagesUnreadable,

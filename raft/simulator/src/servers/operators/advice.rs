@@ -23,8 +23,10 @@ use crate::{
     },
 };
 
-/// How long an operator takes to read an error and to do what it says.
-const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+/// The minimum time that an operator takes to read an error and follow its advice.
+const REACTION_TIME_MIN: Duration = Duration::from_millis(200);
+/// The maximum time that an operator takes to read an error and follow its advice.
+const REACTION_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// After this time, the cluster has told an operator which group keeps it from replacing a server that has
 /// lost its data.
@@ -155,7 +157,7 @@ impl Operators {
     }
 
     fn reading_time(&mut self) -> Duration {
-        self.random.duration(READING.0, READING.1)
+        self.random.duration(REACTION_TIME_MIN, REACTION_TIME_MAX)
     }
 
     /// Handles a server that says that it was removed. Returns whether that can be true.

@@ -54,7 +54,7 @@ pub(in crate::servers) fn correct_program() {
     PLANTED.set(None);
 }
 
-/// Checks the differences that a server reports, or that an operator has found.
+/// Checks the divergences that a server reports, or that an operator has found.
 pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
     let planted = context.lock().diverged.map(name_of);
     for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
@@ -101,7 +101,7 @@ pub(super) fn diverge(
     }
     correct_program();
     cluster.expect(|cluster| {
-        let difference = cluster.hosts.statuses().find_map(|status| status.differences.first().cloned());
+        let difference = cluster.hosts.statuses().find_map(|status| status.divergences.first().cloned());
         difference.map(|difference| format!("a server still reports that {difference}"))
     })?;
     cluster.context.lock().diverged = None;
@@ -129,7 +129,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     }
     let unaware = |cluster: &ServerCluster| {
         let knows =
-            |at: &usize| cluster.hosts[*at].status().is_some_and(|it| it.differences.iter().any(is_right));
+            |at: &usize| cluster.hosts[*at].status().is_some_and(|it| it.divergences.iter().any(is_right));
         marks.keys().copied().find(|at| !knows(at))
     };
     cluster.run_until(cluster.context.plan.liveness_phase, |cluster| unaware(cluster).is_none())?;

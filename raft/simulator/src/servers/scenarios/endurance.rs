@@ -53,7 +53,7 @@ const ADAPTATION_TIME: Duration = Duration::from_secs(6);
 const MEASURING_TIME: Duration = Duration::from_secs(10);
 
 /// Gives one machine a fault, and checks that the other servers apply the commands of a client meanwhile.
-pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) -> Step {
+pub(super) fn sustain_fault(cluster: &mut ServerCluster, target: Target, fault: Fault) -> Step {
     let nodes = &cluster.context.plan.nodes;
     let is_one_way = matches!(fault, Fault::Isolate(Direction::Inbound));
     // Thesis §6.2 and §9.6.

@@ -40,7 +40,7 @@ use self::{
     directories::{copy_directory, corrupt_directory, delete_directory, empty_directory, restore_directory},
     disaster::{depose_leader, lose_disks, restore_backup, restore_fresh_backup},
     divergence::{diverge, rebuild_meanwhile},
-    endurance::{catch_up, congest, endure, fail_over_on_slow_disks},
+    endurance::{catch_up, congest, fail_over_on_slow_disks, sustain_fault},
     greed::greedy_client,
     health::check_health,
     idleness::{migrate, quiet},
@@ -72,7 +72,7 @@ pub(super) const RESTART_SPREAD: Duration = Duration::from_millis(300);
 pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action) -> Step {
     match action {
         Action::Fault { target, fault, lasts } => inject(cluster, group, *target, *fault, *lasts),
-        Action::Endure { target, fault } => endure(cluster, *target, *fault),
+        Action::SustainedFault { target, fault } => sustain_fault(cluster, *target, *fault),
         Action::SlowDisks { fsync, has_fast_disk } => {
             fail_over_on_slow_disks(cluster, *fsync, *has_fast_disk)
         }

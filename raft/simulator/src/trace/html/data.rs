@@ -56,7 +56,7 @@ struct Row<'a> {
 #[serde(tag = "what", rename_all = "snake_case")]
 enum RowKind<'a> {
     Sent { number: u64, to: String, text: &'a str },
-    Ended { number: u64, fate: &'a str },
+    Ended { number: u64, delivery: &'a str },
     Role { term: u64, role: String, leader: Option<u64> },
     Committed { index: u64 },
     Applied { index: u64 },
@@ -99,10 +99,10 @@ fn latest(records: &[Record]) -> (usize, impl Iterator<Item = &Record> + Clone) 
     let left_out = records.len().saturating_sub(RECORDS_MAX);
     let shown = &records[left_out..];
     let number =
-        |record: &Record| if let RecordKind::Sent { number, .. } = record.what { Some(number) } else { None };
+        |record: &Record| if let RecordKind::Sent { number, .. } = record.kind { Some(number) } else { None };
     let first = if left_out == 0 { Some(0) } else { shown.iter().find_map(number) };
     let is_whole = move |record: &&Record| {
-        let RecordKind::Ended { number, .. } = record.what else { return true };
+        let RecordKind::Ended { number, .. } = record.kind else { return true };
         first.is_some_and(|first| number >= first)
     };
     (left_out, shown.iter().filter(is_whole))
@@ -126,11 +126,13 @@ fn row<'a>(trace: &Trace, record: &'a Record) -> Row<'a> {
 }
 
 fn row_kind<'a>(trace: &Trace, record: &'a Record) -> RowKind<'a> {
-    match &record.what {
+    match &record.kind {
         RecordKind::Sent { number, to, text, .. } => {
             RowKind::Sent { number: *number, to: trace.place(record.group, *to), text }
         }
-        RecordKind::Ended { number, fate } => RowKind::Ended { number: *number, fate: fate.words() },
+        RecordKind::Ended { number, delivery } => {
+            RowKind::Ended { number: *number, delivery: delivery.words() }
+        }
         RecordKind::Role { term, role, leader } => {
             RowKind::Role { term: term.0, role: role.to_string(), leader: leader.map(|leader| leader.0) }
         }
@@ -158,13 +160,13 @@ mod tests {
     use quorate::{GroupId, NodeId};
 
     use super::*;
-    use crate::trace::Fate;
+    use crate::trace::Delivery;
 
     #[test]
     fn page_keeps_the_latest_records_and_drops_orphaned_message_ends() {
-        let record = |what| Record { at: Duration::ZERO, group: GroupId::MAIN, node: Some(NodeId(1)), what };
+        let record = |kind| Record { at: Duration::ZERO, group: GroupId::MAIN, node: Some(NodeId(1)), kind };
         let sent = |number| record(RecordKind::Sent { number, to: NodeId(2), text: String::new() });
-        let arrived = |number| record(RecordKind::Ended { number, fate: Fate::Arrived });
+        let arrived = |number| record(RecordKind::Ended { number, delivery: Delivery::Arrived });
         let pairs = RECORDS_MAX as u64 / 2;
         let mut records: Vec<_> = (1..=pairs).flat_map(|number| [sent(number), arrived(number)]).collect();
         assert_eq!((latest(&records).0, latest(&records).1.count()), (0, RECORDS_MAX));

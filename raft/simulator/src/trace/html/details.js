@@ -31,7 +31,7 @@ function showRecord(order) {
   if (message) {
     const end = model.records[message.ended];
     const took = end ? `after ${((end.at - model.records[message.sent].at) / 1000).toFixed(3)} ms` : "";
-    const ends = end ? link(`${message.fate} ${took}`, message.ended) : message.fate;
+    const ends = end ? link(`${message.delivery} ${took}`, message.ended) : message.delivery;
     parts.push(node("p", `Message #${message.number}: `, link("sent", message.sent), ", ", ends));
   } else if (request) {
     const told = request.answer ? link(request.answer, request.to) : request.outcome;

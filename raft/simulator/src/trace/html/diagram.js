@@ -237,7 +237,7 @@ class Diagram {
     const every = Math.ceil((last - first) / MESSAGES_MOST);
     for (const message of layout.messagesBetween(first, last)) {
       const isChosen = message === chosen || message === view.hovered;
-      const isDrawn = isChosen || message.number % every === 0 || message.fate !== ARRIVED;
+      const isDrawn = isChosen || message.number % every === 0 || message.delivery !== ARRIVED;
       if (isDrawn) this.drawMessage(message, isChosen, isDense);
     }
   }
@@ -247,7 +247,7 @@ class Diagram {
     const [x1, y1] = [this.xOf(message.from), this.yOf(message.sent)];
     const end = message.ended ?? message.sent;
     let [x2, y2] = [this.xOf(message.to), Math.max(this.yOf(end), y1)];
-    const arrives = message.fate === ARRIVED;
+    const arrives = message.delivery === ARRIVED;
     if (!arrives) [x2, y2] = [(x1 + x2) / 2, (y1 + y2) / 2];
     const color = colors[message.kind];
     this.pen.globalAlpha = isDense && !isChosen ? 0.35 : 1;

@@ -51,7 +51,7 @@ class List {
       other: record !== chosen && record.message !== undefined && record.message === chosen?.message,
       match: isAmong(view.matches, record.order),
       violation: record.kind === "violation",
-      lost: record.what === "ended" && record.fate !== ARRIVED,
+      lost: record.what === "ended" && record.delivery !== ARRIVED,
     };
     for (const [name, is] of Object.entries(classes)) row.classList.toggle(name, is);
     row.style.borderLeftColor = `var(--${record.kind === "fault" ? "fault-edge" : record.kind})`;

@@ -280,8 +280,8 @@ function point(x, y) {
   tip.hidden = target === null;
   if (!target) return;
   const record = model.records[target.record];
-  const fate = message ? `#${message.number}: ${message.fate}` : `${seconds(record.at)} s`;
-  tip.replaceChildren(record.line, node("div", fate));
+  const delivery = message ? `#${message.number}: ${message.delivery}` : `${seconds(record.at)} s`;
+  tip.replaceChildren(record.line, node("div", delivery));
   tip.style.left = `${Math.max(4, Math.min(x + 14, diagram.width - tip.offsetWidth - 8))}px`;
   tip.style.top = `${Math.min(y + 14, diagram.height - tip.offsetHeight - 8)}px`;
 }

@@ -87,13 +87,13 @@ mod tests {
     #[test]
     fn page_data_contains_the_seed_nodes_and_record_fields() {
         let sent = RecordKind::Sent { number: 5, to: NodeId(2), text: "n1@1 → n2 TimeoutNow".to_owned() };
-        let ended = RecordKind::Ended { number: 5, fate: Fate::Lost };
+        let ended = RecordKind::Ended { number: 5, delivery: Delivery::Lost };
         let data = data_in(&page_of(vec![sent, ended], None));
         assert_eq!(data["seed"], 7);
         assert_eq!(data["nodes"], serde_json::json!(["n1"]));
         assert_eq!(data["records"][0]["what"], "sent");
         assert_eq!(data["records"][0]["text"], "n1@1 → n2 TimeoutNow");
-        assert_eq!(data["records"][1]["fate"], "lost");
+        assert_eq!(data["records"][1]["delivery"], "lost");
         assert_eq!(data["records"][1]["at"], 1000);
     }
 

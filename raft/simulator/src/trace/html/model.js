@@ -66,7 +66,7 @@ function collectMessages(model) {
         const name = record.text.split(" ")[3] ?? "";
         const kind = TOPICS[name] ?? "forward";
         const { order: sent, node: from, to, number, text } = record;
-        const message = { number, from, to, text, name, kind, sent, ended: null, fate: "in flight" };
+        const message = { number, from, to, text, name, kind, sent, ended: null, delivery: "in flight" };
         inFlight.set(number, message);
         model.messages.push(message);
         Object.assign(record, { message, kind });
@@ -76,7 +76,7 @@ function collectMessages(model) {
         // The message was sent before the first retained record.
         if (!message) record.kind = "forward";
         else {
-          Object.assign(message, { ended: record.order, fate: record.fate });
+          Object.assign(message, { ended: record.order, delivery: record.delivery });
           Object.assign(record, { message, kind: message.kind });
         }
       }
@@ -180,9 +180,9 @@ function lineOf(record) {
   switch (what) {
     case "sent": return record.text;
     case "ended":
-      if (!message) return `message #${record.number}: ${record.fate}`;
-      if (record.fate === ARRIVED) return `receives ${message.text}`;
-      return `${message.text.replace("→", "↛")} (${record.fate})`;
+      if (!message) return `message #${record.number}: ${record.delivery}`;
+      if (record.delivery === ARRIVED) return `receives ${message.text}`;
+      return `${message.text.replace("→", "↛")} (${record.delivery})`;
     case "role": {
       const leader = record.leader ? `n${record.leader} leads` : "no leader";
       return `${record.role} in term ${record.term}, ${leader}`;
