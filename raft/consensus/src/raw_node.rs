@@ -96,7 +96,8 @@ use super::{
 /// # let storage = MemStorage::with_voters([NodeId(1)]);
 /// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1), 1) };
 /// # let node = RawNode::new(config, storage.clone(), quorate_consensus::discard_logger())?;
-/// # let ((sender, inbox), (applied, done)) = (std::sync::mpsc::sync_channel(4096), std::sync::mpsc::channel());
+/// # let (sender, inbox) = std::sync::mpsc::sync_channel(4096);
+/// # let (applied, done) = std::sync::mpsc::channel();
 /// # let client = std::thread::spawn(move || {
 /// #     (0..10_000_000).any(|_| sender.send(Input::Propose(vec![1])).is_ok() && done.try_recv().is_ok())
 /// # });

@@ -328,11 +328,8 @@ impl LogRepair for DiskLog {
             if base != end {
                 entries.extend(group.entries(base.index.next(), end.index, usize::MAX)?.iter().cloned());
             }
-            let is_next = |before: EntryId, entry: &Entry| {
-                Some(entry.id).filter(|id| id.index == before.index.next() && id.term >= before.term)
-            };
             require(
-                entries.iter().try_fold(last, is_next) == Some(end),
+                is_contiguous(last, &entries, end),
                 "an entry is missing between the snapshot and the end of the log",
             )?;
         }
@@ -405,4 +402,16 @@ impl DiskLog {
         )?;
         Ok(writer)
     }
+}
+
+/// Returns whether `entries` continue the log from `start` to `end`, without gaps or decreasing terms.
+fn is_contiguous(start: EntryId, entries: &[Entry], end: EntryId) -> bool {
+    let mut previous = start;
+    for entry in entries {
+        if entry.id.index != previous.index.next() || entry.id.term < previous.term {
+            return false;
+        }
+        previous = entry.id;
+    }
+    previous == end
 }

@@ -27,11 +27,9 @@ pub const fn unobserved_metrics<S>(server: &Server<S>) -> &Metrics {
     server.unobserved_metrics()
 }
 
-/// Session commands and responses, for tests that send them as raw bytes.
+/// Session commands, for tests that send them as raw bytes.
 pub mod sessions {
-    pub use crate::sessions::{
-        FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse,
-    };
+    pub use crate::sessions::{FormatError, SessionCommand, SessionId, SessionOptions};
 }
 
 /// The library's OS abstraction layer, which the simulator replaces.

@@ -78,7 +78,7 @@ pub fn connect_to_server(
     }
     connection.writing.pacer = shared.map(|shared| Box::new(Pacer::new(shared, server.node)));
     let Connection { reading, writing } = connection.blocking(timeout)?;
-    let cluster = Some(server.cluster).filter(|cluster| *cluster != 0);
+    let cluster = if server.cluster == 0 { None } else { Some(server.cluster) };
     let node = server.assigned_node();
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }

@@ -49,8 +49,9 @@ pub(crate) fn append_body<T: Serialize + ?Sized>(
         out.truncate(start);
         out.extend_from_slice(b"{}");
     }
-    let object = out[start..].starts_with(b"{").then(|| serde_json::from_slice::<Given>(&out[start..]));
-    let Some(Ok(given)) = object.filter(|_| is_written) else {
+    let is_object = is_written && out[start..].starts_with(b"{");
+    let given = if is_object { serde_json::from_slice::<Given>(&out[start..]).ok() } else { None };
+    let Some(given) = given else {
         out.truncate(start);
         return Err(NotAnObject);
     };

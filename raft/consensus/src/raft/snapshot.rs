@@ -112,10 +112,11 @@ impl Raft {
         if !snapshot.membership.is_known() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
-        // A newer snapshot does not reveal which entries it covers, so only an append can clear a known
-        // divergence.
-        let known = self.divergence.as_deref().map(|(_, theirs)| *theirs);
-        if let Some(theirs) = Some(last).filter(|last| last.index <= self.log.committed()).or(known) {
+        if last.index <= self.log.committed() {
+            self.require_same_committed(leader, last)?;
+        } else if let Some(&(_, theirs)) = self.divergence.as_deref() {
+            // A newer snapshot does not reveal which entries it covers, so only an append can clear a known
+            // divergence.
             self.require_same_committed(leader, theirs)?;
         }
         let matched = if last.index <= self.log.committed() {

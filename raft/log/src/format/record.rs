@@ -209,7 +209,7 @@ impl GroupFrame {
 impl LogStart {
     /// Returns the last entry of the current snapshot, if there is one.
     pub(crate) fn snapshot(&self) -> Option<EntryId> {
-        Some(self.snapshot).filter(|last| last.index > LogIndex::ZERO)
+        if self.snapshot.index > LogIndex::ZERO { Some(self.snapshot) } else { None }
     }
 }
 

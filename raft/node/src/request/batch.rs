@@ -57,10 +57,9 @@ trait AnyBatch: Any + Send + Sync {
 }
 
 impl dyn AnyBatch {
-    fn downcast<T: 'static>(&self) -> Option<&Mutex<Batch<T>>> {
-        let batch = (self as &dyn Any).downcast_ref();
-        debug_assert!(batch.is_some(), "the response type does not match the waiter's");
-        batch
+    #[expect(clippy::expect_used, reason = "a node has one response type per kind of request")]
+    fn downcast<T: 'static>(&self) -> &Mutex<Batch<T>> {
+        (self as &dyn Any).downcast_ref().expect("the response type matches the waiter's")
     }
 }
 
@@ -119,9 +118,7 @@ impl Waiter {
 
     /// Adds a request to a [separate](Self::separate) batch that was not split yet.
     pub(crate) fn push<T: Send + 'static>(&mut self, completion: Completion<T>) {
-        if let Some(batch) = self.batch.downcast()
-            && let Batch::Separate(completions, _) = &mut *batch.lock()
-        {
+        if let Batch::Separate(completions, _) = &mut *self.batch.downcast().lock() {
             completions.push(Some(completion));
             self.positions.end += 1;
         }
@@ -151,7 +148,7 @@ impl Waiter {
         mut self,
         outcomes: impl IntoIterator<Item = Outcome<T>>,
     ) -> Vec<WakeUp> {
-        let Some(batch) = self.batch.downcast() else { return Vec::new() };
+        let batch = self.batch.downcast();
         let outcomes = outcomes.into_iter().take(self.positions.len());
         put(batch, outcomes.zip(&mut self.positions))
     }

@@ -43,7 +43,9 @@ pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
 /// Returns the new membership if `entry` is a membership change. Invalid changes are ignored, as they are by
 /// a running node.
 pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<Membership> {
-    let entry = Some(entry).filter(|entry| entry.kind() == EntryKind::ConfChange)?;
+    if entry.kind() != EntryKind::ConfChange {
+        return None;
+    }
     before.after(&ConfChange::from_data(entry.data())?).ok()
 }
 

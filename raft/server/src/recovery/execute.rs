@@ -114,9 +114,10 @@ impl RecoveryPlan {
     /// An on-disk state machine may already have applied lost entries. If it were ahead of the log, the
     /// server would either fail to start or skip the commands that retire the old cluster.
     fn padding(plan: &GroupPlan, with_state: Option<&GroupDataReport>) -> impl Iterator<Item = EntryId> {
-        let part = with_state.and_then(|held| held.parts.last());
         let EntryId { index, term } = plan.last;
-        part.filter(|_| plan.end > index).into_iter().flat_map(move |part| {
+        let has_lost_entries = plan.end > index;
+        let part = if has_lost_entries { with_state.and_then(|held| held.parts.last()) } else { None };
+        part.into_iter().flat_map(move |part| {
             (index.0 + 1..=part.last)
                 .map(move |at| EntryId::new(part.term(at).unwrap_or_default().max(term.0), at))
         })

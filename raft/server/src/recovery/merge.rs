@@ -110,7 +110,8 @@ impl MergedLog {
         for entry in self.changes_up_to(self.last.index.0) {
             membership = changed_membership(&membership, entry).unwrap_or(membership);
         }
-        Some(membership).filter(|membership| membership.voters.nodes().next().is_some())
+        let has_voters = membership.voters.nodes().next().is_some();
+        if has_voters { Some(membership) } else { None }
     }
 
     /// Returns the metadata after the entry at `index`. After a hole, some changes may be missing.

@@ -101,7 +101,10 @@ impl Pass {
             .snapshot
             .as_mut()
             .and_then(|data| io::copy(&mut data.take(PORTION_BYTES), &mut io::sink()).ok());
-        self.snapshot.take_if(|_| read != Some(PORTION_BYTES));
+        if read != Some(PORTION_BYTES) {
+            // The read reached the end of the snapshot, or failed.
+            self.snapshot = None;
+        }
         Some(read.unwrap_or_default())
     }
 }

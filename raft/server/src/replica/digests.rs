@@ -22,9 +22,12 @@ use crate::{
     util::{blocking_pool::BlockingPool, millis},
 };
 
-/// Maximum number of concurrent digest computations per server and per replica. Each may hold a copy of the
-/// state, and a replica that is catching up may apply many `Digest` entries at once.
-const COMPUTING_MAX: (usize, usize) = (32, 2);
+/// Maximum number of concurrent digest computations per server. Each may hold a copy of the state.
+const COMPUTING_PER_SERVER_MAX: usize = 32;
+
+/// Maximum number of concurrent digest computations per replica. A replica that is catching up may apply many
+/// `Digest` entries at once.
+const COMPUTING_PER_REPLICA_MAX: usize = 2;
 
 /// Number of recent digests that a replica retains for lagging peers.
 const KEPT: usize = 4;
@@ -174,7 +177,7 @@ impl Digests {
     ) {
         let mut state = self.state.lock();
         let own = state.computing.iter().filter(|(other, _)| *other == group).count();
-        let is_busy = state.computing.len() >= COMPUTING_MAX.0 || own >= COMPUTING_MAX.1;
+        let is_busy = state.computing.len() >= COMPUTING_PER_SERVER_MAX || own >= COMPUTING_PER_REPLICA_MAX;
         let digests = state.digests.entry(group).or_default();
         digests.drain(..digests.len().saturating_sub(KEPT - 1));
         digests.reserve_exact(1);
@@ -274,7 +277,7 @@ mod tests {
     #[test]
     fn catching_up_replica_limits_views_and_stays_due() {
         let digests = Digests::new(Some(Duration::ZERO));
-        digests.state.lock().computing = vec![(GROUP, 0); COMPUTING_MAX.1];
+        digests.state.lock().computing = vec![(GROUP, 0); COMPUTING_PER_REPLICA_MAX];
         (1..=9).for_each(|index| digests.begin(GROUP, LogIndex(index), &InMemory(()), StateType::of::<()>()));
         assert!(digests.of(GROUP).iter().all(|digest| matches!(digest.result, Some(Err(_)))));
         assert_eq!(digests.of(GROUP).len(), KEPT);

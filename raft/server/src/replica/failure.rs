@@ -211,9 +211,9 @@ impl ApplyGuard {
         // The metadata is not an application state machine. If it fails, the server stops.
         self.current = (self.group != GroupId::METADATA).then_some((method, None));
         let result = call()?;
-        // `begin_epoch` leaves nothing to commit, because an on-disk state machine keeps the epoch in memory.
         self.current = None;
-        self.uncommitted = Some(method).filter(|it| *it != Method::BeginEpoch);
+        // `begin_epoch` leaves nothing to commit, because an on-disk state machine keeps the epoch in memory.
+        self.uncommitted = if method == Method::BeginEpoch { None } else { Some(method) };
         Ok(result)
     }
 

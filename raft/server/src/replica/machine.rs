@@ -360,7 +360,8 @@ impl GroupState {
     /// Notifies the application's state machine of a new epoch, and migrates it to the active version.
     fn notify_and_migrate(&mut self) -> Result<(), DatabaseError> {
         let Self { user, system, guard, .. } = self;
-        if !mem::replace(&mut system.is_epoch_notified, true) {
+        if !system.is_epoch_notified {
+            system.is_epoch_notified = true;
             guard.call(Method::BeginEpoch, || {
                 user.begin_epoch(system.epoch);
                 Ok(())

@@ -127,9 +127,11 @@ impl IoThread {
                     yielded.push(number);
                 }
             }
-            let has_sent_all =
-                || yielded.is_empty() && !self.connections.values().any(Connection::is_sending);
-            if let Some(flush) = flush.take_if(|_| has_sent_all()) {
+            if flush.is_some()
+                && yielded.is_empty()
+                && !self.connections.values().any(Connection::is_sending)
+                && let Some(flush) = flush.take()
+            {
                 flush.complete(Outcome::Applied(()));
             }
             if last_tick.elapsed() >= PONG_INTERVAL {
@@ -275,7 +277,9 @@ impl IoThread {
                  that send too much or do not read their replies"
             );
         }
-        let have_changed = mem::replace(&mut self.members, self.shared.service.members()) != self.members;
+        let current_members = self.shared.service.members();
+        let have_changed = current_members != self.members;
+        self.members = current_members;
         let logger = &self.shared.conditions.logger();
         let members = &self.members;
         self.connections.retain(|number, connection| {

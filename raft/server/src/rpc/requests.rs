@@ -136,8 +136,10 @@ pub(super) struct Requests {
     unanswered: usize,
     /// The number of watches counted in `unanswered`.
     watches: usize,
-    /// Encoded response frames that are ready to send, and their memory charge.
-    output: (Vec<u8>, Charge),
+    /// Encoded response frames that are ready to send.
+    output: Vec<u8>,
+    /// The memory charge for `output`.
+    output_charge: Charge,
 }
 
 impl Requests {
@@ -151,14 +153,15 @@ impl Requests {
             next_number: 0,
             unanswered: 0,
             watches: 0,
-            output: (Vec::new(), account.charge(0)),
+            output: Vec::new(),
+            output_charge: account.charge(0),
             account,
         }
     }
 
     /// Returns whether another response may be produced.
     pub(super) fn has_room(&self) -> bool {
-        self.output.0.len() < OUTPUT_BYTES
+        self.output.len() < OUTPUT_BYTES
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -186,9 +189,9 @@ impl Requests {
 
     /// Adds a response to the output.
     pub(super) fn put(&mut self, id: u64, response: &Response) {
-        let start = frame::begin(&mut self.output.0);
-        protocol::append(id, response, &mut self.output.0);
-        frame::end(&mut self.output.0, start, Kind::Response);
+        let start = frame::begin(&mut self.output);
+        protocol::append(id, response, &mut self.output);
+        frame::end(&mut self.output, start, Kind::Response);
     }
 
     /// Returns a waker that reschedules the connection.
@@ -201,7 +204,7 @@ impl Requests {
     pub(super) fn tick(&mut self) -> bool {
         self.lanes.tick();
         self.tasks.wake_matching(|task| task.permit.is_some());
-        !self.is_empty() || !self.output.0.is_empty()
+        !self.is_empty() || !self.output.is_empty()
     }
 
     /// Starts eligible requests and resumes woken ones, a bounded number of each. Returns whether there were
@@ -229,7 +232,7 @@ impl Requests {
                 self.advance(caller, charge, step);
                 // Charge the output before dropping the permit, so that the reply's memory never appears
                 // free.
-                self.output.1.set(self.output.0.len());
+                self.output_charge.set(self.output.len());
                 drop(permit);
             }
         }
@@ -238,10 +241,11 @@ impl Requests {
 
     /// Takes the ready response frames and their memory charge.
     pub(super) fn take_output(&mut self) -> Option<(Bytes, Charge)> {
-        if self.output.0.is_empty() {
+        if self.output.is_empty() {
             return None;
         }
-        let (frames, mut charge) = mem::replace(&mut self.output, (Vec::new(), self.account.charge(0)));
+        let frames = mem::take(&mut self.output);
+        let mut charge = mem::replace(&mut self.output_charge, self.account.charge(0));
         charge.set(frames.len());
         Some((frames.into(), charge))
     }
@@ -256,7 +260,6 @@ impl Requests {
             }
             NextStep::Chunk(response, next) => {
                 self.put(caller.id, &response);
-
                 self.advance(caller, charge, NextStep::Waiting(next));
             }
         }

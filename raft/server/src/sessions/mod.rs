@@ -50,6 +50,6 @@ pub(crate) mod tests;
 pub use self::table::SessionUsage;
 pub(crate) use command::stamp;
 pub use command::{FormatError, SessionCommand, SessionId, SessionOptions};
-pub use response::{Reply, SessionRejection, SessionResponse};
+pub(crate) use response::{Reply, SessionRejection, SessionResponse};
 pub(crate) use system::{SnapshotHeader, SystemCommand, SystemState};
 pub(crate) use table::{SessionTable, StoredSessions};

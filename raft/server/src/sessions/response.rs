@@ -8,7 +8,7 @@ use super::SessionId;
 /// The response to a [`SessionCommand`](super::SessionCommand).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[must_use = "the command may have been rejected"]
-pub enum SessionResponse {
+pub(crate) enum SessionResponse {
     /// The state machine's reply. For a duplicate command, this is the original reply.
     Applied(Reply),
     /// The session was opened with this ID.
@@ -24,7 +24,7 @@ pub enum SessionResponse {
 /// The reason why a committed command was not passed to the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum SessionRejection {
+pub(crate) enum SessionRejection {
     /// The session timed out, was evicted, or was closed. An earlier attempt of the command may have been
     /// applied.
     #[error("session expired; open a new one")]

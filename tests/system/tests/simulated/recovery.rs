@@ -92,8 +92,11 @@ fn returning_majority_is_isolated_from_new_cluster() {
     });
 }
 
-/// The number of keys that the corruption tests write, and how many of them reach the third server.
-const KEYS: (usize, usize) = (150, 100);
+/// The number of keys that the corruption tests write.
+const KEYS: usize = 150;
+
+/// The number of those keys that reach the third server.
+const KEYS_ON_THIRD: usize = 100;
 
 /// The keys are long, so that they fill many pages of the log.
 fn key(number: usize) -> String {
@@ -113,10 +116,10 @@ fn cluster_with_keys() -> [PathBuf; 3] {
     let [one, two, three] =
         cluster_with::<Words, 3>(&addresses, |config| config.disk.segment_bytes = 256 << 10);
     let write = |number| assert_eq!(one.call(add(&key(number))).unwrap(), 1);
-    (0..KEYS.1).for_each(write);
+    (0..KEYS_ON_THIRD).for_each(write);
     three.read(|_| ()).unwrap();
     drop(three);
-    (KEYS.1..KEYS.0).for_each(write);
+    (KEYS_ON_THIRD..KEYS).for_each(write);
     [&one, &two].map(|server| start_on(server, "late"))[0].call(add("a")).unwrap();
     two.read(|_| ()).unwrap();
     addresses.map(|address| directory(&address))
@@ -159,7 +162,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
                 plan.has_majority() && plan.to_string().contains("try starting them as they are"),
                 "{plan}"
             );
-            expect_keys(&plan, KEYS.0);
+            expect_keys(&plan, KEYS);
         }
 
         // Neither of these servers can start.
@@ -169,7 +172,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
             file_system().remove(&two.join("identity")).unwrap();
         });
         assert!(!plan.has_majority() && plan.to_string().contains("has lost its identity"), "{plan}");
-        expect_keys(&plan, KEYS.0);
+        expect_keys(&plan, KEYS);
 
         assert!(plan_after([three, two], |_| ()).groups()[0].missing.is_empty());
         assert!(matches!(RecoveryPlan::of([one, one]), Err(RecoveryError::SameServer(..))));
@@ -187,7 +190,7 @@ fn lossy_recovery_requires_accept_loss() {
         });
         for (plan, count, loss) in [
             (hole, 120, "the main group loses entries"),
-            (cut_short, KEYS.1, "the end of the log cannot be read on n1"),
+            (cut_short, KEYS_ON_THIRD, "the end of the log cannot be read on n1"),
             (plan_after([one], |[one]| make_gap(one, 40)), 40, "the main group loses entries"),
         ] {
             let rejected = plan.execute("/new", |_, _| ());

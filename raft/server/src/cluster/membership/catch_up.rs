@@ -55,7 +55,8 @@ impl CatchUp {
             peers.call_all(snapshot.members.iter().map(|(id, _)| id), request.clone(), PROBE_TIMEOUT).await;
         // Query `server` last, because a peer that is down may have delayed the other responses.
         let status = peers.call(server, rpc::GetServerStatus, PROBE_TIMEOUT).await;
-        let (Ok(status), Ok(own)) = (status, peers.call(server, request, PROBE_TIMEOUT).await) else {
+        let own = peers.call(server, request, PROBE_TIMEOUT).await;
+        let (Ok(status), Ok(own)) = (status, own) else {
             self.unavailable_since.clear();
             return Some(format!(
                 "{server} is not responding; if it cannot be started, remove it (or demote it if it is \
