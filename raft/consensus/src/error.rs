@@ -434,7 +434,9 @@ pub enum StepError {
     },
     /// The entries are not contiguous with the message's previous entry, or have a higher term than the
     /// leader.
-    #[error("node {from} sent entries that cannot follow {previous} in term {term}")]
+    #[error(
+        "node {from} sent a malformed append: the entries do not follow {previous}, or are newer than term {term}"
+    )]
     MalformedAppend {
         /// The sender.
         from: NodeId,

@@ -17,7 +17,7 @@ pub enum ConnectError {
         found: u64,
     },
     /// The caller meant to connect to a different node.
-    #[error("the peer dialed {0}, which is not at this address")]
+    #[error("the peer expected {0} at this address, but reached a different node")]
     Misdirected(NodeId),
     /// Any other failure, with the message for the operator.
     #[error("{1}")]
@@ -90,7 +90,7 @@ impl From<io::Error> for ConnectError {
                  with certificates from the cluster's CA"
             ))
         } else {
-            ConnectionRefusal::Broken.error(format!("the connection broke during the handshake: {error}"))
+            ConnectionRefusal::Broken.error(format!("connection lost during the handshake: {error}"))
         }
     }
 }

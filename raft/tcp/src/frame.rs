@@ -89,7 +89,7 @@ pub struct Frame {
 #[derive(thiserror::Error)]
 pub enum FrameError {
     /// The connection was closed, or reading from it failed.
-    #[error("the connection broke: {0}")]
+    #[error("connection lost: {0}")]
     Broken(io::Error),
     /// The frame is larger than the limit.
     #[error("a frame of {bytes} bytes exceeds the limit of {max}; raise max_message_bytes on the receiver")]

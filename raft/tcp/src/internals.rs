@@ -64,7 +64,8 @@ impl TransportExt for TcpTransport {
 
     fn persistently_claimed_by(&self) -> Option<u64> {
         let shared = &self.running.0;
-        // A predecessor may have dialed before it was known as one.
+        // Ignore the clusters that this one replaced. Their nodes may have connected before the transport was
+        // told of the replacement.
         shared.claims.persistent().filter(|cluster| !shared.predecessors.read().contains(cluster))
     }
 }

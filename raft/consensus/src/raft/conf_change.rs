@@ -139,9 +139,8 @@ impl Raft {
             }
             Err(ChangeError::NotBootstrapped) => error!(
                 self.logger,
-                "this node does not know the members of its cluster and can never become leader, because a \
-                 raft-rs leader added it with empty storage; start it with the initial members in its \
-                 storage"
+                "this node can never become leader: it joined a raft-rs cluster with empty storage, so it \
+                 does not know the members; start it with the initial members in storage"
             ),
             Err(_) => {}
         }

@@ -43,8 +43,9 @@ pub(super) struct ReadTable {
     /// All outstanding reads, keyed by number. The lists below may still contain the numbers of dropped
     /// reads.
     slots: BTreeMap<u64, QueuedRead>,
-    /// The ready reads with [`Mode::Batched`] and [`Mode::Watch`].
+    /// The [`Mode::Batched`] reads that are ready to send.
     batched: VecDeque<u64>,
+    /// The [`Mode::Watch`] reads that are ready to send.
     watches: VecDeque<u64>,
     /// The reads with [`Mode::Alone`]. Slow background reads have their own lane so that they do not delay
     /// other reads.

@@ -2,8 +2,9 @@
 //! integer key.
 //!
 //! Key 0 holds the full metadata. Each later commit stores only a delta, under the next key. Once the deltas
-//! outgrow the full metadata, the journal restarts at key 0 with a new **generation**. The amortized metadata
-//! size per commit is therefore at most about three times its delta, regardless of the number of sessions.
+//! outgrow the full metadata, the journal restarts at key 0 with a new **generation**. Including these
+//! rewrites, the journal writes at most about three times the size of the deltas, regardless of the number of
+//! sessions.
 //!
 //! Each value starts with its generation (8 bytes, little-endian). The journal ends before the first key that
 //! is missing or has a different generation, so old values need not be deleted.
