@@ -29,12 +29,13 @@ pub struct Config {
     /// too large, failover is slow.
     ///
     /// Elections tolerate fsync latencies of up to four election timeouts, or two without
-    /// [`pre_vote`](Self::pre_vote). Candidates then wait up to ten times as long for votes. This requires a
-    /// driver that keeps ticking and stepping the node during writes, as `Node` and `Server` do.
+    /// [`pre_vote`](Self::pre_vote). When fsyncs are slow, candidates wait up to ten times the usual timeout
+    /// for votes. This requires a driver that keeps ticking and stepping the node during writes, as `Node`
+    /// and `Server` do.
     ///
     /// Other timeouts derive from this value. A leader steps down if a write is not durable after five
-    /// election timeouts, or up to 25 if its disk has been slow since its election. It considers a snapshot
-    /// lost after ten election timeouts without a [report](super::RawNode::report_snapshot).
+    /// election timeouts, or up to 25 if its disk has been slow since its election. The leader considers a
+    /// snapshot lost after ten election timeouts without a [report](super::RawNode::report_snapshot).
     #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 
@@ -61,11 +62,12 @@ pub struct Config {
     /// A leader that attempts a [leadership transfer](super::RawNode::transfer_leader) loses its lease, even
     /// if it remains leader.
     ///
-    /// **Leases assume bounded clock drift**: no voter may count a full `election_ticks` while this node
-    /// counts three quarters of that. If the driver skips ticks, for example because the process was
-    /// suspended, it must call [`expire_lease`](super::RawNode::expire_lease). All nodes must use the same
-    /// setting. When enabled, a node also denies votes for `election_ticks` after a restart, because a
-    /// leader's lease may still depend on it.
+    /// **Leases assume bounded clock drift**: a voter's clock must not advance by a full `election_ticks` in
+    /// the time that this node's clock advances by three quarters of `election_ticks`. If the driver skips
+    /// ticks, for example because the process was suspended, it must call
+    /// [`expire_lease`](super::RawNode::expire_lease). All nodes must use the same setting. With lease reads
+    /// enabled, a node also denies votes for `election_ticks` after a restart, because a leader's lease may
+    /// still depend on this node not voting.
     pub lease_reads: bool,
 
     /// This node's election priority. A voter rejects a candidate with a lower priority than its own, unless
@@ -113,8 +115,8 @@ pub struct Config {
 
     /// The maximum size in bytes of entries dispatched to the state machine but not yet applied. Above this
     /// limit, dispatching pauses until the state machine catches up. One `Ready` is always allowed, with up
-    /// to 16 MiB of entries or a single larger entry. Up to another `max_applying_bytes` of backlog stays in
-    /// memory; the rest is read back from storage. Default: 64 MiB.
+    /// to 16 MiB of entries or a single larger entry. Of the committed entries that await dispatch, up to
+    /// another `max_applying_bytes` stay in memory; the rest are read back from storage. Default: 64 MiB.
     ///
     /// This limit matters if the driver applies entries on another thread. If too small, the state machine
     /// sits idle between batches. If too large, a slow state machine causes high memory usage.
@@ -141,11 +143,12 @@ pub struct Config {
 /// Internal limits that tests override to make them reachable. Not part of the public API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConfigOverrides {
-    /// The maximum number of reads waiting on this node for a quorum or for entries. Each takes about 100
-    /// bytes. Above this limit, the node rejects reads, and a leader ignores read requests from followers.
+    /// The maximum number of reads on this node that are waiting for a quorum or for entries. Each takes
+    /// about 100 bytes. Above this limit, the node rejects reads, and a leader ignores read requests from
+    /// followers.
     pub max_pending_reads: usize,
-    /// The maximum size of the committed entries in one `Ready`; a single entry may exceed it. Applying a
-    /// `Ready` delays heartbeats.
+    /// The maximum size of the committed entries in one `Ready`; a single entry may exceed it. The limit
+    /// exists because applying a large `Ready` delays heartbeats.
     pub max_committed_bytes_per_ready: usize,
     /// Replaces the result of `Config::snapshot_ticks`.
     pub snapshot_ticks: Option<u32>,
@@ -227,7 +230,7 @@ impl Config {
         self.overrides.snapshot_ticks.unwrap_or(self.election_ticks.saturating_mul(10))
     }
 
-    /// Returns how long a leader without election backoff waits for a write before it steps down.
+    /// Returns how long a leader waits for a write before it steps down. Election backoff extends this limit.
     pub(crate) fn write_stall_ticks(&self) -> u32 {
         self.overrides.write_stall_ticks.unwrap_or(self.election_ticks.saturating_mul(5))
     }

@@ -209,7 +209,7 @@ impl Context {
 pub struct ForwardId {
     /// The follower that forwarded the proposal.
     pub origin: NodeId,
-    /// An increasing sequence number. The upper half derives from the seed, so that numbers are not reused
+    /// An increasing sequence number. The upper 32 bits derive from the seed, so that numbers are not reused
     /// after a restart.
     pub sequence: u64,
 }

@@ -189,8 +189,8 @@ crate::debug_with_message! {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// No leader is known: an election is in progress, this node is partitioned, or it was removed while it
-    /// was the leader.
+    /// No leader is known: an election is in progress, this node is partitioned, or this node is a leader
+    /// that has been removed from the voters.
     #[error("no leader is known; retry after an election timeout")]
     NoLeader,
     /// This node is not the leader and does not forward the proposal.
@@ -206,7 +206,7 @@ pub enum ProposeError {
         term: Term,
     },
     /// The proposal is larger than [`Config::max_entry_bytes`](super::Config::max_entry_bytes). On a
-    /// follower, commands that are proposed together count as one.
+    /// follower, the limit applies to the total size of commands that are proposed together.
     #[error("proposal of {size} bytes exceeds max_entry_bytes ({max})")]
     TooLarge {
         /// The proposal's size in bytes.
@@ -314,7 +314,8 @@ pub enum ReadError {
     /// Lease reads are disabled.
     #[error("lease reads are disabled; set lease_reads on every node to enable them")]
     LeaseReadsDisabled,
-    /// No leader is known: an election is in progress, or this node is partitioned.
+    /// No leader is known: an election is in progress, or this node is partitioned. `verify_leader` also
+    /// returns this error on any node that is not the leader.
     #[error("no leader is known; retry after an election timeout")]
     NoLeader,
     /// Too many reads are pending. The limit is 65,536 per node.

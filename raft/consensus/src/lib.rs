@@ -39,8 +39,8 @@
 //! split vote. With check-quorum, a leader steps down if it does not hear from a majority for an election
 //! timeout, and nodes that hear from a leader deny votes (thesis §6.2, §4.2.3).
 //!
-//! If the application detects that the leader's process has exited, it can [report](RawNode::report_down)
-//! this so that followers need not wait for their election timeouts. `failover.rs` explains why a false
+//! If the application detects that the leader's process has exited, it can [report](RawNode::report_down) the
+//! failure, so that followers need not wait for their election timeouts. `failover.rs` explains why a false
 //! report is harmless.
 //!
 //! # Log replication: `replication.rs`

@@ -30,13 +30,15 @@ pub struct Envelope {
 }
 
 /// The position of a [`Message::Propose`] among those that a follower sends in one term. Both fields are
-/// [sequence numbers](super::ForwardId::sequence), which have gaps and so cannot reveal a missing message.
+/// [sequence numbers](super::ForwardId::sequence), which have gaps, so the leader needs `previous` to detect
+/// a missing message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ForwardOrder {
     /// The most recent proposal still awaiting a response when this message was sent.
     pub previous: Option<u64>,
-    /// The last proposal of this message as it was sent. A driver may filter proposals out before `step`.
+    /// The last proposal in this message when it was sent. The leader cannot derive this from the message,
+    /// because a driver may filter proposals out before `step`.
     pub last: u64,
 }
 
@@ -143,8 +145,8 @@ pub enum Message {
     Heartbeat {
         /// The commit index, capped at the follower's match index.
         commit: LogIndex,
-        /// The leader's own commit index, or 0 if not provided. A new leader includes all entries from
-        /// earlier terms, since they may be committed (§8). Used only to measure follower lag.
+        /// The leader's own commit index, or 0 if not provided. A new leader raises the value to cover all
+        /// entries from earlier terms, since they may be committed (§8). Used only to measure follower lag.
         leader_commit: LogIndex,
         /// Identifies the heartbeat round. The follower echoes it, so that a stale response cannot confirm a
         /// newer read (thesis §6.4).

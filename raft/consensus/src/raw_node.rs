@@ -117,9 +117,9 @@ use super::{
 ///
 /// [`advance`](Self::advance) reports that all work in a `Ready` is complete. To avoid blocking on the disk,
 /// call [`advance_append_async`](Self::advance_append_async) instead, and offload the work. Execute writes in
-/// `Ready` order, and likewise restores and committed entries. Report progress with
-/// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to). Only writes
-/// with [`must_sync`](Ready::must_sync), restores and commands need to be reported.
+/// `Ready` order. Also restore snapshots and apply committed entries in `Ready` order. Report progress with
+/// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to). Only
+/// restores, commands, and writes that have [`must_sync`](Ready::must_sync) set need to be reported.
 ///
 /// # Determinism
 ///
@@ -136,7 +136,7 @@ pub struct RawNode {
     spare: Option<Box<Ready>>,
     /// The number of the last advanced `Ready`.
     advanced: u64,
-    /// The number of the last `Ready` with `must_sync`. The writes after it need no report.
+    /// The number of the last `Ready` with `must_sync`. The driver need not report later writes as durable.
     last_sync: u64,
     /// Pending writes that change the term or vote, with their write numbers.
     unverified_votes: VecDeque<(u64, HardState)>,
@@ -173,7 +173,7 @@ impl RawNode {
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
         let initial = storage.initial_state()?;
         // The state machine may be ahead of the stored commit index. Make the first `Ready` persist the
-        // higher index, in case the next start is without that state machine.
+        // higher index, in case the node later restarts without that state machine.
         let commit = initial.hard_state.commit.max(initial.snapshot_index);
         let raft = Raft::new(config, Box::new(storage), initial, logger)?;
         if cfg!(debug_assertions) {
@@ -225,8 +225,8 @@ impl RawNode {
         self.raft.outbox.held.shrink_to_fit();
     }
 
-    /// Whether [`ready`](Self::ready) has work or a usage error to report. A dropped `Ready` is detected
-    /// after the next input.
+    /// Whether [`ready`](Self::ready) has work or a usage error to report. If a `Ready` was dropped without
+    /// being advanced, that error is detected after the next input, such as a tick or a message.
     #[must_use]
     #[inline]
     pub fn has_ready(&self) -> bool {
@@ -312,13 +312,15 @@ impl RawNode {
     }
 
     /// Reports that the writes of all `Ready`s up to `number` are durable. A `Ready` without
-    /// [`must_sync`](Ready::must_sync) need not be reported, but may be as soon as all earlier ones are.
+    /// [`must_sync`](Ready::must_sync) need not be reported. It may be reported as soon as all earlier
+    /// `Ready`s are durable.
     ///
     /// Numbers may be skipped or reported twice. A stale report is harmless, because entries that have since
     /// been overwritten are not marked durable.
     #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
-        // The `Ready`s after the last one with `must_sync` have nothing to wait for.
+        // `Ready`s after the last one with `must_sync` need no fsync, so a report that covers that `Ready`
+        // also covers every later one that has been advanced.
         let number = if number >= self.last_sync { number.max(self.advanced) } else { number };
         if number <= self.raft.outbox.persisted || self.usage_error.is_some() {
             return;
@@ -386,7 +388,8 @@ impl RawNode {
     ///
     /// The leader appends either the whole batch contiguously, or none of it. The batch counts as a unit
     /// against [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards
-    /// it in one message, which must fit in [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
+    /// it in one message, which must not exceed the larger of [`Config::max_entry_bytes`] and
+    /// [`Config::max_message_bytes`].
     ///
     /// # Errors
     /// As for [`propose`](Self::propose). If any command is rejected, the whole batch is.
@@ -414,7 +417,7 @@ impl RawNode {
     ///
     /// The change takes effect on each node when a `Ready` returns the committed entry, and is reported in
     /// [`Ready::conf_changes`]. It is complete once it is [settled](Self::settled). A leader that is no
-    /// longer a voter rejects commands until then, and then transfers leadership.
+    /// longer a voter rejects commands until the change is settled, and then transfers leadership.
     ///
     /// # Errors
     /// [`ConfChangeError`] if the change is rejected, in which case nothing is appended.
@@ -436,7 +439,8 @@ impl RawNode {
     }
 
     /// Checks that this node is the leader and that no membership change is in progress. If a quorum then
-    /// [confirms](Self::verify_leader) this leader, its [membership](Self::membership) was up to date.
+    /// [confirms](Self::verify_leader) this leader, its [membership](Self::membership) was up to date at the
+    /// time of this check.
     ///
     /// # Errors
     /// The [`ConfChangeError`] that proposing any change would currently return.
@@ -573,16 +577,16 @@ impl RawNode {
     }
 
     /// Whether a raft-rs follower called `request_snapshot` and needs a newer snapshot than the stored one.
-    /// If so, [create](Self::create_snapshot) one at [`applied`](Self::applied); the follower is blocked
-    /// until then.
+    /// If so, [create](Self::create_snapshot) one at [`applied`](Self::applied); the follower accepts no
+    /// entries until it receives that snapshot.
     #[must_use]
     pub fn is_snapshot_wanted(&self) -> bool {
         self.raft.is_snapshot_wanted()
     }
 
-    /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to
-    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has
-    /// compacted them.
+    /// Drops the applied entries up to `last` from memory. This is optional. Without this call, the node
+    /// keeps up to [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after
+    /// storage has compacted them.
     pub fn release_entries(&mut self, last: LogIndex) {
         self.checked(|raft| raft.log.release(last));
     }

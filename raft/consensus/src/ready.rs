@@ -58,11 +58,12 @@ pub struct Ready {
 
     /// Whether this write and all earlier ones must be durable before it is reported. False if only the
     /// commit index changed, since that can be recovered from other nodes. Committing a membership change is
-    /// an exception, because those nodes may be gone by then.
+    /// an exception, because those nodes may be gone by the time this node restarts.
     pub must_sync: bool,
 
-    /// A snapshot to restore the state machine from. It comes from the leader, or from storage if unapplied
-    /// entries were compacted, as after a restart. If set, this `Ready` has no committed entries.
+    /// A snapshot to restore the state machine from. It comes from the leader, or from storage if entries
+    /// that the state machine has not applied were compacted, for example after a restart. If set, this
+    /// `Ready` has no committed entries.
     ///
     /// **You must [take](Option::take) the snapshot.** If it is still here when the `Ready` is advanced, the
     /// node assumes that the restore was skipped, and stops with
@@ -190,8 +191,8 @@ pub enum ForwardOutcome {
     /// The leader appended the proposal as this entry. It may still be overwritten, so compare this ID with
     /// the entry that is eventually committed at its index.
     Appended(EntryId),
-    /// The proposal will never be committed: the leader rejected it, or a later leader's log does not include
-    /// it.
+    /// The proposal will never be committed: the leader rejected it, this node dropped it before sending it,
+    /// or a later leader's log does not include it.
     Rejected,
     /// The leader rejected the proposal because its storage is full: see
     /// [`ProposeError::StorageFull`](super::ProposeError::StorageFull).

@@ -34,7 +34,7 @@ pub struct Status {
     pub progress: Vec<(NodeId, Progress)>,
     /// On a leader, the size of the entries that are not committed yet, or not durable on its own disk.
     pub uncommitted_bytes: usize,
-    /// The number of reads that are in progress. On a leader, this includes those of followers.
+    /// The number of reads that are in progress. On a leader, this includes followers' reads.
     pub pending_reads: usize,
     /// The number of stale messages ignored since startup.
     pub ignored: u64,
@@ -59,7 +59,7 @@ pub struct Progress {
     /// The total size of the in-flight entries, in bytes.
     pub inflight_bytes: usize,
     /// The most recently sent snapshot, retained until replication resumes. Do not compact the log past it in
-    /// the meantime, or the follower will need another one.
+    /// the meantime, or the follower will need another snapshot.
     pub snapshot: Option<Arc<Snapshot>>,
     /// The number of snapshots sent since the follower last accepted appends.
     pub snapshot_attempts: u32,
@@ -179,12 +179,12 @@ impl RawNode {
     /// Whether this node is idle, so that its driver may stop ticking it until something happens.
     ///
     /// A follower is idle if it knows its leader and its whole log is committed and applied. A leader is idle
-    /// if, as far as it knows, the same also holds for its followers. Followers for which `is_silent` returns
-    /// true are ignored, provided that the rest form a quorum with the leader. In either role, no other
-    /// operation, such as a read or a transfer, may be in progress.
+    /// if its whole log is committed and applied and, as far as it knows, its followers are idle too.
+    /// Followers for which `is_silent` returns true are ignored, provided that the rest form a quorum with
+    /// the leader. In either role, no other operation, such as a read or a transfer, may be in progress.
     ///
-    /// The driver must call [`expire_lease`](Self::expire_lease) before it stops ticking a leader. While it
-    /// is not ticking a follower, it must detect leader failure by other means.
+    /// The driver must call [`expire_lease`](Self::expire_lease) before it stops ticking a leader. While a
+    /// follower is not being ticked, the driver must detect leader failure by other means.
     #[must_use]
     pub fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         !self.has_ready() && self.raft.can_quiesce(is_silent)
@@ -197,10 +197,10 @@ impl RawNode {
     /// [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a merely proposed change is not
     /// enough, because a later leader may overwrite that entry.
     ///
-    /// A change settles soon after the leader [applies](crate::Ready::conf_changes) it. Only then should it
-    /// be reported to an operator as complete. A node that loses leadership first never learns that the
-    /// change settled. In that case, check the membership on the new leader, and propose the change again if
-    /// it is missing.
+    /// A change settles soon after the leader [applies](crate::Ready::conf_changes) it. Do not report a
+    /// change to an operator as complete until it has settled. A node that loses leadership before then never
+    /// learns that the change settled. In that case, check the membership on the new leader, and propose the
+    /// change again if it is missing.
     #[must_use]
     pub fn settled(&self) -> LogIndex {
         self.raft.settled()

@@ -44,7 +44,8 @@ pub enum Call<'a> {
     Released(&'a Envelope),
     /// [`RawNode::on_persist_ready`] was called with this number.
     Written(u64),
-    /// [`RawNode::advance_apply_to`] was called with this index.
+    /// [`RawNode::advance_apply_to`] was called. The index includes any trailing no-ops and membership
+    /// changes, which count as applied.
     Applied(LogIndex),
     /// Any other call, such as a tick or a proposal.
     Other,

@@ -204,9 +204,9 @@ pub fn sync_directories_above(files: &dyn FileSystem, directory: &Path) -> Resul
     for above in directory.ancestors().skip(1) {
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
         match files.sync_directory(above) {
-            // This process cannot have created anything in a directory it has no permission to read. The same
-            // holds for a read-only file system that the data volume is mounted in, which may not even
-            // support fsync.
+            // Stop at a directory that this process may not read, or that is on a read-only file system,
+            // because the process cannot have created anything there. For example, the data volume may be
+            // mounted inside a read-only file system, which may not even support fsync.
             Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {
                 break;
             }

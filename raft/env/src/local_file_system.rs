@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 
 use crate::{File, FileSystem, LocalFileSystem, OpenMode, is_out_of_descriptors, platform};
 
-/// Directories that contain a locked file, kept open for fsync. The log can wait for a free file descriptor
-/// before it creates a file, but not between a directory change and its fsync.
+/// Directories that contain a locked file, kept open so that they can be fsynced even if file descriptors run
+/// out. The log can wait for a free file descriptor before it creates a file, but not between a directory
+/// change and its fsync.
 static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new(BTreeMap::new());
 
 /// Maximum number of attempts to acquire a file lock.
@@ -23,7 +24,8 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl FileSystem for LocalFileSystem {
     fn absolute(&self, path: &Path) -> PathBuf {
-        // If there is no working directory, using the path reports that.
+        // If the working directory no longer exists, keep the relative path. The error is reported when the
+        // path is used.
         std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
     }
 
@@ -121,7 +123,8 @@ pub(super) fn open_writable(path: &Path, options: &mut fs::OpenOptions) -> io::R
 
 fn not_a_regular_file(path: &Path) -> io::Error {
     let message = format!("{} is not a regular file (it is a symlink or special file)", path.display());
-    // With another kind, the log would treat a symlinked segment as corrupt.
+    // Use `PermissionDenied`, because with another error kind the log would treat a symlinked segment as
+    // corrupt.
     io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 

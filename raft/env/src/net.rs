@@ -57,7 +57,8 @@ impl Drop for Simulated {
     }
 }
 
-/// Blocking mode and timeouts of a socket for which the operating system does not implement them.
+/// A socket's blocking mode and timeouts, for sockets where this crate emulates them: in simulations and on
+/// Windows.
 #[derive(Default, Debug)]
 pub(super) struct SocketOptions {
     read_timeout: Option<Duration>,

@@ -70,7 +70,8 @@ impl<T: ?Sized> Mutex<T> {
 /// Releases the lock while `body` runs. Use this instead of `MutexGuard::unlocked`, which can block the real
 /// thread.
 pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce() -> R) -> R {
-    /// Waits for the lock on drop, because it is reacquired even if `body` unwinds.
+    /// On drop, waits until the lock is free. A drop guard is needed because the lock is reacquired even if
+    /// `body` unwinds.
     struct Relock<'a>(&'a dyn Fn() -> bool);
 
     impl Drop for Relock<'_> {
@@ -186,10 +187,11 @@ impl Condvar {
     }
 }
 
-/// A condition variable for idle threads, which may briefly outlive the application's last handle.
+/// A condition variable for idle threads. Such threads may still be waiting shortly after the application has
+/// dropped its last handle.
 ///
-/// A [`Condvar`] links its waiting threads into a global table. The child of a `fork` would inherit these
-/// links without the threads, and its own threads could then miss their wakeups.
+/// A [`Condvar`] is unsuitable because it links its waiting threads into a global table. The child of a
+/// `fork` would inherit these links without the threads, and its own threads could then miss their wakeups.
 #[derive(Default)]
 pub struct IdleThreads(Mutex<Vec<thread::Thread>>);
 

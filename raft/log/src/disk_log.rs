@@ -113,8 +113,8 @@ impl DiskLog {
     /// joins later passes `Membership::default()` and [learns the membership from the
     /// log](crate::consensus::RawNode::new). If the log already contains the group, `initial` is ignored.
     ///
-    /// A new group becomes durable with its first write. This never deletes anything: to replace a replica,
-    /// [remove](Self::remove_group) it first.
+    /// A new group becomes durable with its first write. This method never deletes anything: to replace a
+    /// replica, [remove](Self::remove_group) it first.
     ///
     /// # Errors
     /// Returns
@@ -170,7 +170,8 @@ impl DiskLog {
     }
 
     /// Removes a replica with its entries and snapshots, and writes a permanent tombstone. The replica cannot
-    /// be recreated, because it would have forgotten its votes. The group's next replica needs a higher ID.
+    /// be recreated, because it would have forgotten its votes. The group's next replica in this log needs a
+    /// higher ID.
     ///
     /// Does nothing if the replica was already removed.
     ///

@@ -87,7 +87,8 @@ impl DiskReader {
                 entries.push(entry);
             }
             if entries.len() < before + range.entries.len() {
-                // A bad page corrupts several entries. Find them all, so that they are repaired together.
+                // One bad page corrupts several entries. Read on to mark them all as corrupt, so that they
+                // are repaired together.
                 rest.find(|read| !matches!(read, Ok(None)));
                 break;
             }

@@ -57,7 +57,8 @@ impl DiskStorage {
         self.log.shared.log
     }
 
-    /// Saves a snapshot as a [`SnapshotSaver`] does, but `write` may borrow its source.
+    /// Saves a snapshot as a [`SnapshotSaver`] does, except that the `write` closure may borrow the data that
+    /// it writes.
     ///
     /// # Errors
     /// [`OpenError`] if `write` or the disk fails.
@@ -166,8 +167,8 @@ impl StorageWriter for DiskStorage {
         DiskReader { shared: Arc::clone(&self.log.shared), group: Arc::clone(&self.group) }
     }
 
-    /// After [`StorageError::Full`], votes can still be persisted until the reserved space at the end of the
-    /// segment runs out.
+    /// Stages `ready` for the next `sync`. Even after [`StorageError::Full`], votes can still be persisted
+    /// until the reserved space at the end of the segment runs out.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         self.log.shared.check()?;
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
@@ -190,9 +191,10 @@ impl StorageWriter for DiskStorage {
         if !ready.must_sync {
             return Ok(());
         }
-        // If a vote were staged only by `sync`, each group would need its own fsync in a failover.
+        // Stage the hard state now, so that the votes of all groups share one fsync. If it were staged only
+        // by `sync`, each group would need its own fsync in a failover.
         match self.stage_hard_state() {
-            // `sync` retries and reports the error.
+            // Ignore a full disk here: `sync` tries again and reports the error.
             Err(StorageError::Full(_)) => Ok(()),
             staged => staged,
         }

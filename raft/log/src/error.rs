@@ -49,8 +49,8 @@ pub enum OpenError {
     /// [`DiskOptions::segment_bytes`](super::DiskOptions::segment_bytes) is too small or too large.
     #[error("segment_bytes must be between 16 KiB and 32 GiB, but is {0}")]
     SegmentSize(u64),
-    /// A file disappeared while the log was open. If the data directory was moved, move it back. If it is
-    /// lost, start the server with an empty directory as its own replacement.
+    /// A file disappeared while the log was open. If the data directory was moved, move it back. If the
+    /// directory is lost, start the server with an empty one, `join` and `take_over`.
     #[error(
         "{} was deleted, moved or replaced while in use, so further writes would be lost on restart",
         .0.display()
@@ -119,8 +119,8 @@ impl OpenError {
     }
 
     /// Returns whether this read error means that the data is corrupt or missing, so that another copy would
-    /// help. A snapshot with an unsupported format version counts as corrupt, since the log's segments have
-    /// the supported version.
+    /// help. A snapshot with an unsupported format version counts as corrupt, because the segments of the
+    /// same log have the supported version.
     pub fn is_corruption(&self) -> bool {
         if let Self::Io { cause, .. } = self {
             is_corruption(cause)

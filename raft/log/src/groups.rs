@@ -87,7 +87,7 @@ pub(super) struct Groups {
     logs: BTreeMap<GroupId, Arc<GroupLog>>,
     /// Tombstones: the most recently removed replica of each group, if any.
     removed: BTreeMap<GroupId, NodeId>,
-    /// The oldest segment with a tombstone that has not been rewritten to a later one.
+    /// The oldest segment with a tombstone that has not been rewritten to a later segment.
     removed_in: Option<u64>,
     /// Maps each segment to the number of groups whose oldest live data is in it.
     needs: BTreeMap<u64, usize>,
@@ -114,7 +114,7 @@ impl Groups {
     }
 
     /// Returns whether a segment before `segment` holds a tombstone that has not been rewritten to a later
-    /// one.
+    /// segment.
     pub(super) fn has_removals_before(&self, segment: u64) -> bool {
         self.removed_in.is_some_and(|removed| removed < segment)
     }

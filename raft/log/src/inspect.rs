@@ -34,10 +34,11 @@ pub struct Inspection {
     pub snapshots: Vec<SnapshotReport>,
     /// Spare files and incomplete temporary files.
     pub others: Vec<PathBuf>,
-    /// The corruption found in the segments. Entries that are no longer part of the log are not repaired, so
-    /// they stay listed until their segment is removed.
+    /// The corruption found in the segments. This includes corrupt entries that are no longer part of the
+    /// log. Those are never repaired, so they stay listed until their segment is removed.
     pub corruption: Vec<Corruption>,
-    /// The outcome of opening the log as a `Server` would, which can repair corrupt entries and snapshots.
+    /// The outcome of opening the log as a `Server` would. A server can repair corrupt entries and snapshots,
+    /// so they do not make this an error.
     #[serde(serialize_with = "value_or_error")]
     pub log: Result<LogReport, OpenError>,
     has_lost_copies: bool,

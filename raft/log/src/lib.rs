@@ -34,7 +34,8 @@
 //! 3. If the fsync fails, the log enters a **failed state**: every later call returns an error until the log
 //!    is reopened. Retrying would be unsafe, because the kernel may drop the pages it could not write and
 //!    report success the next time. On reopening, recovery rewrites the data that may not have reached the
-//!    disk. The same applies to a write that fails for any reason other than a full disk (see below).
+//!    disk. A failed write also puts the log in the failed state, unless the cause is a full disk (see
+//!    below).
 //!
 //! # Many groups
 //!
@@ -80,8 +81,9 @@
 //! when a frame refers to it. The next write then frees obsolete segments as whole files, oldest first. The
 //! previous snapshot is also kept.
 //!
-//! A mostly idle or failed group could pin old segments for the sake of a single vote. When old segments hold
-//! little other live data, `segment_gc` copies such groups to the end of the log.
+//! A mostly idle or failed group could keep an old segment from being freed just because it holds the group's
+//! last vote. When old segments hold little other live data, `segment_gc` copies such groups to the end of
+//! the log.
 //!
 //! # Recovery
 //!
@@ -91,9 +93,9 @@
 //!
 //! A `Server` fetches corrupt entries from its peers. Without a server, opening a log with corrupt entries
 //! fails with an error that gives the file and offset, because other nodes rely on this node's copies. The
-//! exception is the last write, which is discarded because a power failure may have torn it. An idle log
-//! **confirms** its last write within half a second by appending another record, so that later corruption is
-//! not mistaken for a torn write.
+//! exception is corruption in the last write: that write is discarded, because a power failure may have torn
+//! it. An idle log **confirms** its last write within half a second by appending another record, so that
+//! later corruption is not mistaken for a torn write.
 //!
 //! # Limitations
 //!

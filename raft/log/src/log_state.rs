@@ -40,8 +40,8 @@ pub(super) struct LogState {
     pub(super) start: LogStart,
     /// The entry before the first one in the log.
     base: EntryId,
-    /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's
-    /// frames, until it reaches the first entries.
+    /// Whether `base` is known. This is false only if a replay starts in the middle of the group's frames,
+    /// and only until the replay reaches a frame that shows where the log starts.
     is_base_known: bool,
     /// The oldest segment that the group needs, or `None` if no frame with a [`LogStart`] has been applied
     /// yet.

@@ -85,8 +85,8 @@ impl DiskLog {
             })?;
             let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
             if listing.unfinished.contains(&unfinished(&first)) {
-                // A crash interrupted `rename_again`. Keep the empty log, because a server may have recorded
-                // its ID.
+                // A crash interrupted `rename_again`. Finish the rename instead of creating a new log,
+                // because a server may already have recorded this empty log's ID.
                 files.rename(&unfinished(&first), &first).context("rename to", &first)?;
             } else {
                 create(directory, &options)?;
@@ -129,8 +129,8 @@ fn recover(
     staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
     let is_confirmed = replay.is_confirmed && !last.is_torn;
     let Replay { groups, segments: mut findings, first_segment, is_closed, .. } = replay;
-    // Segments that were released but not deleted may have the only intact originals of entries that were
-    // copied.
+    // Keep released segments that a group still needs. If a crash tore the copy of the group's entries, those
+    // segments hold the only intact originals.
     let needed = first_segment.min(groups.first_needed(segment.sequence()))..=segment.sequence();
     findings.retain(|findings| needed.contains(&findings.segment.sequence()));
     for findings in &mut findings {
@@ -160,8 +160,9 @@ fn recover(
 /// Queues a placeholder for each unconfirmed entry in a segment. Otherwise the next write would make those
 /// entries look confirmed.
 fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
-    // After a read error, an entry may only appear corrupt and must not be overwritten. If it is later
-    // treated as confirmed, that only makes repair more conservative.
+    // Skip a segment that had read errors: its entries may only appear corrupt, so they must not be
+    // overwritten. Without a placeholder, an entry may later be treated as confirmed, but that only makes
+    // repair more conservative.
     if findings.end.is_some() && findings.unreadable.is_empty() {
         for log in groups.iter() {
             let state = log.state.read();

@@ -13,8 +13,8 @@ pub struct DiskOptions {
     /// is rounded up to a multiple of 4 KiB.
     ///
     /// The log frees space in whole segments. To avoid zero-filling new files, it keeps old segments for
-    /// reuse: as many as fit in 128 MiB, with that limit clamped to between two and eight. Segments that are
-    /// too small cause frequent rotations, each costing a few fsyncs. Segments that are too large waste disk
+    /// reuse: as many as fit in 128 MiB, but no fewer than two and no more than eight. Segments that are too
+    /// small cause frequent rotations, each costing a few fsyncs. Segments that are too large waste disk
     /// space and are slow to preallocate.
     pub segment_bytes: u64,
 

@@ -31,8 +31,8 @@ use crate::{
     group::GroupId,
 };
 
-/// Scrubs the writes that were in a segment when the check started. They do not change, so the log can be
-/// appended to concurrently.
+/// A scrub of the writes that were in a segment when the check started. Those writes never change, so the log
+/// can be appended to during the check.
 pub struct SegmentCheck {
     segment: Arc<Segment>,
     walk: Walk,
@@ -113,8 +113,8 @@ pub trait LogRepair {
 
     /// Installs a copy of another replica's state as the current snapshot. As with a snapshot from the
     /// leader, later entries are retained if the log contains `last` (§7). If the snapshot ends before the
-    /// log starts, `entries` must fill the gap up to the base. If `last` is zero, the group continues without
-    /// a snapshot. The group must not be open.
+    /// log starts, `entries` must fill the gap, up to and including the log's base (the entry before its
+    /// first one). If `last` is zero, the group continues without a snapshot. The group must not be open.
     fn replace_snapshot(
         &self,
         group: &DiskReader,
@@ -320,7 +320,8 @@ impl LogRepair for DiskLog {
             (state.base(), state.last_id())
         };
         if last.index < base.index {
-            // §5.3: two logs that share an entry are identical up to that entry.
+            // §5.3: two logs that share an entry are identical up to that entry, so checking the last
+            // supplied entry is enough.
             require(
                 entries.last().is_some_and(|entry| entry.id == base),
                 "the supplied entries do not end where the local log starts",
@@ -386,7 +387,8 @@ impl DiskLog {
     fn forget_corrupt_snapshot(&self, log: &GroupLog, old: EntryId) {
         log.state.write().corrupt_snapshot = None;
         if old.index > log.state.read().start.snapshot.index {
-            // The node may later take a snapshot at the same entry, and must not reuse the corrupt file.
+            // Delete the old snapshot now. The node may later take a snapshot at the same entry, and must not
+            // reuse the corrupt file.
             log.remove_snapshot(old);
             snapshot::remove(&self.open.shared, log.id, &[old]);
         }

@@ -78,8 +78,8 @@ pub(super) struct Segment {
     pub(super) header: Header,
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
-    /// The checksum seed for this segment. It invalidates data from another log or from before the file was
-    /// recycled.
+    /// The checksum seed for this segment. Data from another log, or from before the file was recycled, fails
+    /// its checksum under this seed.
     pub(super) seed: u32,
     /// Whether corruption was detected in this segment and the rest of it has not been scrubbed since.
     pub(super) is_suspect: AtomicBool,

@@ -37,7 +37,7 @@ pub struct CorruptEntries {
     /// The index of the last entry.
     pub last: u64,
     /// Whether the entries are from the last write before a crash, with no evidence that the write completed.
-    /// If it did not, this server never acknowledged them.
+    /// If the write did not complete, this server never acknowledged the entries.
     pub is_unconfirmed: bool,
 }
 

@@ -207,7 +207,8 @@ pub enum Component {
 }
 
 impl Component {
-    /// Calls into this component from another one, so that a panic is attributed to this component.
+    /// Runs `call`, a call into this component, so that a panic is attributed to this component and not to
+    /// the caller.
     pub(crate) fn call<T>(self, call: impl FnOnce() -> T) -> T {
         catch_unwind(AssertUnwindSafe(call))
             .unwrap_or_else(|panic| resume_unwind(Box::new(StopReason::panicked(self, &*panic))))

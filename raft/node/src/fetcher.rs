@@ -45,8 +45,8 @@ impl Fetcher {
         Arc::new(Self { reader: Mutex::new(reader), results: Mutex::default(), pool, report, _alive: alive })
     }
 
-    /// Synchronously reads up to 1 MiB for the first `Ready`, so that a short log is applied before any
-    /// query.
+    /// Synchronously reads up to 1 MiB of entries for the first `Ready`, so that after startup a short log is
+    /// applied before any query is answered.
     pub(crate) fn prefetch(&self, first: LogIndex, last: LogIndex) -> Result<(), StorageError> {
         if first <= last {
             let entries = self.reader.lock().entries(first, last, 1 << 20)?;
@@ -55,8 +55,8 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Returns the entries starting at `first` if they were fetched, and otherwise starts fetching them. The
-    /// result is empty if the fetch failed.
+    /// Returns the entries starting at `first` if they were fetched. Otherwise returns `None`, and starts a
+    /// fetch unless one is running. The returned entries are empty if the fetch failed.
     pub(crate) fn poll(
         self: &Arc<Self>,
         first: LogIndex,

@@ -35,8 +35,9 @@ const REFRESH_MIN: Duration = Duration::from_secs(5);
 /// fraction of the lease's duration.
 const REFRESH_DIVISOR: u32 = 10;
 
-/// The time at which a leader received a command, by that leader's monotonic clock. Timestamps in the log
-/// can decrease if forwarded commands arrived out of order, so measure from the greatest one so far.
+/// The time at which a leader received a command, by that leader's monotonic clock. Timestamps in the log can
+/// decrease if forwarded commands arrived out of order, so measure elapsed time from the greatest timestamp
+/// so far.
 ///
 /// Different leaders' clocks are not comparable, so each term counts from 0. A term's origin is no earlier
 /// than the last command of the preceding terms.
@@ -178,7 +179,7 @@ impl LogClock {
 
     /// On the leader, appends a timestamp if no command has arrived for long enough.
     pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
-        // Until the whole log is applied, `time_until_deadline` may be out of date.
+        // Wait until the whole log is applied, because `time_until_deadline` may be out of date until then.
         let is_first = self.term != raw.hard_state().term && self.time_until_deadline.is_some();
         if applied >= self.last_index && (is_first || self.until_time_command().is_zero()) {
             self.propose_time(raw);

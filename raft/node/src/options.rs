@@ -19,7 +19,7 @@ pub struct Options {
     /// [`Busy`](crate::RejectionReason::Busy). Default: 16,384.
     ///
     /// A [batch of commands](crate::Handle::propose_all) counts as one request while it is queued. The node
-    /// accepts or rejects it as a whole, so it may exceed the limit.
+    /// accepts or rejects a batch as a whole, so the number of in-flight commands may exceed the limit.
     ///
     /// If the limit is too low, bursts of requests are rejected. If it is too high, an overloaded node uses a
     /// lot of memory, and every request sees high latency.
@@ -33,8 +33,8 @@ pub struct Options {
     /// If a state machine call does not return within this timeout, all requests queued behind it fail too,
     /// except on a `Server` that is the leader.
     ///
-    /// To allow for slow links, the commit timeout grows by one tick per 8 KiB of the largest pending
-    /// command.
+    /// To allow for slow links, the timeout for commands in the log grows by one tick per 8 KiB of the
+    /// largest pending command.
     ///
     /// A node does not start if this is less than two election timeouts, because requests would fail at every
     /// leader change. If it is too long, clients keep waiting for a cluster that has no quorum.
@@ -62,10 +62,10 @@ pub struct Options {
     /// Each snapshot's actual threshold is randomized between 75% and 125% of this value, so that the nodes
     /// in a cluster take their snapshots at different times.
     ///
-    /// After a snapshot larger than 1 MiB, the next one also waits until the applied entries reach twice its
-    /// size (thesis §5.1.3), so that snapshots use a fixed share of disk bandwidth. To keep restarts short, a
-    /// snapshot is taken earlier if applying the entries took both about four seconds and twice as long as
-    /// the last snapshot.
+    /// After a snapshot larger than 1 MiB, the next one also waits until the applied entries reach twice that
+    /// snapshot's size (thesis §5.1.3), so that snapshots use a fixed share of disk bandwidth. To keep
+    /// restarts short, a snapshot is taken earlier once the time spent applying entries exceeds both about
+    /// four seconds and twice the duration of the last snapshot.
     ///
     /// Compaction retains the entries since the previous snapshot if they total at most twice this size, and
     /// otherwise a tail of a quarter of this size. None are retained if the storage is short of space. See
@@ -112,14 +112,14 @@ pub struct Options {
     /// Default: `false`.
     pub sync_commit_index: bool,
 
-    /// Whether the node reports a hung state machine. If disabled, a leader also does not time out the
-    /// requests that are waiting for its state machine. A `Server` disables this because it has its own
-    /// watchdog. Default: `true`.
+    /// Whether the node reports a hung state machine. If disabled, requests that are waiting for the state
+    /// machine also never time out while this node is the leader. A `Server` disables this because it has its
+    /// own watchdog. Default: `true`.
     pub monitor_state_machine: bool,
 
-    /// Whether the node raises conditions for unresponsive members and undelivered snapshots. Thousands of
-    /// groups would report the same server, so a `Server` enables this only in its main group. Default:
-    /// `true`.
+    /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
+    /// enables this only in its main group, because thousands of groups would otherwise report the same
+    /// unresponsive server. Default: `true`.
     pub monitor_members: bool,
 
     #[doc(hidden)]
@@ -136,8 +136,8 @@ pub struct Overrides {
     pub max_events_per_iteration: usize,
     /// How long a stopping node waits for its threads. A thread that hangs for longer is detached.
     pub stop_timeout: Duration,
-    /// After a large snapshot, the next one waits until the applied entries reach this multiple of its size
-    /// (thesis §5.1.3).
+    /// After a large snapshot, the next one waits until the applied entries reach this multiple of the large
+    /// snapshot's size (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
 }
 

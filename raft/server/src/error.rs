@@ -241,9 +241,9 @@ pub enum JoinError {
         /// The address of the other server.
         address: String,
     },
-    /// A cluster already has a member at this address, which this server must [take
-    /// over](crate::ServerBuilder::take_over). To abandon that cluster instead, stop all of its servers
-    /// first.
+    /// A cluster already has a member at this server's address, and this server must [take
+    /// over](crate::ServerBuilder::take_over) from that member. To abandon that cluster instead, stop all of
+    /// its servers first.
     #[error(
         "this server seems to have lost its data: cluster {cluster:016x} lists it as a member, but its \
          directory is new; start it with `join` and `take_over`"
@@ -275,8 +275,8 @@ pub enum JoinError {
         /// The clock skew.
         apart: Duration,
     },
-    /// This server's address belongs to a member that is not running. Unless this server replaces that
-    /// member, use a different address.
+    /// This server's address belongs to a member that is not running. Use a different address, unless this
+    /// server is meant to replace that member.
     #[error(
         "this server's address is already registered to {by}; if this server is {by} and lost its data, \
          start it with `take_over`"

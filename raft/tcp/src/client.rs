@@ -49,9 +49,9 @@ pub struct ServerConnection {
 /// Connects to the server at `address`, which may be a host name. Connection setup uses the timeouts in
 /// `options`; later reads and writes use `timeout`.
 ///
-/// If a cluster is `expected`, servers in other clusters refuse the connection, unless their cluster was
-/// restored from it. A caller that is itself a server passes its `transport`, so that both directions are
-/// paced.
+/// If `expected` names a cluster, a server in any other cluster refuses the connection, unless its cluster
+/// was restored from the expected one. A caller that is itself a server passes its `transport`, so that
+/// traffic in both directions is paced and does not delay heartbeats.
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,

@@ -164,7 +164,8 @@ impl ReadHalf {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             count => count?,
         };
-        // Stopping after a short read saves a system call, but the poller does not report end of file twice.
+        // A short read means that the socket is drained, so stopping there saves a system call. Keep reading
+        // if the peer has closed its side, because the poller does not report end of file twice.
         let is_drained = count < buffer.len() && !self.is_ending && self.socket().short_read_rearms_poller();
         self.is_readable = count > 0 && !is_drained;
         Ok(count > 0)

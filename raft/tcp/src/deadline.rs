@@ -17,8 +17,8 @@ impl Deadline {
         self.0
     }
 
-    /// Returns the remaining time, or `None` if the deadline has passed. Never returns zero, which sockets
-    /// would interpret as "no timeout".
+    /// Returns the remaining time, or `None` if the deadline has passed. Never returns zero, which is not a
+    /// valid socket timeout.
     pub(super) fn remaining(self) -> Option<Duration> {
         Some(self.0 - Instant::now()).filter(|remaining| !remaining.is_zero())
     }

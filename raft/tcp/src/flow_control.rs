@@ -23,8 +23,8 @@ const MAX_DELAY_LIMIT: Duration = Duration::from_millis(200);
 /// window is halved every round trip. Doing so sooner would often leave a high-latency link idle.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 const DRAIN_ROUND_TRIPS: u32 = 4;
-/// If acknowledgments stay late for this much longer, the delay is not caused by this connection. Must be
-/// long enough for other servers on the link to drain their queues.
+/// If acknowledgments stay late for this long after the window has started to drain, the delay is not caused
+/// by this connection. Must be long enough for other servers on the link to drain their queues.
 const FOREIGN_DELAY_TIME: Duration = Duration::from_secs(1);
 /// The window is reset after being idle for this long, because the link may have become slower.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
@@ -50,13 +50,14 @@ pub(crate) struct FlowControl {
 struct Piece {
     end: u64,
     sent_at: Instant,
-    /// Whether more than half the window was in use. If not, a fast acknowledgment does not prove that the
-    /// link has spare capacity.
+    /// Whether more than half the window was in use when the piece was sent. If not, a fast acknowledgment
+    /// does not prove that the link has spare capacity.
     fills_window: bool,
 }
 
 impl FlowControl {
-    /// A link that cannot carry a quarter of `initial_window` within `TcpOptions::timeout` is considered
+    /// Creates the send window for a stream that continues at `position`. The first piece is a quarter of
+    /// `initial_window`, and a link that cannot carry that much within `TcpOptions::timeout` is considered
     /// broken.
     pub(crate) fn new(initial_window: u64, position: u64) -> Self {
         Self {
@@ -84,9 +85,9 @@ impl FlowControl {
 
     /// Records that a piece up to `end` was sent.
     pub(crate) fn on_sent(&mut self, end: u64, now: Instant) {
-        // Reset the window after an idle period (as in RFC 2861). Otherwise it would be sent in one burst,
-        // and on a previously saturated link, bursts from several connections could delay heartbeats for too
-        // long.
+        // Reset the window after an idle period (as in RFC 2861). Otherwise a whole window of data would be
+        // sent in one burst, and on a previously saturated link, bursts from several connections could delay
+        // heartbeats for too long.
         if self.was_late && self.unanswered.is_empty() && now - self.used_at > self.quickest {
             self.window = self.window.min(self.initial_window);
             self.was_late = false;
@@ -145,9 +146,9 @@ impl FlowControl {
 
     /// Returns the queuing delay above which the window shrinks. The window grows below half of this delay.
     ///
-    /// The limit scales with the round-trip time, because two delays that a smaller window does not cure
-    /// scale with it too: the queue of a competing TCP flow oscillates, and a piece waits in the socket for
-    /// up to a round trip while the kernel's congestion window is growing.
+    /// The limit scales with the round-trip time, to tolerate two delays that also scale with it and that a
+    /// smaller window would not reduce. First, the queue of a competing TCP flow oscillates. Second, a piece
+    /// waits in the socket for up to a round trip while the kernel's congestion window is growing.
     fn delay_limit(&self) -> Duration {
         self.quickest.clamp(MIN_DELAY_LIMIT, MAX_DELAY_LIMIT)
     }

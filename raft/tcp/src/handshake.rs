@@ -26,8 +26,8 @@ pub(super) fn initiate(
 ) -> Result<Hello, ConnectError> {
     send_hello(shared, connection, purpose.code(), Some(expected))?;
     let answer = Hello::read(&mut connection.reading)?;
-    // Skip the identity checks for a server with no node ID yet, and for a successor, whose cluster ID always
-    // differs.
+    // Skip the identity checks if the peer has no node ID yet, or if its cluster has replaced this one and
+    // therefore has a different ID. Report the peer's refusal instead.
     if answer.own.assigned_node().is_none() || answer.code == ConnectionRefusal::Predecessor.code() {
         return Err(ConnectError::refused_by_peer(answer.code));
     }
@@ -49,8 +49,8 @@ pub(super) fn respond(
     connection: &mut Connection,
 ) -> Result<Option<Caller>, ConnectError> {
     let call = Hello::read(&mut connection.reading).inspect_err(|error| {
-        // A node with a different security mode or version can parse enough of this response to report the
-        // reason.
+        // Reply even though the hello was rejected. A node with a different security mode or version can
+        // parse enough of the reply to report the reason.
         if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
             let _told = send_hello(shared, connection, reason.code(), None);
         }
@@ -67,8 +67,8 @@ pub(super) fn respond(
     };
     let code = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
     let sent = send_hello(shared, connection, code, call.own.assigned_node());
-    // A refusal takes precedence over a failure to send it, since the caller may already have closed the
-    // connection.
+    // If the caller was refused, return that error rather than a failure to send the reply, since the caller
+    // may already have closed the connection.
     let caller = checked?;
     sent?;
     Ok(caller)
@@ -77,8 +77,8 @@ pub(super) fn respond(
 fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
     let Identity { cluster, node, incarnation } = call.own;
     let own = shared.identity;
-    // Authenticate first, because even a refused node has a side effect: its connection attempt prevents a
-    // new server from creating a cluster.
+    // Authenticate first, because even a refused connection has a side effect: it is recorded in `claims`,
+    // which prevents a new server from creating a cluster.
     connection.reading.codec.check_identity(&call.own)?;
     if own.assigned_node().is_none() {
         if cluster != 0 {
@@ -120,12 +120,13 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
 fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
     let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
     let ours = shared.identity.cluster;
-    // Read this flag first, because the predecessor set could be completed just after the lookup below.
+    // Read this flag before the lookup below. Otherwise the last predecessor could be registered between the
+    // two, and its client would be refused instead of being told to retry.
     let knows_predecessors = acceptor.knows_predecessors();
     if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
         return Ok(());
     }
-    // A server that is still starting may accept this client a moment later.
+    // Until all predecessors are known, tell the client to retry: its cluster may turn out to be one of them.
     check_cluster(theirs, ours).map_err(|error| if knows_predecessors { error } else { not_ready() })
 }
 

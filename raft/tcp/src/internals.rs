@@ -30,13 +30,14 @@ pub trait TransportExt: Sized {
     /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
     fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>);
 
-    /// Returns the addresses in use for the peers, including those that peers have announced in a handshake.
+    /// Returns the address in use for each peer, which may be one that the peer announced when it connected.
     fn peer_addresses(&self) -> Vec<String>;
 
-    /// Returns another cluster that has dialed this server as one of its members.
+    /// Returns the ID of another cluster that regards this server as a member and has dialed it, if any.
     fn claimed_by(&self) -> Option<u64>;
 
-    /// Returns another cluster that keeps dialing this server as one of its members, unless it is a predecessor.
+    /// Returns the ID of another cluster that regards this server as a member and keeps dialing it, if any.
+    /// Clusters that this one replaced (its predecessors) are ignored.
     fn persistently_claimed_by(&self) -> Option<u64>;
 }
 

@@ -29,10 +29,10 @@
 //! - Snapshots are sent on a separate connection, so that they do not delay heartbeats. The receiver
 //!   acknowledges each chunk. A transfer has no overall deadline, and times out only if data stops arriving.
 //!   If the connection breaks, the next one resumes the transfer.
-//! - Thread names start with the node ID: `n1-listen` accepts connections, and `n1-poller` serves them. The
-//!   other threads are temporary: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it snapshots, and
-//!   `n1-caller` handles an incoming handshake or snapshot. Failed operations are retried with exponential
-//!   backoff.
+//! - Thread names start with the node ID: `n1-listen` accepts connections, `n1-poller` serves them, and
+//!   `n1-reload`, if needed, watches the credentials. The other threads are temporary: `n1-dial-n2` connects
+//!   to n2, `n1-snap-n2` sends it snapshots, and `n1-caller` handles an incoming handshake or snapshot.
+//!   Failed operations are retried with exponential backoff.
 //!
 //! # Access control
 //!
@@ -330,10 +330,11 @@ impl TcpTransport {
     /// cluster. Call it on all remaining nodes, and again after each of their restarts.
     ///
     /// With TLS, this also keeps out an attacker who has compromised the removed machine, because a process
-    /// can act only as the node named in its certificate. With a secret it does not, because anyone who knows
-    /// the secret can use any node ID. In that case, rotate the secret.
+    /// can act only as the node named in its certificate. With a secret, the attacker is not kept out,
+    /// because anyone who knows the secret can use any node ID. In that case, rotate the secret.
     pub fn refuse_peer(&self, node: NodeId) {
-        // Do this first, so that a connection in mid-handshake is either refused or closed below.
+        // Mark the node as removed first, so that a connection in mid-handshake is either refused or closed
+        // below.
         self.running.0.removed.write().insert(node);
         self.remove_peer(node);
     }
@@ -422,7 +423,7 @@ impl TcpTransport {
 impl Shared {
     fn stop(&self) {
         let was_running = self.threads.stop();
-        // Later attempts to set a peer see that the transport is stopping.
+        // No peer can be added after this loop, because `set_peer` sees that the transport is stopping.
         for peer in std::mem::take(&mut *self.peers.write()).values() {
             peer.close();
         }

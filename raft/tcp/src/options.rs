@@ -42,8 +42,8 @@ pub struct TcpOptions {
     /// The maximum number of open connections from peers. Two per cluster node are enough. Default: 128.
     ///
     /// In addition, half as many connections (at least 4) may be in the handshake, including client
-    /// connections. Beyond that, the transport closes the oldest such connection from the source address that
-    /// has the most. An IPv6 /64 network counts as one address.
+    /// connections. Beyond that, the transport finds the source address with the most pending handshakes and
+    /// closes its oldest one. An IPv6 /64 network counts as one address.
     ///
     /// Each connection needs a file descriptor. The transport lowers this limit if connections could
     /// otherwise use more than half of the process's file descriptor limit (`ulimit -n`). It logs a warning
@@ -64,7 +64,7 @@ pub struct TcpOptions {
 
     /// The file that stores peer [incarnations](super::Identity::incarnation), for example in the node's data
     /// directory. It lets this node refuse a peer that has lost its data, even after this node restarts.
-    /// Default: none, but the transport does not start without it. A `Server` sets it automatically.
+    /// Default: none, but the transport does not start unless this is set. A `Server` sets it automatically.
     pub incarnations: Option<PathBuf>,
 
     /// The address at which other nodes can reach this one, as `host:port`. Default: none.

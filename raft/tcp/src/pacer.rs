@@ -21,18 +21,19 @@ use super::{
 use crate::{consensus::NodeId, env::Instant};
 use quorate_node::{Completion, Ticket};
 
-/// See [`FlowControl::new`]. Kept small, because the windows of all connections add up.
+/// The initial window for [`FlowControl::new`]. Kept small, because the windows of all connections add up.
 const INITIAL_WINDOW: u64 = 16 << 10;
 
-/// The minimum round-trip time to a peer as reported by a busy pacer, and when it was reported. Without it,
-/// each new pacer would mistake the others' queuing delay for base latency and add its own queue on top (the
-/// latecomer's advantage, RFC 6817 §4.4).
+/// The minimum round-trip time to a peer as reported by a busy pacer, and when it was reported. All pacers
+/// for the peer share this value. Otherwise each new pacer would mistake the others' queuing delay for base
+/// latency and add its own queue on top (the latecomer's advantage, RFC 6817 §4.4).
 #[derive(Default)]
 pub(super) struct BaseDelay(Option<(Duration, Instant)>);
 
 impl BaseDelay {
-    /// Records a pacer's measurement and returns it, or returns the stored value if that is lower and the
-    /// pacer `is_new`. Established pacers detect latency increases on their own.
+    /// Stores and returns the base delay that a pacer should use. This is its own measurement, `quickest`,
+    /// unless the pacer `is_new` and a recently stored value is lower. Established pacers detect latency
+    /// increases on their own.
     fn merge(&mut self, mut quickest: Duration, is_new: bool) -> Duration {
         if let Some((known, merged_at)) = self.0
             && is_new
@@ -56,7 +57,7 @@ pub(super) struct Pacer {
     probes: VecDeque<(u64, Ticket<Instant>)>,
     /// The time of the last pong or reset.
     measured_at: Instant,
-    /// Whether the window has not been full since the last reset.
+    /// True from a reset until the window first fills up.
     is_new: bool,
 }
 
@@ -101,7 +102,8 @@ impl Pacer {
                 self.measured_at = answered_at;
                 self.probes.pop_front();
             } else {
-                // The heartbeat connection is down, so there are no heartbeats to delay.
+                // The probe failed because the heartbeat connection is down. There are then no heartbeats to
+                // delay, so stop waiting for pongs.
                 self.reset();
             }
         }
@@ -115,8 +117,8 @@ impl Pacer {
         if let Some(transport) = self.transport.upgrade()
             && let Some(peer) = transport.peer(self.receiver)
         {
-            // Report only with a full window. Light traffic builds no queue and must not keep a stale
-            // measurement alive.
+            // Share the round-trip time with other pacers only when the window is full. Light traffic builds
+            // no queue and must not keep a stale measurement alive.
             if !self.flow_control.has_room() {
                 self.flow_control.quickest =
                     peer.base_delay.lock().merge(self.flow_control.quickest, self.is_new);

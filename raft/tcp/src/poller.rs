@@ -104,7 +104,7 @@ impl PollerHandle {
     }
 
     pub(super) fn wake(&self) {
-        // If this fails, the thread wakes up for its next ping.
+        // If this fails, the poller thread still wakes up when its next ping is due.
         let _woken = self.waker.wake();
     }
 }
@@ -188,8 +188,8 @@ impl Link {
             peer: Arc::clone(peer),
             since: Instant::now(),
             ping_at: Deadline::after(Duration::ZERO),
-            // Ping three times within the shorter of the two sides' timeouts. The lower bound stops a
-            // malicious peer from keeping the thread busy.
+            // Ping three times within the shorter of the two sides' timeouts. The 1 ms minimum stops a
+            // malicious peer from keeping the thread busy by announcing a tiny timeout.
             ping_interval: (shared.options.timeout.min(limits.idle) / 3).max(Duration::from_millis(1)),
             _open: open,
         };
@@ -294,8 +294,9 @@ impl Link {
                 caller.record_end(shared, Purpose::Messages, error);
                 drop(open);
                 if let Some(peer) = caller.peer(shared) {
-                    // The next connection attempt will show whether the peer is down. If it is, any existing
-                    // outgoing connection will break first.
+                    // Redial without backoff, because the next connection attempt shows whether the peer is
+                    // down. If the peer is down, any existing outgoing connection will break and trigger that
+                    // attempt.
                     peer.has_disconnected.store(true, Ordering::SeqCst);
                     peer.retry_now();
                 }

@@ -219,7 +219,8 @@ impl Sockets<Caller> {
     /// Adds a connection. Returns `None` if there are already `max` connections, or if the set is closed.
     pub(super) fn admit(&self, socket: &Socket, caller: Caller, max: usize) -> Option<OpenSocket<Caller>> {
         let mut set = self.0.lock();
-        // The node must have lost its older connection without this side noticing.
+        // Close any older connection with the same node and purpose. The node must have lost it without this
+        // side noticing.
         set.close_where(|_, older| older.node == caller.node && older.purpose == caller.purpose);
         if set.open.len() >= max {
             // A known peer evicts the oldest unknown caller. Otherwise many callers with made-up IDs could

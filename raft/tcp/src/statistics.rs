@@ -69,7 +69,7 @@ reasons! {
         Removed = 15 "removed",
         /// The other side does not belong to a cluster yet.
         NotReady = 16 "not_ready",
-        /// The node belongs to a retired cluster whose state the other side's cluster took over.
+        /// The node belongs to a retired cluster, and the other side belongs to the cluster that replaced it.
         Predecessor = 17 "predecessor",
         /// The caller tried to connect as a node using admin or client credentials.
         Role = 18 "role",

@@ -117,8 +117,8 @@ fn nothing_staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(2, Some(1), 1))
 }
 
-/// When a write is reported durable, the node calls `term` and `initial_state` before any other method, and
-/// stops if they do not reflect the write.
+/// When a write is reported durable, the node verifies it at once with `last_index`, `term` or
+/// `initial_state`, and stops if the result does not reflect the write.
 fn visible<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.open();
     let reader = storage.reader();

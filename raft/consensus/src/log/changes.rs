@@ -39,7 +39,7 @@ impl Log {
         let after_snapshot = stored.snapshot_index.next()..=index;
         for change in self.changes.iter().filter(|change| after_snapshot.contains(change)) {
             for entry in &stored_entries(&*self.storage, *change, *change, CHUNK_BYTES)? {
-                // A change that fails here had no effect when it was applied either.
+                // Skip a change that fails here: it also had no effect when it was first applied.
                 membership = membership.after_committed(entry)?.result.unwrap_or(membership);
             }
         }

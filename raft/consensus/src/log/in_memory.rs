@@ -96,7 +96,7 @@ impl InMemoryLog {
     fn close_open(&mut self) {
         self.usual_length = self.open.len().max(self.usual_length / 2).min(MAX_USUAL_LENGTH);
         let run = if self.open.capacity() == 1 {
-            // A single entry has to be moved anyway. The vector is kept for the next one.
+            // A single entry is moved into its own allocation anyway, so keep the vector for the next entry.
             self.open.pop().map_or(Entries::EMPTY, Entries::of_one)
         } else {
             Entries::from_contiguous(take(&mut self.open))

@@ -182,8 +182,8 @@ impl Log {
         Ok(id == self.last_id() || self.term(id.index)? == Some(id.term))
     }
 
-    /// Returns the last entry at or before `index` whose term is at most `term`. A log that has `term` at
-    /// `index` cannot match this log beyond that entry. Compacted entries are not searched.
+    /// Returns the last entry at or before `index` whose term is at most `term`. Another log that has `term`
+    /// at `index` cannot match this log beyond the returned entry. Compacted entries are not searched.
     pub(super) fn last_at_most(&self, index: LogIndex, term: Term) -> Result<EntryId, StorageError> {
         let index = index.min(self.last_index());
         // Usually the term at `index` is old enough, and no search is needed.
@@ -366,7 +366,8 @@ impl Log {
         self.writes.are_in_progress()
     }
 
-    /// Called once per tick. Returns the start tick of the oldest in-flight write, if any.
+    /// Called once per tick. Returns the tick since which the oldest in-flight write has been the oldest, or
+    /// `None` if no write is in flight.
     pub(super) fn tick_writes(&mut self, now: Tick) -> Option<Tick> {
         self.writes.tick(now)
     }
@@ -376,8 +377,8 @@ impl Log {
         self.writes.next_number()
     }
 
-    /// Whether a pending write up to `number` is definitely missing from storage. Later writes may also have
-    /// been executed. Entries that have since been overwritten are not checked.
+    /// Whether a pending write up to `number` is definitely missing from storage. Storage may already contain
+    /// later writes too. Entries that have since been overwritten are not checked.
     #[inline]
     pub(super) fn storage_lacks_entries(&self, number: u64) -> bool {
         let mut ends = self.writes.ends_up_to(number);

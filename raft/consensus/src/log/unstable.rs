@@ -78,7 +78,8 @@ impl Unstable {
         }
     }
 
-    /// Called once per tick. Returns the start tick of the oldest in-flight write, if any.
+    /// Called once per tick. Returns the tick since which the oldest in-flight write has been the oldest, or
+    /// `None` if no write is in flight.
     ///
     /// Time is sampled per tick rather than per write, because there may be thousands of writes per tick.
     pub(super) fn tick(&mut self, now: Tick) -> Option<Tick> {

@@ -27,7 +27,7 @@ pub(crate) struct Progress {
     /// Whether the transport reported an incomplete transfer of `snapshot`. If so, the leader retries with
     /// the same snapshot rather than a newer one, so the transport can resume.
     pub(crate) is_snapshot_partial: bool,
-    /// The entry that a snapshot must contain, if the follower has ever asked for one.
+    /// The index that a snapshot requested by the follower must cover, or 0 if it has never requested one.
     pub(crate) wanted_snapshot: LogIndex,
     /// The number of snapshots sent since the follower last accepted appends. Determines the backoff in
     /// `next_snapshot_at`.
@@ -236,7 +236,8 @@ impl Progress {
 
     /// Records the oldest unacknowledged append when a periodic heartbeat is due.
     pub(crate) fn on_heartbeat_due(&mut self) {
-        // There may be several ticks before the next `Ready`.
+        // Keep an empty append that is due but unsent. There may be several ticks before the next `Ready`
+        // sends it.
         if self.empty_append == EmptyAppend::Due {
             return;
         }
@@ -256,7 +257,8 @@ impl Progress {
         }
     }
 
-    /// Returns the last index sent, if an empty append is due to check that it arrived.
+    /// If an empty append is due, returns the index of the last entry sent. The empty append checks that this
+    /// entry arrived.
     pub(crate) fn take_empty_append(&mut self) -> Option<LogIndex> {
         if self.empty_append != EmptyAppend::Due {
             return None;

@@ -17,7 +17,8 @@ use crate::{entry::Entry, error::UsageError, ready::AppliedConfChange, types::No
 pub struct ConfChange {
     /// How the change takes effect.
     pub transition: Transition,
-    /// The steps, applied in order. A change without steps leaves the joint configuration.
+    /// The steps, applied in order. A change with no steps and `Transition::Auto` exits the joint
+    /// configuration.
     pub steps: Vec<ChangeStep>,
     /// Opaque bytes, returned to the proposer when the change is applied.
     pub context: Bytes,
@@ -257,8 +258,9 @@ impl Membership {
         let id = entry.id;
         let change = ConfChange::from_data(entry.data()).ok_or(UsageError::UnreadableChange { id })?;
         let base = change.base.as_deref().unwrap_or(self);
-        // A quorum of voters outside the cluster may have elected its own leader. That leader's entries could
-        // have the same IDs as the cluster's, so log matching would not detect the divergence.
+        // If this node's voters that are not in `base` form a quorum, they may have elected their own leader.
+        // That leader's entries could have the same IDs as the cluster's, so log matching would not detect
+        // the divergence.
         if self.is_known() && self.voters.is_quorum(|voter| !base.contains(voter)) {
             return Err(UsageError::OtherCluster { id });
         }

@@ -26,8 +26,8 @@ impl Raft {
         let id = self.id;
         let own = self.log.durable();
         let before = self.log.committed();
-        // Fast path: the leader usually persists a new entry first, and one replica is not a majority unless
-        // there is only one voter.
+        // Fast path: the leader usually persists a new entry before any follower does. Its own copy is not a
+        // majority unless there is only one voter.
         let is_first = leader.progress.iter().all(|(_, progress)| progress.matched <= before);
         if is_first && self.membership.voters.incoming.majority() > 1 {
             return;

@@ -59,7 +59,8 @@ impl Raft {
     ) -> Result<EntryId, ConfChangeError> {
         self.check_conf_change()?;
         self.membership.after(change)?;
-        // Nodes that join with empty storage learn the members from the base.
+        // Include the current membership as `base`, from which nodes that join with empty storage learn the
+        // members.
         let data = ConfChange { base: Some(Box::new(self.membership.clone())), ..change.clone() }.to_data();
         let id = self.append_own(Proposal { kind: EntryKind::ConfChange, context, data });
         // Two concurrent membership changes could be committed by disjoint majorities.
@@ -95,9 +96,9 @@ impl Raft {
 
     /// Whether this node is not a voter, or has a pending membership change that may remove it.
     ///
-    /// Other nodes may already have applied the removal and dropped this node's address. As leader, it would
-    /// then never learn that the change is committed or settled, while its heartbeats suppress elections.
-    /// Such a leader therefore runs CheckQuorum even if that is disabled.
+    /// Other nodes may already have applied the removal and dropped this node's address. As leader, this node
+    /// would then never learn that the change is committed or settled, while its heartbeats suppress
+    /// elections. Such a leader therefore runs CheckQuorum even if that is disabled.
     pub(crate) fn may_be_removed(&self) -> bool {
         !self.membership.voters.contains(self.id) || self.log.latest_change() > self.log.applying()
     }
@@ -113,9 +114,9 @@ impl Raft {
         if !is_alone || may_have_changed {
             return Ok(());
         }
-        // A removed voter may have been leader in any term up to the current one. If its removal could only
-        // be in the snapshot, reject it in the current term anyway: this node does not need it to make
-        // progress.
+        // The sender may be a removed voter that was leader in any term up to the current one, so tolerate it
+        // if the log has a membership change. If only the snapshot could contain the removal, tolerate older
+        // terms but reject the current one: this node does not need that leader to make progress.
         let has_no_change = self.log.latest_change() == LogIndex::ZERO;
         let has_no_snapshot = self.log.stored_state()?.snapshot_index == LogIndex::ZERO;
         if term > self.term || (has_no_change && (term == self.term || has_no_snapshot)) {
@@ -226,7 +227,8 @@ impl Raft {
             && self.log.committed() >= leader.first_of_term;
         if is_due {
             debug!(self.logger, "joint configuration is applied -> leave it");
-            // Omit the base, so that raft-rs sees an empty entry and its applications expect no context.
+            // Omit the base, so that raft-rs sees an empty entry. raft-rs applications do not expect a
+            // context in an empty entry.
             let data = ConfChange::leave_joint().to_data();
             self.append_own(Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data });
         }

@@ -10,7 +10,7 @@
 //!
 //! 1. The election timer does not expire while this node's vote is being written, and restarts afterwards.
 //! 2. Meanwhile the node rejects pre-votes, so that no rival disrupts the election in progress. If its disk
-//!    hangs, this costs the others nothing, because it could not vote for them either.
+//!    hangs, the rejections cost other candidates nothing, because the node could not vote for them anyway.
 //! 3. A candidate backs off if its own vote was slow, or if votes arrive after it has given up. A timeout
 //!    alone causes no backoff, so partitions and split votes do not slow down later elections.
 //!
@@ -65,7 +65,7 @@ impl Raft {
 
     /// Whether timing out would abort an election in which this node voted. Requesting pre-votes aborts
     /// nothing. A node that has not voted must not back off: every attempt by an unelectable candidate resets
-    /// its timer, so it would never campaign.
+    /// the node's timer, so with a longer timeout the node would never campaign.
     fn would_disrupt_election(&self) -> bool {
         matches!(self.role, Role::Candidate(_)) || (self.vote.is_some() && !self.config.pre_vote)
     }
@@ -189,9 +189,9 @@ impl Raft {
     /// themselves. If both votes are needed for a majority, nobody is elected, and the cluster waits for
     /// another election timeout.
     ///
-    /// Precedence lasts only for the current tick, or a node whose requests are lost could block other
-    /// candidates. During a failover it lasts until the election timeout, because the next voter campaigns
-    /// only a few ticks later.
+    /// Precedence lasts only for the current tick. Otherwise, a node whose requests are lost could block
+    /// other candidates. During a failover, precedence lasts until the election timeout, because the next
+    /// voter campaigns only a few ticks later.
     fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
         let is_caught_up = candidacy.last == self.log.last_id() && candidacy.priority == self.priority();
@@ -223,7 +223,8 @@ impl Raft {
     }
 
     /// Thesis §6.4.1: a leader's lease depends on this node not voting for an election timeout after each
-    /// heartbeat. This holds even if this node has since seen a newer term, because the leader may not have.
+    /// heartbeat. This holds even if this node has since seen a newer term, because the leader may not have
+    /// seen that term.
     fn is_bound_by_lease(&self) -> bool {
         self.config.lease_reads && self.now < self.leader_heard + self.config.election_ticks
     }
@@ -349,7 +350,7 @@ impl Raft {
             return false;
         }
         self.vote_write = None;
-        // The vote, or the request for votes, is sent only now, so the timer restarts.
+        // The vote response or the vote requests were held until now, so restart the election timer.
         match self.role {
             Role::Follower { leader: None } => self.election_timer = self.now,
             Role::Candidate(_) => {
@@ -506,8 +507,9 @@ impl Raft {
         if wrote_within_one_tick {
             self.election_backoff = 1;
         }
-        // If the election was already slow, all disks may be slow, and another leader would do no better. The
-        // limit then allows for at least six fsyncs, because one write may need several.
+        // If the election was already slow, all disks may be slow, and another leader would do no better. So
+        // scale the limit with the election backoff. It then allows for at least six fsyncs, because one
+        // write may need several.
         let limit = self.config.write_stall_ticks().saturating_mul(self.election_backoff.div_ceil(2));
         let oldest = self.log.tick_writes(self.now);
         if oldest.is_some_and(|since| self.now >= since + limit) {

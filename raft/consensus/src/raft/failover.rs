@@ -15,8 +15,8 @@
 //! 2. **Linearizable reads** do not depend on clocks either: a quorum confirms the leader for each of them.
 //! 3. **Lease reads** do depend on clocks: followers promise not to vote or campaign for an election timeout.
 //!    The hint is therefore ignored if `Config::lease_reads` is set.
-//! 4. **Leadership guards** in the runtime do not rely on any promise by followers. However it was elected, a
-//!    new leader waits for its predecessors' guards to expire.
+//! 4. **Leadership guards** in the runtime do not rely on any promise by followers. A new leader waits for
+//!    its predecessors' guards to expire, regardless of how it was elected.
 //! 5. **A healthy leader is not deposed** unless a quorum has lost contact with it. The follower needs a
 //!    quorum of pre-votes, and the leader and all nodes that still hear from it reject the request. The
 //!    follower resumes following on the leader's next message.
@@ -30,8 +30,8 @@
 //! - A voter that grants a pre-vote gives up its turn.
 //! - A pre-vote request may reach a voter before the hint does. The voter rejects the request but remembers
 //!   it, and responds again when the hint arrives. The pre-candidate therefore does not count rejections.
-//! - If a voter rejects a request because its own log is longer, and no quorum is possible without it, it
-//!   takes its turn immediately.
+//! - A voter takes its turn immediately if it rejects a request because its own log is longer, and no quorum
+//!   is possible without its vote.
 //!
 //! If no leader is elected in this way, the random election timeouts apply as usual.
 
@@ -45,15 +45,15 @@ use crate::{
     types::{NodeId, Term, Tick},
 };
 
-/// The delay between voters' turns. The next tick may be imminent, so it takes two to guarantee one full tick
-/// interval.
+/// The delay between voters' turns. The next tick may be imminent, so two ticks are needed to guarantee one
+/// full tick interval.
 const TURN_TICKS: u32 = 2;
 
 /// A node's failover state. Cleared whenever the election timer restarts, including on every role change.
 #[derive(Clone, Copy)]
 pub(crate) enum Failover {
-    /// The leader has not been reported down here yet. This node rejected a pre-vote from a voter that may
-    /// already have that report.
+    /// This node has not yet received a report that the leader is down. It rejected a pre-vote from a voter
+    /// that may already have that report, and will respond again if the report arrives.
     Rejected { candidate: NodeId, candidacy: Candidacy, at: Tick },
     /// The leader `down` was reported as down, and the node waits for its turn.
     Waiting { down: NodeId, turn: Tick },

@@ -35,7 +35,8 @@ use crate::{
 /// The prefix of this node's log that is known to match the leader's.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MatchedPrefix {
-    /// The highest index that appends have verified to match since this node started.
+    /// The highest index at which appends have verified that the logs match. Reset on a restart or a term
+    /// change.
     pub(crate) verified: LogIndex,
     /// The highest commit index received from the leader, which assumes that the logs match up to there.
     pub(crate) leader_match: LogIndex,
@@ -104,7 +105,8 @@ impl Raft {
         }
         self.on_loss(leader, matched.index);
         let hint = self.log.last_at_most(matched.index, matched.term)?;
-        // The leader will not point out the loss again after this response, so persist the flag first.
+        // The leader will not point out the loss again after this response, so persist `has_lost_entries`
+        // first.
         self.send_after_write(leader, Message::EntriesLost { hint, losses });
         Ok(())
     }
@@ -174,7 +176,8 @@ impl Raft {
             lost.since,
             self.term
         );
-        // The marker would overtake any unsent proposals, and the leader would then drop them silently.
+        // Reject unsent proposals now. The marker would overtake them, and the leader would then silently
+        // drop them as out of order.
         self.forwards.reject_unsent();
         let mut proposals = vec![Proposal::NOOP];
         lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));

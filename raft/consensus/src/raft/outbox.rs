@@ -23,7 +23,7 @@ impl Outbox {
         self.held.push_back((write, envelope));
     }
 
-    /// Whether a message waits for `write`, which is the latest one.
+    /// Whether a held message is waiting for `write`, which must be the latest write.
     #[inline]
     pub(crate) fn waits_for(&self, write: u64) -> bool {
         self.held.back().is_some_and(|(number, _)| *number == write)

@@ -1,8 +1,8 @@
 //! Detects when a node is idle, so that its driver can stop ticking it.
 //!
 //! A driver with many groups does not tick the idle ones. To the core, this looks like a temporarily
-//! suspended process, so it only needs to report whether a node is idle. The driver decides when to quiesce
-//! and wake a group.
+//! suspended process, so the core only needs to report whether a node is idle. The driver decides when to
+//! quiesce and wake a group.
 
 use super::{
     Raft,

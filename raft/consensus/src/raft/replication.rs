@@ -46,7 +46,7 @@ impl Raft {
         forget_outdated_snapshots(leader, &self.log);
         if now >= leader.heartbeat_sent + heartbeat_ticks {
             // Only periodic heartbeats drive lost-append detection. Reads can trigger a heartbeat round on
-            // every tick, which would keep restarting it.
+            // every tick, which would keep restarting the detection.
             leader.heartbeat_sent = now;
             for (_, progress) in leader.progress.iter_mut() {
                 progress.on_heartbeat_due();
@@ -235,8 +235,8 @@ impl Raft {
             return Ok(());
         }
         self.divergence = Some(Box::new((self.term, theirs)));
-        // A hint beyond the rejected index never occurs otherwise, and signals that the conflicting entry is
-        // committed here.
+        // Send a hint beyond the rejected index. An ordinary rejection never has such a hint, so it tells the
+        // leader that the conflicting entry is committed on this node.
         let rejected = ours.index.previous();
         self.send(leader, Message::AppendRejected { rejected, hint: ours });
         Err(StepError::CommittedLogDiverged { leader, theirs, ours })
@@ -307,12 +307,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Requests an append to verify entries that the leader assumes match, but that have not been checked
-    /// since this node started.
+    /// Requests an append to verify this log. The leader assumes that the logs match, but this node has not
+    /// checked that since it started.
     ///
     /// The logs matched when this node acknowledged the entries. But if its disk was since restored from an
-    /// older copy, it may now hold different entries, which must not be committed. The rejection prompts the
-    /// leader to send an append that follows this log's last entry.
+    /// older copy, it may now hold different entries, which must not be committed. This node sends a
+    /// rejection, which prompts the leader to send an append that follows this log's last entry.
     fn ask_for_append(&mut self, leader: NodeId) {
         let hint = self.log.last_id();
         self.send(leader, Message::AppendRejected { rejected: hint.index.next(), hint });
@@ -428,8 +428,8 @@ impl Raft {
 
 /// Creates an empty append that checks whether the follower received the last entry sent to it.
 ///
-/// Returns `None` if the leader is about to send entries or a snapshot, whose response serves the same
-/// purpose.
+/// Returns `None` if the leader is about to send entries or a snapshot, because the response to that message
+/// serves the same purpose.
 fn empty_append(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
     if progress.wants_append(last) {
         return Ok(None);

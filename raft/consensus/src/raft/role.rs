@@ -70,7 +70,8 @@ pub(crate) struct Leader {
     pub(crate) uncommitted_after: LogIndex,
     /// When the last periodic heartbeats were sent.
     pub(crate) heartbeat_sent: Tick,
-    /// The end of the log at the previous tick, to detect a disk that is fast again.
+    /// The last log index at the previous tick. If a later entry is durable by the next tick, the disk is
+    /// fast again.
     pub(crate) last_index_at_tick: LogIndex,
 }
 
@@ -251,6 +252,7 @@ impl Raft {
             transfer: None,
             has_sent_timeout_now: false,
             // This node has applied every change it knows to be committed, or it could not have campaigned.
+            // Committing the no-op therefore settles those changes.
             settling: Some(opening.index),
             first_of_term: opening.index,
             uncommitted_bytes: 0,

@@ -25,16 +25,16 @@ pub(crate) fn snapshot_for(
     log: &Log,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
-    // If no snapshot is sent now, retry after the next heartbeat response. Unresponsive followers get no
-    // snapshot.
+    // Pause replication first, so that if no snapshot is sent now, the leader retries after the next
+    // heartbeat response. Unresponsive followers get no snapshot.
     progress.probe_from(progress.next);
     progress.wait();
     if !progress.recent_active || now < progress.next_snapshot_at {
         return Ok(None);
     }
     // After a failed transfer, retry with the same snapshot unless the log was compacted past it. After a
-    // successful one, use the latest: raft-rs ignores a snapshot whose membership does not include the
-    // receiver.
+    // successful transfer, use the latest snapshot: the follower may have ignored the delivered one, as
+    // raft-rs does if the snapshot's membership does not include the receiver.
     progress.forget_outdated_snapshot(log.first_index()?);
     let helps = |last: LogIndex| last >= needed && last <= log.last_index();
     let snapshot = match progress.snapshot.take() {
@@ -85,7 +85,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether a follower has asked for a later snapshot than the stored one, and it can be created now.
+    /// Whether a follower has asked for a newer snapshot than the stored one, and this node has applied
+    /// enough entries to create it.
     pub(crate) fn is_snapshot_wanted(&self) -> bool {
         let Some(leader) = self.role.as_leader() else { return false };
         let Ok(stored) = self.log.stored_state() else { return false };

@@ -21,8 +21,8 @@ impl Raft {
         if term > Term::MAX {
             return Err(StepError::TermOverflow { from, term });
         }
-        // Requests to the leader do not change terms. They are only valid in the term in which they were
-        // made.
+        // Forwarded proposals and reads never change the receiver's term, so handle them before the term
+        // checks. They are only valid in the term in which they were made.
         if let Message::Propose { proposals, order } = message {
             self.on_propose(from, term, proposals, order);
             return Ok(());
@@ -36,7 +36,8 @@ impl Raft {
         }
         if term < self.term {
             self.answer_older_term(from, term, &message);
-            // Pre-votes do not raise a voter's term, so this may be the only way to learn its commit index.
+            // Pre-votes do not raise a voter's term, so a response with a stale term may be the only way to
+            // learn that voter's commit index.
             if let Message::PreVoteResponse { committed, .. } = message
                 && self.membership.voters.contains(from)
             {
@@ -127,8 +128,9 @@ impl Raft {
         debug_assert!(term < self.term, "term {term} is not older than {}", self.term);
         match message {
             // Deviation: the paper responds with a failed AppendEntries, whose fields have no meaningful
-            // values here. A heartbeat response is enough, because its envelope carries the newer term. This
-            // also frees a candidate that is stuck in a higher term than the leader's (thesis §6.2).
+            // values here. A heartbeat response is enough, because its envelope carries the newer term. The
+            // response makes the leader step down, which also lets a candidate that is stuck in a higher term
+            // than the leader's rejoin the cluster (thesis §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 debug!(self.logger, "{from} leads term {term}, older than {} -> notify it", self.term);
                 self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: None });

@@ -148,7 +148,7 @@ impl Storage for MemStorage {
             return Ok(inner.log.gather(first, max_bytes).slice(first, last));
         }
         match inner.term(first) {
-            // The base has a term, but its entry is in the snapshot.
+            // `term` succeeds for the log's base, the last compacted entry, but that entry cannot be read.
             Ok(_) | Err(StorageError::Compacted(_)) => Err(StorageError::Compacted(first)),
             Err(error) => Err(error),
         }

@@ -69,8 +69,8 @@ pub struct RaftState {
     /// The last index covered by the latest snapshot, or 0 if there is none. The log may retain earlier
     /// entries.
     ///
-    /// If the state machine is durable and snapshots are built on demand, return its applied index, and set
-    /// [`Config::applied`](crate::Config::applied) to the same value.
+    /// If the state machine is durable and snapshots are built on demand, set this field to the state
+    /// machine's applied index, and set [`Config::applied`](crate::Config::applied) to the same value.
     pub snapshot_index: LogIndex,
     /// The latest snapshot's membership, or the initial members if there is no snapshot. The node replays
     /// later changes from the log.
@@ -156,10 +156,11 @@ pub enum StorageError {
     /// The entry is corrupt, and unreadable until the storage repairs it. The core continues without it and
     /// retries later. Storage that cannot repair entries returns [`Io`](Self::Io) instead. If the entry is
     /// compacted before it is applied, the next `Ready` restores the state machine from the stored snapshot.
-    #[error("entry {0} is corrupt; retry once it is repaired")]
+    #[error("entry {0} is corrupt; retry after it has been repaired")]
     Corrupt(LogIndex),
     /// The entries are being fetched in the background. The core retries after the next tick or after
-    /// [`on_entries_fetched`](crate::RawNode::on_entries_fetched). It cannot retry during `RawNode::new`.
+    /// [`on_entries_fetched`](crate::RawNode::on_entries_fetched). `RawNode::new` cannot retry, and fails
+    /// with this error.
     #[error("the entries are still being read; retry later")]
     LogTemporarilyUnavailable,
     /// The snapshot is still being created.

@@ -13,7 +13,7 @@ pub trait SnapshotSaver: Send {
     ///
     /// # Errors
     /// [`StorageError::Full`], [`StorageError::SnapshotNotSaved`], or any error if `write` failed. In these
-    /// cases the storage must be unchanged, and the node retries later. Otherwise, a
+    /// cases the storage must be unchanged, and the node retries later. Any other
     /// [fatal](StorageError::is_fatal) error stops the node.
     fn save(
         &self,

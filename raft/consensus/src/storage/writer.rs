@@ -81,14 +81,15 @@ pub trait StorageWriter: Send {
     }
 
     /// Registers a non-blocking callback, for storage shared by several groups. The storage invokes it when
-    /// compacting this group would free significant space, because its long log pins old files that no other
-    /// group needs. The group then takes a snapshot soon, even if it is idle. Does nothing by default.
+    /// compacting this group would free significant space, because this group's long log pins old files that
+    /// no other group needs. The group then takes a snapshot soon, even if it is idle. Does nothing by
+    /// default.
     fn on_compaction_needed(&mut self, _call: Box<dyn Fn() + Send + Sync>) {}
 
     /// Protects the entries kept by [`compact`](Self::compact) while a follower needs them to catch up.
     /// Storage that would delete them to free space must now retain them, unless they use more than
-    /// `max_bytes` of disk space. Called before each compaction, with 0 if no follower is catching up. Does
-    /// nothing by default.
+    /// `max_bytes` of disk space. Called before each compaction; `max_bytes` is 0 if no follower is catching
+    /// up. Does nothing by default.
     fn retain_kept_entries(&mut self, _max_bytes: u64) {}
 
     /// Durably replaces a log prefix with `snapshot`, which comes from

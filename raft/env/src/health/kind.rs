@@ -56,7 +56,8 @@ kinds! {
     DirectoryUnwritable: "directory_unwritable", Warning, 0 s, "this server can write to its directory again";
     SegmentAllocationFailed: "segment_allocation_failed", Warning, 0 s, "the next log segment was created";
     SnapshotFailed: "snapshot_failed", Warning, 0 s, "snapshots can be created again";
-    // Replicas. The first two are logged in detail when they occur, so the registry only logs reminders.
+    // Replicas. `Stopped` and `StateMachineFailed` are logged in detail where they occur, so the registry
+    // only logs reminders.
     Stopped: "stopped", Critical, 60 s, "the replica is running again";
     StateMachineFailed: "state_machine_failed", Critical, 60 s, "the replica is applying commands again";
     LogDiverged: "log_diverged", Critical, 0 s, "this node is following a leader again";

@@ -191,8 +191,8 @@ type Key = (Option<Arc<str>>, Kind, Option<NodeId>);
 
 struct Registry {
     created: Instant,
-    /// The number of active conditions per kind. Every node clears several kinds on each tick, and this lets
-    /// it skip the lock.
+    /// The number of active conditions per kind. Every node clears several kinds on each tick, and a count of
+    /// zero lets it do so without locking `alerts`.
     counts: [AtomicU32; Kind::ALL.len()],
     alerts: Mutex<BTreeMap<Key, (Alert, Logger)>>,
     /// Keyed by event name and peer, so that one peer's events do not suppress another's.
@@ -287,8 +287,9 @@ impl Conditions {
         self.has(kind) && self.end(Some(&self.0.group), true, |key| (key.1, key.2) == (kind, self.0.server))
     }
 
-    /// Raises each condition in `found` through its own handle, and clears all other conditions of these
-    /// kinds. A group-scoped handle clears only that group's conditions.
+    /// Raises each condition in `found` through the handle that accompanies it, and clears all other
+    /// conditions whose kind is in `kinds`. If `self` is scoped to a group, only that group's conditions are
+    /// cleared.
     pub fn replace(&self, kinds: &[Kind], found: &[(Self, Kind, String)]) {
         if kinds.iter().any(|kind| self.has(*kind)) {
             let stay: BTreeSet<Key> =

@@ -78,7 +78,7 @@ pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
 /// Gives up on a logger that takes more than one second for a message or ten seconds in total. Later calls
 /// skip that logger until it catches up.
 pub fn flush() {
-    // A node may have been given a logger from `non_blocking`, so its lines pass through two queues.
+    // Flush twice: if a node was given a logger from `non_blocking`, its lines pass through two queues.
     for _ in 0..2 {
         let active = ACTIVE.get().lock().clone();
         for queue in &active {

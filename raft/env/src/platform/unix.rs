@@ -27,7 +27,7 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// Error codes for file descriptor exhaustion, which has no [`io::ErrorKind`].
 pub(crate) const OUT_OF_DESCRIPTORS: [i32; 2] = [Errno::MFILE.raw_os_error(), Errno::NFILE.raw_os_error()];
 
-/// File locks are advisory, so another process cannot make a read fail.
+/// Always returns `false`: file locks are advisory on Unix, so another process cannot make a read fail.
 pub(crate) fn is_sharing_violation(_: &io::Error) -> bool {
     false
 }
@@ -54,7 +54,8 @@ pub(crate) fn can_others_read(metadata: &fs::Metadata) -> bool {
 
 pub(crate) fn check_writable(directory: &Path) -> io::Result<()> {
     let check = |flags| accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, flags);
-    // The first check ignores the effective user and capabilities, and some containers forbid the second.
+    // Fail only if both checks fail. The plain check ignores the effective user and capabilities, and some
+    // containers forbid the `EACCESS` check.
     match check(AtFlags::empty()) {
         Err(error) if check(AtFlags::EACCESS).is_err() => Err(error.into()),
         _ => Ok(()),
@@ -181,8 +182,8 @@ mod signals {
     /// Tracks the listeners in this process.
     struct Listeners {
         count: usize,
-        /// A signal handler cannot be uninstalled, so it terminates the process itself while this flag is set.
-        /// `None` until the handler is installed.
+        /// While this flag is set, the signal handler terminates the process. This stands in for uninstalling
+        /// the handler, which is not possible. `None` until the handler is installed.
         should_exit: Option<Arc<AtomicBool>>,
     }
 

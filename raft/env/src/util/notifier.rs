@@ -19,8 +19,8 @@ impl Notifier {
         self.changed.notify_all();
     }
 
-    /// Calls `check` until it returns `Break`: immediately, after each notification, and when the timeout it
-    /// returned in `Continue` elapses.
+    /// Calls `check` until it returns `Break`. The first call is immediate. After `Continue(timeout)`, the
+    /// next call follows a notification or that timeout, whichever comes first.
     pub fn wait_for<T>(&self, mut check: impl FnMut() -> ControlFlow<T, Duration>) -> T {
         let mut checking = self.checking.lock();
         loop {

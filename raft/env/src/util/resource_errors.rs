@@ -33,14 +33,14 @@ pub fn is_corruption(error: &io::Error) -> bool {
 
 /// Returns whether a call failed because the process or system ran out of file descriptors.
 pub fn lacks_descriptor(error: &io::Error) -> bool {
-    // There is no `ErrorKind` for this, so a wrapping error, such as one from the application's database,
-    // exposes it only as its source.
+    // Check the source too. File descriptor exhaustion has no `ErrorKind`, so an error that wraps it, such as
+    // one from the application's database, reveals it only through `source()`.
     is_out_of_descriptors(error)
         || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
 }
 
-/// Returns the remedy to show with `error`. Almost any call can run out of file descriptors or memory, and
-/// the `usual` remedy for that call would then mislead.
+/// Returns the remedy to show with `error`: `usual`, unless the process ran out of file descriptors or
+/// memory. That can happen in almost any call, and the call's usual remedy would then mislead.
 pub fn remedy(error: &io::Error, usual: &'static str) -> &'static str {
     if lacks_descriptor(error) {
         "raise the limit on open files (`ulimit -n`)"
@@ -51,8 +51,9 @@ pub fn remedy(error: &io::Error, usual: &'static str) -> &'static str {
     }
 }
 
-/// Runs `call`, which opens a file. An applier cannot proceed without the file, so it retries for as long as
-/// file descriptors are exhausted. During node startup, the error is returned instead.
+/// Runs `call`, which opens a file. On an applier thread, which cannot proceed without the file, retries for
+/// as long as file descriptors are exhausted. On any other thread, such as during node startup, returns the
+/// error.
 pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

@@ -10,8 +10,8 @@
 //!
 //! Records and markers share one header layout, the **head**: `start length checksum stamp`. The **stamp**
 //! depends only on the segment and offset, so it survives a torn write and is missing only if the page was
-//! lost or never written. In the index zone, more than a page of **unused markers** follows the end marker,
-//! which distinguishes a page that has not been written yet from a lost one.
+//! lost or never written. In the index zone, more than a page of **unused markers** follows the end marker.
+//! They let recovery distinguish a page that no record has reached yet from a lost page.
 
 use std::ops::{Add, Range};
 

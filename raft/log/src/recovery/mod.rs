@@ -137,7 +137,7 @@ impl Replay {
                 Walk::new(segment, next.map(|next| next.header.previous_end.data), options.on_corruption)?;
             replay.replay_segment(segment, walk, visit)?;
         }
-        // The log may end in a later segment that could not be opened.
+        // If a later segment is missing or could not be opened, the log may end there, so its end is unknown.
         if replay.gaps.range(expected..).next().is_some() {
             for findings in &mut replay.segments {
                 findings.end = None;
@@ -294,9 +294,9 @@ impl Replay {
 /// Returns whether the server crashed during segment rotation, leaving the previous segment unsealed and the
 /// last one empty.
 ///
-/// In that case the new segment's directory entry may not be durable. Another directory fsync cannot
-/// guarantee that it is, because an earlier one may have failed. The log therefore continues in the old
-/// segment.
+/// In that case the new segment's directory entry may not be durable. Fsyncing the directory again would not
+/// help: if an earlier fsync failed, a later one can succeed without writing the entry. The log therefore
+/// continues in the old segment.
 fn was_rotating(segments: &[Arc<Segment>], on_corruption: OnCorruption) -> Result<bool, OpenError> {
     let [.., old, new] = segments else { return Ok(false) };
     let seal = Walk::new(old, None, on_corruption)?.record_at(new.header.previous_end)?;

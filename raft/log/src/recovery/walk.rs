@@ -161,8 +161,9 @@ impl Walk {
             [Slot::End(_), _] | [_, Slot::End(_)] => true,
             [Slot::Begun(_), Slot::Begun(_)] => true,
             [Slot::Unused, Slot::Missing] => heads.is_some(),
-            // A record longer than a page can end beyond the unused markers. Also, if a write was retried
-            // after the disk filled up, parts of both attempts may be on disk.
+            // Both slots can be missing after a torn write in two cases. A record longer than a page can end
+            // beyond the unused markers. And if a write was retried after the disk filled up, parts of both
+            // attempts may be on disk, so that its two heads differ.
             [Slot::Missing, Slot::Missing] => heads.is_some_and(|(index, data)| {
                 index != data || at.index >= self.findings.segment.zones().unused(last.index).end
             }),
@@ -302,8 +303,8 @@ impl Walk {
             while let Some(found) = self.find_stamp(offset + HEAD_BYTES, end.min(self.window.size))? {
                 offset = found;
                 let slot = self.slot(offset)?;
-                // The header of a torn write has no checksum of its own, but in the data zone it must point
-                // to its own offset.
+                // The header of a torn write has no checksum of its own. Trust it only if its start field
+                // equals its own offset, as it does in the data zone.
                 let is_valid = |head: &Head| !matches!(slot, Slot::Begun(_)) || head.start() == offset;
                 let Some(head) = slot.head().filter(is_valid) else { continue };
                 let data = head.start();
@@ -345,7 +346,8 @@ impl Walk {
         // the disk.
         let ranges = last.both().into_iter().zip(self.at.both()).map(|(start, end)| start..end + HEAD_BYTES);
         findings.patches.extend(ranges.map(|range| (range, Vec::new())));
-        // Even a partial write confirms its predecessor, so keep its header until the next write replaces it.
+        // Even a partial write confirms the write before it, so do not overwrite its header with an end
+        // marker. The next write will replace the header.
         let is_begun = slots.each_ref().map(|slot| matches!(slot, Slot::Begun(_)));
         findings.restore_end(last, self.at, is_begun.map(|is_begun| !is_begun));
         findings.is_torn |= is_begun.contains(&true);
@@ -388,8 +390,8 @@ impl Findings {
         self.patches.push((offset..offset + bytes.len() as u64, bytes));
     }
 
-    /// Writes and fsyncs the patches. Unreadable data is overwritten only if `may_clear` is set, because the
-    /// error may be transient and the data may be the last copy of an entry.
+    /// Writes and fsyncs the patches. Unreadable pages in the data zone are overwritten only if `may_clear`
+    /// is set, because the error may be transient and a page may hold the last copy of an entry.
     pub(crate) fn write_patches(&self, may_clear: bool) -> Result<(), OpenError> {
         for (range, bytes) in &self.patches {
             let is_unreadable =

@@ -146,8 +146,8 @@ impl BackgroundWorker {
         if spares.ready.is_empty() { spares.failure.clone() } else { None }
     }
 
-    /// Like [`failure`](Self::failure), but retries before first reporting an error, because in an idle log
-    /// the error may be stale.
+    /// Like [`failure`](Self::failure), but retries the preallocation before reporting an error for the first
+    /// time, because in an idle log the error may be stale.
     pub(crate) fn confirm_failure(&self) -> Option<Arc<OpenError>> {
         let mut spares = self.runner.spares.lock();
         let has_failed = spares.failure.is_some() && spares.ready.is_empty();

@@ -146,7 +146,7 @@ impl LogWriter {
             return Ok(());
         }
         self.staged.put(frame, size, std::iter::empty());
-        // This write releases no segment, because recovery may not read it.
+        // Do not release any segment with this write, because recovery might never read its record.
         self.write(self.first_segment()).inspect_err(|_| self.staged.forget())
     }
 
@@ -171,8 +171,8 @@ impl LogWriter {
 
     /// Performs one write and one fsync, then frees the segments before `first_segment`.
     ///
-    /// A segment is never released by the write that made it obsolete, only by a later one. If a crash tears
-    /// a copy of its data, the original therefore still exists.
+    /// A segment is never released by the write that made it obsolete, only by a later one. So if a crash
+    /// tears the write that copied the segment's live data, the original still exists.
     fn write(&mut self, first_segment: u64) -> Result<(), StorageError> {
         self.is_closed = false;
         let was_half_full = self.staged.is_half_full();

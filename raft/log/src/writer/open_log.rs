@@ -70,8 +70,8 @@ impl Drop for OpenLog {
     }
 }
 
-/// Runs background tasks, and confirms the last write when the log is idle. Until another write follows it,
-/// recovery cannot distinguish corruption of its entries from a torn write.
+/// Runs background tasks, and confirms the last write when the log is idle. Until a write is followed by
+/// another, recovery cannot tell whether its entries were corrupted or the write was torn.
 fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     let mut before = None;
     while let next @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {

@@ -8,9 +8,9 @@
 //! group, not even a failed one, can therefore keep the log from shrinking. If only a little data pins the
 //! oldest segment, it is copied regardless of how much of the log is live.
 //!
-//! When a group is copied, entries covered by its snapshot are kept only if they are small. If a follower
-//! needs them to catch up, they stay in place instead and the log grows up to a limit: see
-//! [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
+//! When a group is copied, the entries covered by its snapshot are kept only if the group has little data. If
+//! a follower needs those entries to catch up, the group is not copied, and the log grows up to a limit
+//! instead: see [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ use crate::{
 const SEGMENTS_KEPT: usize = 4;
 /// The maximum space amplification: the ratio of log size to live data.
 const BYTES_PER_NEEDED_BYTE: u64 = 4;
-/// A group larger than the segment size divided by this is asked for a snapshot before it is copied.
+/// A group with more data than `segment size / GROUPS_PER_SEGMENT` is asked for a snapshot before it is
+/// copied.
 const GROUPS_PER_SEGMENT: u64 = 64;
 /// A group smaller than this can always be copied, regardless of the segment size.
 const GROUP_BYTES_MIN: u64 = 4096;
@@ -93,8 +94,8 @@ impl LogWriter {
                 SegmentGc { groups, segment, group_bytes_max: u64::MAX, excess_bytes: u64::MAX };
             let before = self.staged.segment().sequence();
             self.stage_copies(u64::MAX).and_then(|()| self.flush())?;
-            // Loop only if a segment rotation replaced the plan. Otherwise, any remaining group is
-            // unreadable.
+            // Loop again only if a segment rotation replaced the plan. Without a rotation, any group that was
+            // not copied is unreadable, so retrying would not help.
             if self.staged.segment().sequence() == before {
                 break;
             }
@@ -146,8 +147,8 @@ impl LogWriter {
         if state.first_segment().is_none_or(|first| first >= gc.segment) || self.staged.has(log.id) {
             return None;
         }
-        // Entries covered by the snapshot are only useful to lagging followers, unless the snapshot is
-        // corrupt.
+        // Entries covered by the snapshot are useful only to lagging followers, so a large group's copy omits
+        // them. If the snapshot is corrupt, they are still needed.
         let base = state.base();
         let snapshot = state.start.snapshot;
         if snapshot.index <= base.index

@@ -10,8 +10,9 @@
 //! the node must not start.
 //!
 //! The state is never ahead of the log either, because an entry is applied only once it is committed and
-//! durable in the local log. The exception is a log that lost entries to corruption. The node then skips
-//! those entries when it receives them again, and does not snapshot or export its state until then.
+//! durable in the local log. The exception is a log that lost entries to corruption. The node does not apply
+//! those entries again when the leader retransmits them, and does not snapshot or export its state until they
+//! are back in the log.
 
 use std::{
     io::{self, Read},

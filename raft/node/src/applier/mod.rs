@@ -57,9 +57,10 @@ pub(crate) enum ApplyJob {
     AnswerFirst(AnyQuery, Waiter),
     /// Start exporting the current state, which covers the log up to `last`, to a client.
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
-    /// Replace the state with a snapshot from the leader that covers the log up to `last`.
+    /// Replace the state with a snapshot, usually the leader's, that covers the log up to `last`.
     Restore { last: EntryId, data: SnapshotData },
-    /// Start a snapshot of the current state. For a checkpoint marker, an earlier `Sync` covers that state.
+    /// Start a snapshot of the current state. If the snapshot is a checkpoint marker, an earlier `Sync` job
+    /// makes that state durable.
     BeginSnapshot(Box<SnapshotPlan>),
     /// Make an on-disk state machine's commits durable, in the background if possible.
     Sync,
@@ -108,8 +109,8 @@ pub(crate) struct Waiters {
 
 /// Owns a node's state machine and executes its jobs. May be called on any thread.
 pub(crate) struct Applier<S: StateMachine> {
-    /// If `None`, syncs block the applier. Dropped before the state machine, which a running sync may still
-    /// use.
+    /// Runs background syncs. If `None`, syncs block the applier. This field is dropped before the state
+    /// machine, which a running sync may still use.
     pub(crate) syncer: Option<Syncer>,
     state_machine: S,
     pub(super) waiters: Arc<Mutex<Waiters>>,
@@ -141,8 +142,8 @@ pub(crate) trait AnyApplier: Send {
     /// batch. Entries and queries each get a time budget of `slice`.
     ///
     /// # Errors
-    /// Returns a [`StopReason`] if the state machine cannot be restored, does not recognize a command, or
-    /// panics. The applier must not be run again afterwards.
+    /// Returns a [`StopReason`] if the state machine cannot be restored, does not recognize a command,
+    /// returns an error, or panics. The applier must not be run again afterwards.
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason>;
 
     /// Returns whether there is work left for another run.
@@ -432,7 +433,7 @@ impl<S: StateMachine> Applier<S> {
         self.applied_id = entry.id;
         // Updating the index per entry also shows that a long batch is making progress.
         self.activity.on_applied(index);
-        // No client waits for an entry without a response.
+        // No client waits for an entry without a response, so `Undecided` is only a placeholder.
         Ok(response.map_or(Outcome::Unknown(UnknownReason::Undecided), Outcome::Applied))
     }
 

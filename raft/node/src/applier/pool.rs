@@ -205,8 +205,8 @@ impl Pool {
         quick_tasks.count() < self.running_max
     }
 
-    /// Ensures that an idle thread will check the task queue, because any running task may turn out to be
-    /// slow.
+    /// Ensures that an idle thread will check the task queue. Waiting tasks cannot rely on a busy thread,
+    /// because any running task may turn out to be slow.
     fn wake_thread(self: &Arc<Self>, state: &mut State) {
         if state.waiting.is_empty() || state.is_waking || (state.polling > 0 && !self.has_room(state)) {
             return;

@@ -44,7 +44,8 @@ impl Syncer {
         self.latest = Some(Arc::clone(&end));
         let report = Arc::clone(&self.report);
         self.pool.run(Box::new(move || {
-            // The applier may block on this thread, so blocking on the node here could deadlock.
+            // Take the applier's role, so that waiting on the node from `sync` is detected as a deadlock: the
+            // applier may itself be waiting for this thread.
             THREAD_ROLE.set(activity.role());
             let result = match activity.during_sync(|| catch_unwind(AssertUnwindSafe(sync))) {
                 Ok(result) => result.map_err(|error| StateError::new(error).into()),

@@ -8,7 +8,7 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole};
 
 #[derive(Default)]
 pub(crate) struct Contacts {
-    /// Former members are never removed, because there are few of them.
+    /// The members that this node has heard from. Former members stay in the list, because there are few.
     heard: Vec<Contact>,
     /// Members that this leader has never heard from, each with the tick at which it first noticed them.
     unheard: Vec<(NodeId, u64)>,
@@ -69,7 +69,8 @@ impl Contacts {
                 known.applied = applied;
             }
         } else if raw.membership().contains(node) {
-            // A server may have thousands of these lists, and most have two entries.
+            // Reserve no spare capacity: a server may have thousands of these lists, and most have two
+            // entries.
             self.heard.reserve_exact(1);
             // Track only members, so that a non-member cannot exhaust memory by sending arbitrary IDs.
             self.heard.push(Contact { node, tick: now, is_down: false, applied: None });
@@ -122,8 +123,9 @@ impl Contacts {
     pub(crate) fn misses_its_leader(&self, raw: &RawNode, context: &Context) -> bool {
         let heard = raw.leader().and_then(|leader| self.last(leader));
         let since = heard.unwrap_or_default().max(self.leadership_since);
-        // The leader's quiesce notification arrives up to one interval after a heartbeat was due, or later
-        // with network jitter. A follower that timed out sooner would wake the leader every time.
+        // Allow several heartbeat intervals. The leader's quiesce notification arrives up to one interval
+        // after a heartbeat was due, or later with network jitter. A follower that timed out sooner would
+        // wake the leader every time it quiesces.
         let timeout = (3 * context.heartbeat_ticks).max(context.election_ticks / 3);
         context.now() > since + timeout
     }

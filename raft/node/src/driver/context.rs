@@ -31,8 +31,8 @@ pub(crate) struct Context {
     pub(crate) conditions: Conditions,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
     rejected_count: u64,
-    /// The count of applied entries when a leader was last found to lack entries that this node has
-    /// committed.
+    /// The value of `counters.entries_applied` when a leader was last found to lack entries that this node
+    /// has committed. The `LogDiverged` condition is cleared once more entries are applied.
     diverged_at: Option<u64>,
 }
 
@@ -63,7 +63,8 @@ impl Context {
         self.options.request_timeout_ticks(self.election_ticks)
     }
 
-    /// Returns how many ticks a leader's state machine may stall, or lag behind another voter's.
+    /// Returns how many ticks a leader's state machine may stall, or lag behind another voter's, before the
+    /// leader transfers leadership.
     pub(super) const fn stall_ticks(&self) -> u64 {
         5 * self.election_ticks
     }

@@ -192,8 +192,9 @@ impl Dispatch {
     }
 }
 
-/// Returns whether requests time out after the state machine has been stuck for `ticks`. They never do on a
-/// server that is the leader: its clients have their own timeouts and would only retry on this node.
+/// Returns whether requests time out after the state machine has been stuck for `ticks`. They never time out
+/// on a `Server` replica that is the leader: its clients have their own timeouts and would only retry on this
+/// same node.
 fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
     let is_leading_server = role == StateRole::Leader && !context.options.monitor_state_machine;
     !is_leading_server && is_interval_boundary(ticks, context.request_timeout())

@@ -44,9 +44,10 @@ enum Stage {
     InLog(EntryId),
     /// The change's joint configuration is active. The leader will leave it automatically.
     Leaving,
-    /// The membership has been active since `index`. If it changed, the change's `Ready` must also be
-    /// durable, because a removed node may be shut down as soon as the client gets its response. If this node
-    /// then lost the change in a crash, it would still rely on the removed node for a quorum.
+    /// The membership has been active since `index`. If the request changed it, the response also waits until
+    /// the change's `Ready` is durable, because a removed node may be shut down as soon as the client gets
+    /// its response. If this node then lost the change in a crash, it would still rely on the removed node
+    /// for a quorum.
     Active { membership: Membership, index: LogIndex, ready: Option<u64> },
 }
 

@@ -265,13 +265,14 @@ impl Driver {
         }
     }
 
-    /// Creates the query, snapshot and sync jobs that must follow the last `Ready`'s jobs, and releases
-    /// anything held for that `Ready`.
+    /// Creates the query, snapshot and sync jobs that must follow the last `Ready`'s jobs. Also checks on a
+    /// command pause, and releases the entries fetched for that `Ready`.
     pub(super) fn begin_queries_and_snapshots(&mut self, is_tick: bool) {
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
-        // Sync last: a snapshot cannot start during a sync, so back-to-back slow syncs would starve it.
+        // Sync last: a snapshot cannot start during a sync, so back-to-back slow syncs would starve
+        // snapshots.
         if is_tick {
             self.dispatch.sync_if_due(&self.context);
         }
@@ -342,7 +343,7 @@ impl Driver {
             self.raw.report_down(leader);
         }
         if self.transfers.is_stopping() && self.raw.role() == StateRole::Leader {
-            // The failed server may have been the leadership transfer's target.
+            // Choose a successor again, because the failed server may have been the transfer's target.
             self.transfers.transfer_to_successor(
                 TransferReason::Stop,
                 &mut self.raw,

@@ -147,7 +147,7 @@ impl PendingProposals {
     }
 
     /// Handles committed entries that are about to be applied. Calls `found` for each client with entries in
-    /// `run`, so that it gets the responses. Rejects the proposals that `run` overwrote.
+    /// `run`, so that the client can be given their responses. Rejects the proposals that `run` overwrote.
     pub(crate) fn on_committed(
         &mut self,
         run: &[Entry],
@@ -206,8 +206,8 @@ impl PendingProposals {
         self.entries_awaited = self.in_log.iter().map(|waiter| waiter.client.count()).sum();
     }
 
-    /// Handles a leadership change. Entries from other terms may never commit, so their clients' timeouts
-    /// start now.
+    /// Handles a leadership change. Entries that the current leader did not append in its term may never
+    /// commit, so their clients' timeouts start now.
     pub(crate) fn on_leadership(&mut self, leadership: Leadership, now: u64) {
         for waiter in &mut self.in_log {
             let has_its_leader = leadership.leader.is_some() && leadership.term == waiter.first.term;

@@ -69,7 +69,8 @@ struct LargestCommand {
 struct Pause {
     /// The last tick of the pause.
     until: u64,
-    /// Gets the commit index when the earlier commands are decided, or after the tick `report_by`.
+    /// The client that requested the pause. It gets the commit index when the earlier commands are decided,
+    /// or after the tick `report_by`.
     client: Option<Completion<LogIndex>>,
     report_by: u64,
 }
@@ -107,7 +108,8 @@ impl Proposals {
     }
 
     /// Like `admit`, but for independent commands that share a batch. A batch is rejected as a whole, so the
-    /// commands stay together only if none of them could cause a rejection, which only the leader can tell.
+    /// commands are admitted one by one unless it is certain that none of them could cause a rejection. Only
+    /// the leader can be certain of that.
     pub(crate) fn admit_each(&mut self, mut proposal: Proposal, raw: &RawNode, context: &mut Context) {
         let bytes: usize = proposal.commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
         let has_room = self.len() + proposal.commands.len() <= context.options.max_pending_requests;
@@ -271,9 +273,9 @@ impl Proposals {
             );
             sequences.extend(batch.iter().filter_map(|proposal| Some(proposal.forward_id()?.sequence)));
         }
-        // Only the current leader of the message's term may respond. A non-leader may have led that term
-        // before it was restarted with this version, and may have accepted a duplicate of the command, so a
-        // rejection would be wrong.
+        // Only the current leader of the message's term may respond. A node that is not the leader now may
+        // have led that term before it was restarted with this application version. It may have accepted a
+        // duplicate of the command back then, so a rejection would be wrong.
         let term = raw.hard_state().term;
         let is_leader = raw.role() == StateRole::Leader && envelope.term == term;
         if !is_leader || sequences.is_empty() {

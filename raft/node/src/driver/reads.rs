@@ -173,16 +173,17 @@ impl Reads {
         }
     }
 
-    /// Rejects the reads whose deadline has passed. Unless the applier is stuck, time spent applying the
-    /// committed entries that a read needs does not count, because a retry would have to wait for just as
-    /// many.
+    /// Rejects the reads whose deadline has passed. Unless the applier is stuck, a read's deadline is
+    /// extended while the committed entries that it needs are being applied, because a retry would have to
+    /// wait for just as many entries.
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);
         let leader = raw.leader();
         let committed = Stage::At(raw.hard_state().commit);
         self.stages.retain(|stage, reads| {
-            // The core releases a read index only together with the entries up to that index.
+            // A read that awaits its index may also be waiting for the applier, because the core releases a
+            // read index only together with the entries up to that index.
             let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
             if awaits_entries && dispatch.applied < dispatch.last.index {
                 for waiting in reads.iter_mut() {

@@ -22,7 +22,8 @@ pub(crate) struct Transfers {
     /// Requests whose target appears to be the leader already, each with the read that must confirm this and
     /// a deadline tick.
     verifying: Vec<(ReadId, Completion<()>, u64)>,
-    /// An index that another voter applied ahead of this leader, and the tick at which this was noticed.
+    /// An index that another voter has applied but this leader has not, and the tick at which the leader
+    /// noticed.
     lag: Option<(LogIndex, u64)>,
     /// The last transfer's target, if the transfer timed out. That node may be unable to win an election.
     failed_target: Option<NodeId>,
@@ -99,8 +100,8 @@ impl Transfers {
     /// Handles a completed or failed leadership transfer.
     pub(crate) fn on_end(&mut self, transfer: Transfer, leader: Option<NodeId>) {
         let Transfer { to, outcome } = transfer;
-        // A stopping node waits no longer, unless the transfer was canceled: `begin_stop` may have replaced
-        // it with a transfer to another node.
+        // A stopping node no longer waits for the transfer, unless it was canceled: `begin_stop` may have
+        // replaced it with a transfer to another node.
         if outcome != TransferOutcome::Cancelled {
             self.awaits_transfer = false;
         }

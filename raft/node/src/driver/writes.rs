@@ -72,7 +72,8 @@ impl Writes {
         }
         let postponed = self.unwritten.take();
         let hard_state = ready.hard_state.or(postponed);
-        // Nothing waits for an fsync that only persists the commit index.
+        // `pending` recorded only `ready.must_sync`, so nothing waits for an fsync that only persists the
+        // commit index.
         let must_sync = ready.must_sync || (self.syncs_commit_index && hard_state.is_some());
         if must_sync || (hard_state.is_some() && !self.defers_commit_writes) {
             self.jobs.push(WriteJob::Write(Box::new(Ready {
@@ -107,8 +108,8 @@ impl Writes {
         }
     }
 
-    /// Queues a durable write of the deferred commit index. Raft does not require this, but a node that
-    /// restarts after the majority is lost can export only what it knows to be committed.
+    /// Queues a durable write of the deferred commit index. Raft does not require this, but if the majority
+    /// is lost, a restarted node can export only the entries that it knows to be committed.
     pub(crate) fn sync_commit_index(&mut self) {
         if let Some(hard_state) = self.unwritten.take() {
             let ready = Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() };

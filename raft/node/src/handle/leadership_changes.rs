@@ -11,8 +11,8 @@ use crate::{
 /// An iterator that reports when this node gains or loses leadership. Created by [`Handle::leadership`].
 ///
 /// [`next`](Iterator::next) blocks until the next change, and returns `None` once the node has stopped.
-/// `Started` and `Ended` always alternate. An application that polls rarely may miss a matching pair, but
-/// never just one of the two.
+/// `Started` and `Ended` always alternate. An application that polls rarely may miss both events of one
+/// leadership period, but never just one of the two.
 ///
 /// A leader that briefly cannot reach a majority loses its guard. If no other leader is elected in the
 /// meantime, it gets a new guard with the same token.

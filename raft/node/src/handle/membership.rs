@@ -68,8 +68,8 @@ impl<S> Handle<S> {
         self.reach(timeout, |membership| steps_to(membership, voters, learners))
     }
 
-    /// Replaces the membership `from` with the given members in a single change. If nothing changes, the
-    /// ticket only waits for the membership to settle.
+    /// Replaces the membership `from` with the given members in a single change. If `from` already has
+    /// exactly these members, nothing is proposed, and the ticket only waits for the membership to settle.
     pub fn replace_membership(
         &self,
         from: &Membership,
@@ -88,8 +88,8 @@ impl<S> Handle<S> {
             let core = self.status().core;
             let membership = &core.membership;
             let steps = plan(&core.membership);
-            // Add new voters as learners only if the change is valid. The node itself rejects invalid
-            // changes.
+            // Add new voters as learners first, but only if the whole change is valid. An invalid change is
+            // submitted as it is, and the node rejects it.
             let is_valid =
                 core.role == StateRole::Leader && membership.after(&change_of(steps.clone())).is_ok();
             let new_voters: Vec<_> =
@@ -105,8 +105,8 @@ impl<S> Handle<S> {
                     core.leader,
                 );
             }
-            // The status may be stale on a newly elected leader. Reject here so that it cannot skip the
-            // learner phase.
+            // Reject here if the status shows a non-leader. The node may have just been elected, and would
+            // then accept the change even though the learner phase was skipped above.
             if core.role != StateRole::Leader && self.stop_reason().is_none() {
                 let error = ConfChangeError::NotLeader { leader: core.leader };
                 return Outcome::Rejected(Rejection::of_conf_change(error, core.leader));
@@ -183,7 +183,7 @@ fn steps_to(membership: &Membership, voters: &[NodeId], learners: &[NodeId]) -> 
 }
 
 fn as_voter(membership: &Membership, node: NodeId) -> Option<ChangeStep> {
-    // In a joint configuration, an outgoing voter is about to lose its vote.
+    // Check only the incoming voters: in a joint configuration, an outgoing voter is about to lose its vote.
     (!membership.voters.incoming.contains(node)).then_some(ChangeStep::AddVoter(node))
 }
 

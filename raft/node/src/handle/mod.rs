@@ -48,7 +48,7 @@ use crate::{
 /// Proposes commands to a running node, queries its state machine, and changes the membership. Clones refer
 /// to the same node.
 ///
-/// Only methods that take a timeout block. Other requests return a [`Ticket`] for their outcome.
+/// A method blocks only if it takes a timeout. Other requests return a [`Ticket`] for their outcome.
 pub struct Handle<S> {
     pub(super) shared: Arc<Shared>,
     state_machine: PhantomData<fn(S)>,
@@ -176,8 +176,8 @@ impl<S> Handle<S> {
         self.read(ReadKind::Export, consistency)
     }
 
-    /// Returns an index up to which this node's state machine has applied the log. No result returned before
-    /// this call depends on a later entry.
+    /// Returns an index up to which this node's state machine has applied the log. Every response or answer
+    /// that this node returned before this call reflects only entries up to that index.
     pub fn last_applied(&self) -> LogIndex {
         self.shared.activity.last_applied()
     }
@@ -230,7 +230,7 @@ impl<S> Handle<S> {
     #[must_use]
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.shared);
-        // A quiesced leader sends no heartbeats, so it would have no guard.
+        // Wake the node: a quiesced leader sends no heartbeats, so it would never get a guard.
         self.shared.to_loop.control(Control::Quiesce(QuiesceSignal::WakeUp));
         changes
     }
@@ -289,13 +289,13 @@ impl<S> Handle<S> {
     /// duration of zero lifts the pause. Commands forwarded by other nodes are not held back.
     ///
     /// The ticket completes with the commit index once earlier commands are decided, or after `time / 2`,
-    /// whichever comes first.
+    /// whichever comes first. A later call replaces the pause, and rejects this ticket if it is still pending.
     pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
     }
 
-    /// Returns a ticket that completes when the leader in the [status](Self::status) changes. It stays
-    /// pending if the node stops.
+    /// Returns a ticket that completes when the [status](Self::status) next shows a new leader. Losing the
+    /// leader does not complete the ticket, and it stays pending if the node stops.
     pub fn next_leader(&self) -> Ticket<()> {
         let (completion, ticket) = self.ticket();
         let mut waiters = self.shared.leader_waiters.lock();
@@ -374,7 +374,7 @@ pub trait HandleExt<S> {
         S: StateMachine;
 
     /// Like [`query_at`](Handle::query_at), but not counted in the metrics. A server's queries to its nodes
-    /// are distinct from client queries, which it [records](Self::record_queries) itself.
+    /// are distinct from client queries, so the server [records](Self::record_queries) the latter itself.
     fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
     where
         S: StateMachine;

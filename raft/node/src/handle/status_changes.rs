@@ -5,8 +5,9 @@ use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 use crate::{main_loop::shared::Shared, status::NodeStatus};
 
 /// An iterator that yields a node's status whenever one of the following changes: the leader, this node's
-/// role, the membership, the set of unresponsive members, whether the storage is full, or whether the node
-/// has stopped. Created by [`Handle::status_changes`](crate::Handle::status_changes).
+/// role, the membership, the set of unresponsive members, the state machine failure, whether the storage is
+/// full, or whether the node has stopped. Created by
+/// [`Handle::status_changes`](crate::Handle::status_changes).
 ///
 /// The first call to [`next`](Iterator::next) returns the current status, and later calls block until it
 /// changes. If it changed several times since the last call, only the latest status is returned. The final

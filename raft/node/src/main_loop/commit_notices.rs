@@ -76,9 +76,9 @@ fn announces(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
     envelope.to == node && commit_of(envelope).is_some_and(|commit| commit >= least)
 }
 
-/// Returns the commit index in this message, if there is one. In an append it may be beyond the last entry,
-/// and the follower then commits only up to that entry. This still covers an earlier notice, which is never
-/// beyond the acknowledged entries.
+/// Returns the commit index in this message, if there is one. An append's commit index may be beyond its last
+/// entry, and the follower then commits only up to that entry. The append still supersedes an earlier notice,
+/// because a notice's index is never beyond the entries that the follower has acknowledged.
 fn commit_of(envelope: &Envelope) -> Option<LogIndex> {
     let (Message::AppendRequest { commit, .. }
     | Message::Heartbeat { commit, .. }

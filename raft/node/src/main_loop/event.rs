@@ -76,7 +76,7 @@ pub(crate) enum Control {
     Fetched(FetchReport),
     /// The state machine's background sync completed.
     Synced,
-    /// Only this node prevents the shared log from deleting old segments.
+    /// Take a snapshot, because only this node's entries prevent the shared log from deleting old segments.
     CompactionNeeded,
     /// See `HandleExt::discard_log`.
     DiscardLog(LogIndex, Completion<LogIndex>),

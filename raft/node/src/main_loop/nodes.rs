@@ -81,7 +81,8 @@ impl Nodes {
         }
         let _panic = catch_unwind(AssertUnwindSafe(|| {
             node.close(reason, &mut self.tasks);
-            // Dropping a request rejects it. Do this first: the owner waits only until the node is dropped.
+            // Dropping a request rejects it. Drop the requests before the node, because the node's owner
+            // expects every request to have an outcome once the node is dropped.
             self.requests.retain(|(other, _)| *other != key);
             drop(node);
         }));
@@ -121,7 +122,8 @@ impl Nodes {
             }
         }
         self.metrics.iterations.observe_duration(took);
-        // Warn only once, and only for a node that has a leader: otherwise nobody expects heartbeats.
+        // Warn through only one node, and only one that has a leader: without a leader, nobody expects
+        // heartbeats.
         let mut nodes = driven.iter().filter_map(|key| self.running.get(key));
         if let Some(node) = nodes.find(|node| node.driver.raw.leader().is_some()) {
             node.driver.context.warn_if_slow(took);

@@ -86,7 +86,8 @@ impl RunningNode {
     pub(super) fn on_request(&mut self, request: Request, clock: &impl Clock) {
         self.shared.requests.release(request.calls());
         if !matches!(request, Request::Propose(_) | Request::ProposeEach(_) | Request::Read(_)) {
-            // This request takes effect immediately and must not overtake earlier commands.
+            // This request takes effect immediately, so propose the queued commands first, or it would
+            // overtake them.
             self.driver.advance_log_clock(clock.now());
             self.driver.propose();
         }
@@ -94,9 +95,9 @@ impl RunningNode {
             &mut self.driver;
         let is_command = matches!(request, Request::Propose(_) | Request::ProposeEach(_));
         if is_command && transfers.is_transferring_before_stop() {
-            // Make the client wait for the next leader. On `Stopped` it would retry on a follower, which
-            // would forward the command back here and might not learn the outcome until the next leader
-            // commits.
+            // Reject with a reason that makes the client wait for the next leader. On `Stopped`, the client
+            // would retry on a follower, which would forward the command back here and might not learn the
+            // outcome until the next leader commits.
             return self.shared.reject(request, RejectionReason::TransferringLeadership);
         }
         if transfers.is_stopping() {
@@ -141,8 +142,8 @@ impl RunningNode {
     /// Returns whether a tick is due. If so, the caller must process it.
     pub(super) fn take_due_tick(&mut self, now: Duration) -> bool {
         if self.ticker.has_missed_tick(now) {
-            // More time has passed than the ticks have counted. A leader that was suspended may have been
-            // replaced.
+            // More time has passed than the ticks have counted, so the lease is unsafe: a leader that was
+            // suspended may have been replaced.
             self.driver.raw.expire_lease();
         }
         !self.quiescence.is_quiesced() && self.ticker.take_due(now)
@@ -308,7 +309,8 @@ impl RunningNode {
         }
         self.driver.guards.end();
         self.driver.context.conditions.forget();
-        // Publish the reason first, so that a client that learns of the stop can ask for it.
+        // Publish the reason first, so that a client whose request fails with `Stopped` can look the reason
+        // up.
         self.shared.record_stopped(reason);
         self.snapshotter.cancel();
         if has_failed {

@@ -36,7 +36,8 @@ pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) to_loop: LoopSender,
     pub(crate) requests: QueueLimit,
-    /// The batch that new commands may join. Cleared when a request arrives that they must not overtake.
+    /// The batch that new commands may join. Cleared when a request arrives that later commands must not
+    /// overtake.
     open: Mutex<Weak<OpenProposal>>,
     max_open_commands: usize,
     pub(crate) messages: QueueLimit,
@@ -130,7 +131,8 @@ impl Shared {
         if let Err(reason) = self.admit() {
             return self.reject(request, reason);
         }
-        // A query may always see later commands.
+        // Later commands must not overtake this request by joining the open batch. Reads are exempt, because
+        // a query may always see later commands.
         let keeps_order = !matches!(request, Request::Read(_));
         self.to_loop.send(Event::Request(request));
         if keeps_order {
@@ -154,7 +156,8 @@ impl Shared {
             return proposal.waiter.push(completion);
         }
         let next = Arc::new(Mutex::new(Some(self.proposal(command, completion))));
-        // No other thread may add to this proposal until it is enqueued in the channel.
+        // Hold the lock while sending, so that no other thread adds to this proposal before it is in the
+        // channel.
         let mut open = self.open.lock();
         *open = Arc::downgrade(&next);
         self.to_loop.send(Event::Commands(next));

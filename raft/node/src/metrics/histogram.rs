@@ -69,7 +69,8 @@ impl Histogram {
         self.add(count, count, 1);
     }
 
-    /// Adds `times` measurements of the same size.
+    /// Adds `times` identical measurements. `size` selects the bucket, and `amount` is each one's
+    /// contribution to the sum.
     fn add(&self, size: u64, amount: u64, times: u64) {
         // The exponent of the smallest power of two that is not less than `size`.
         let power = size.saturating_sub(1).checked_ilog2().map_or(0, |power| power as usize + 1);

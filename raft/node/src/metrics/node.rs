@@ -103,7 +103,7 @@ impl NodeMetrics {
 }
 
 impl RequestMetrics {
-    /// Records the outcome of `requests` requests of one client, and how long they took.
+    /// Records that `requests` requests had this outcome, and how long they took.
     pub(crate) fn record<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
         let requests = requests as u64;
         match outcome {

@@ -132,8 +132,8 @@ impl Host {
     /// Lets idle groups quiesce. This applies to nodes that are started after this call and that send over this
     /// transport (`TcpTransport::sender_of`), unless their [group](Transport::group) is [`GroupId::DEFAULT`].
     ///
-    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the
-    /// only member of its group.
+    /// Pass no transport (`None::<&TcpTransport>`) if this is the only server, so that each of its nodes is
+    /// the only member of its group.
     ///
     /// A quiesced group uses no CPU time. Instead, this server exchanges one message with each other server
     /// per `heartbeat` interval, on behalf of all groups. A server is considered dead if nothing arrives from
@@ -199,7 +199,8 @@ impl Host {
     /// Registers a new node with the failure detector, if it may quiesce.
     fn quiescence(&self, group: GroupId, to_loop: &LoopSender) -> Quiescence {
         let Some(detector) = &self.heartbeat_thread else { return Quiescence::default() };
-        // On a server, the default group holds the metadata needed to locate all other groups.
+        // The default group never quiesces: on a server, it holds the metadata needed to locate all other
+        // groups.
         if group == GroupId::DEFAULT {
             return Quiescence::default();
         }
@@ -302,8 +303,8 @@ impl HostExt for Host {
         if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
             return Err(StartError::StorageLost { node: config.id });
         }
-        // The IDs of forwarded commands and reads derive from the seed. If it reused an earlier run's seed,
-        // the node would mistake stale responses for current ones.
+        // Use a fresh seed, because the IDs of forwarded commands and reads derive from it. With an earlier
+        // run's seed, the node would mistake stale responses for current ones.
         config.seed = crate::env::random_u64();
         let (mut driver, mut applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);

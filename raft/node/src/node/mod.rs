@@ -28,12 +28,13 @@ use crate::{
 /// A running node: a [`RawNode`](crate::consensus::RawNode) with its storage, its transport and its state
 /// machine. Dropping it [stops](Self::stop) the node.
 ///
-/// Unless it shares the threads of a [`Host`], a node has its own. For node 1, these are:
+/// A node has its own threads, unless it shares those of a [`Host`]. For node 1, they are:
 ///
 /// - `quorate-n1-loop`, the main loop;
 /// - `quorate-n1-writer`, which writes the log if the storage [waits for a
 ///   device](StorageWriter::waits_for_device);
 /// - `quorate-n1-applier`, which calls the state machine;
+/// - `quorate-n1-reader`, which exists only while old log entries are being read from a device;
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;
 /// - `quorate-n1-sync`, which exists only while an on-disk state machine [syncs](StateMachine::begin_sync).
 ///
@@ -133,7 +134,8 @@ impl<S> Node<S> {
         }
     }
 
-    /// Like [`stop`](Self::stop), but any thread that has not finished yet immediately counts as hung.
+    /// Like [`stop`](Self::stop), but does not wait for threads. Any thread that is still running counts as
+    /// hung.
     ///
     /// # Errors
     /// Returns the same errors as [`stop`](Self::stop).

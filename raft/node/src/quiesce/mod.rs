@@ -51,8 +51,8 @@
 //! To a node, quiescence is equivalent to having its process suspended, and Raft's guarantees do not depend
 //! on time except for lease reads. A leader gives up its lease before it quiesces. After waking up, it serves
 //! lease reads only once a quorum has responded to a new heartbeat. When the leader dies, a follower replays
-//! missed ticks so that it can vote sooner. It never gets more ticks than have actually elapsed, so it keeps
-//! the promise that leases rely on.
+//! missed ticks so that it can vote sooner. It never gets more ticks than have actually elapsed, so it cannot
+//! vote early, while the leader's lease may still be valid.
 //!
 //! If the application uses leadership guards, the leader does not quiesce, because guards need heartbeats.
 
@@ -197,9 +197,9 @@ impl FailureDetector {
 
     /// Returns whether the idle local leader of `notice.group` may quiesce, and if so notifies its followers.
     ///
-    /// `members` lists the servers of all other members, each with whether the leader relies on that member,
-    /// which it does unless the member is unresponsive. The leader is woken after about `wake_after` at the
-    /// latest.
+    /// `members` lists the servers of all other members, each with a flag that is set if the member is
+    /// responsive. The leader relies on those members, so their servers must be alive. The leader is woken
+    /// after about `wake_after` at the latest.
     pub(crate) fn may_leader_quiesce(
         &mut self,
         notice: QuiesceNotice,

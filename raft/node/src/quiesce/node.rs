@@ -1,9 +1,9 @@
 //! Lets a node quiesce and wakes it up. The documentation of the [parent module](super) explains why this is
 //! safe.
 //!
-//! A quiesced node gets no ticks. Its loop still runs it whenever something arrives. The node wakes up only
-//! if that changes its state. For example, a query that its state machine can answer at once does not wake
-//! it.
+//! A quiesced node gets no ticks. Its loop still runs it whenever an event arrives, but the node wakes up
+//! only if the event changes its state. For example, a query that its state machine can answer at once does
+//! not wake it.
 
 use std::time::Duration;
 
@@ -62,8 +62,8 @@ impl Quiescence {
     /// Records a message that will be processed next.
     pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode) {
         if envelope.message.is_from_leader() {
-            // The leader's lease may now rely on this node's response, so earlier missed ticks must not be
-            // replayed.
+            // The leader's lease may now rely on this node's response. Replaying earlier missed ticks would
+            // let this node vote before that lease expires, so forget them.
             self.quiesced_since = None;
         }
         // Responses to heartbeats that this leader sent before quiescing do not wake it.
@@ -89,7 +89,7 @@ impl Quiescence {
         let Some(registration) = &self.registration else { return false };
         let raw = &driver.raw;
         let was_quiesced = self.is_quiesced();
-        // The whole log of an idle node is committed.
+        // Use the commit index as the last index, because the whole log of an idle node is committed.
         let term = raw.hard_state().term;
         let last = raw.hard_state().commit;
         let is_idle = || !is_needed && driver.is_idle();
@@ -102,8 +102,9 @@ impl Quiescence {
             registration.ask(|group, detector| detector.wake_up(group));
         }
         self.quiet_ticks += u64::from(is_tick);
-        // A leader whose state machine hangs in a query needs ticks to transfer leadership. Commits made
-        // during a sync need another sync, which a quiesced node would never start.
+        // Stay awake during queries and syncs. A leader whose state machine hangs in a query needs ticks to
+        // transfer leadership. Commits made during a sync need another sync, which a quiesced node would
+        // never start.
         let is_idle = || is_idle() && driver.reads.len() == 0 && !driver.dispatch.is_syncing;
         let action = if raw.role() == StateRole::Leader {
             let is_due = is_tick && self.quiet_ticks > driver.context.election_ticks && is_idle();
@@ -178,7 +179,8 @@ fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, 
     let raw = &driver.raw;
     let is_silent = |node| driver.contacts.is_silent(node, &driver.context);
     registration.ask(|group, detector| {
-        // A learner that starts late knows only the initial members, so it may be unable to wake this leader.
+        // Stay awake while a learner is silent, unless its server is dead. A learner that starts late knows
+        // only the initial members, so it may be unable to wake this leader.
         let mut silent = raw.membership().learners.iter().filter(|node| is_silent(**node));
         if silent.any(|learner| !detector.is_dead(group.server_of(*learner))) {
             return false;

@@ -73,9 +73,9 @@ impl Drop for Registration {
         // Another node of the same group may have been registered in its place.
         if nodes.get(&self.group).is_some_and(|node| Arc::ptr_eq(node, &self.node)) {
             let left = nodes.remove(&self.group);
-            // Keep the nodes locked until the failure detector has forgotten this one. Otherwise another node
-            // of the group could register and quiesce meanwhile, and the failure detector would forget that
-            // one and never wake it.
+            // Keep `nodes` locked until the failure detector has forgotten this node. Otherwise another node
+            // of the group could register and quiesce meanwhile, and the failure detector would forget the
+            // new node and never wake it.
             self.registry.detector.lock().leave(self.group);
             drop(nodes);
             // Drop the sink outside the lock, because doing so may drop the node itself.

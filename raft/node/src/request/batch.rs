@@ -27,7 +27,7 @@ pub(crate) type NoResponse = Outcome<Infallible>;
 
 enum Batch<T> {
     Together(Collector<T>),
-    /// Each request has its own ticket. The function counts the outcomes for the metrics.
+    /// Each request has its own ticket. The `Record` callback counts the outcomes for the metrics.
     Separate(Vec<Option<Completion<T>>>, Record<T>),
 }
 
@@ -74,7 +74,7 @@ impl<T> Outcomes<T> {
         }
     }
 
-    /// Returns the responses if all requests have one.
+    /// Returns all responses, or the batch's rejection or unknown outcome if any request has no response.
     pub fn all(self) -> Outcome<Vec<T>> {
         self.combined().map(|()| self.responses.into_iter().flatten().collect())
     }
@@ -84,7 +84,8 @@ impl<T> Outcomes<T> {
         self.all().map(|mut responses| responses.swap_remove(0))
     }
 
-    /// Returns the responses if any request has one.
+    /// Returns each request's response, or `None` for a request without one. If no request has a response,
+    /// returns the batch's rejection or unknown outcome instead.
     pub fn each(self) -> Outcome<Vec<Option<T>>> {
         let outcome =
             if self.responses.iter().any(Option::is_some) { Outcome::Applied(()) } else { self.combined() };
@@ -116,7 +117,7 @@ impl Waiter {
         Self { batch: Arc::new(Mutex::new(batch)), positions: 0..count, is_in_doubt: false }
     }
 
-    /// Adds a request to a [separate](Self::separate) batch that was not split yet.
+    /// Adds a request to a [separate](Self::separate) batch. The waiter must not have been split yet.
     pub(crate) fn push<T: Send + 'static>(&mut self, completion: Completion<T>) {
         if let Batch::Separate(completions, _) = &mut *self.batch.downcast().lock() {
             completions.push(Some(completion));

@@ -35,8 +35,8 @@ pub enum Consistency {
     /// linearizable one, because the handle does not know that command's log index. Clones of a handle share
     /// what they have seen.
     ///
-    /// A node's [`Handle`](crate::Handle) always reads from that node, so there this level is equivalent to
-    /// `Local`.
+    /// A node's [`Handle`](crate::Handle) always reads from that node, so for such a handle this level is
+    /// equivalent to `Local`.
     Sequential,
     /// The answer reflects what this node has applied so far. It may be stale, arbitrarily so if the node is
     /// partitioned from the others. A later answer from another node may be older.

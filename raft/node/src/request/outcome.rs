@@ -63,7 +63,7 @@ pub enum RejectionReason {
     #[error("another node is the leader; retry there")]
     NotLeader,
     /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On
-    /// a follower, commands that are proposed together count as one.
+    /// a follower, the limit applies to the total size of commands that are proposed together.
     #[error("the command is {size} bytes, but max_entry_bytes is {max}")]
     TooLarge {
         /// The command's size as a log entry, in bytes.
@@ -145,11 +145,9 @@ pub enum RejectionReason {
     #[error("leadership transfer failed: {0}")]
     #[serde(skip)]
     NotTransferred(TransferOutcome),
-    /// The requested [snapshot](crate::Handle::snapshot) could not be created.
-    #[error(
-        "cannot create a snapshot; unless the node has only just joined, check its status and logs for the \
-         cause"
-    )]
+    /// The requested [snapshot](crate::Handle::snapshot) could not be created. This is expected on a node that
+    /// has only just joined.
+    #[error("cannot create a snapshot; check the node's status and logs for the cause")]
     #[serde(skip)]
     SnapshotFailed,
 }

@@ -32,7 +32,7 @@ use crate::{
 #[must_use = "the command may be rejected, which only the ticket reports"]
 pub struct Ticket<T> {
     slot: Arc<Slot<T>>,
-    /// The applier of the node that handles the request, if known.
+    /// The thread role of the applier that handles the request, if known. Used to detect deadlocks in `wait`.
     applier: ThreadRole,
 }
 
@@ -146,7 +146,8 @@ impl<T> Completion<T> {
         Self::ticket_of(ThreadRole::None)
     }
 
-    /// Like [`ticket`](Self::ticket), for a request to the node with this applier.
+    /// Like [`ticket`](Self::ticket), but records the thread role of the node's applier, so that the ticket
+    /// can detect a wait that would deadlock.
     pub(crate) fn ticket_of(applier: ThreadRole) -> (Self, Ticket<T>) {
         let slot = Arc::new(Slot::new(State::Waiting(None)));
         (Self { slot: Some(Arc::clone(&slot)), is_in_doubt: false }, Ticket { slot, applier })
@@ -168,7 +169,8 @@ impl<T> Completion<T> {
         drop(self.fill(outcome));
     }
 
-    /// Like [`complete`](Self::complete), but a thread that waits is woken only when the result is dropped.
+    /// Like [`complete`](Self::complete), but a waiting client is woken only when the returned `WakeUp` is
+    /// dropped.
     pub fn fill(mut self, outcome: Outcome<T>) -> WakeUp {
         self.slot.take().map_or(WakeUp::NOOP, |slot| fill(&slot, outcome))
     }

@@ -48,7 +48,7 @@ pub(crate) struct SnapshotMade {
 pub(crate) struct Snapshotter {
     pub(crate) pool: Arc<BlockingPool>,
     report: Reporter<SnapshotMade>,
-    /// The latest task's number in the pool, and the flag that cancels it once it is running.
+    /// The latest task's number in the pool, and the flag that cancels the task if it is already running.
     pub(crate) latest: Option<(u64, Arc<AtomicBool>)>,
     /// Each task holds a reference, so that the node's owner can wait for the task to finish.
     alive: Arc<LatchGuard>,

@@ -1,5 +1,6 @@
-//! Hooks beyond [`StateMachine`](super::StateMachine) for `Server` and [`Typed`](crate::typed::Typed): both
-//! measure log time, and a server's replica may **halt**. Applications do not need this module.
+//! Hooks beyond [`StateMachine`](super::StateMachine) for `Server` and [`Typed`](crate::typed::Typed). Both
+//! use them to measure log time, and a server also uses them to **halt** a replica whose state machine has
+//! failed. Applications do not need this module.
 //!
 //! A node with a halted state machine skips committed entries but counts them as applied, so it keeps
 //! replicating, voting and processing membership changes. It takes no snapshots, so the log retains the
@@ -44,7 +45,8 @@ pub trait Extension {
         None
     }
 
-    /// Starts an export, for state machines that verify exports more thoroughly than snapshots.
+    /// Starts an export, for state machines that verify exports more thoroughly than snapshots. With `None`
+    /// (the default), the export is written like a snapshot.
     fn export(&self) -> Option<WriteSnapshotFn> {
         None
     }
@@ -53,8 +55,8 @@ pub trait Extension {
 /// How the node treats commands before they are in the log.
 #[derive(Default)]
 pub struct Setup {
-    /// Overrides [`StateMachine::check`](super::StateMachine::check), for checks that the type alone does not
-    /// determine.
+    /// Overrides [`StateMachine::check`](super::StateMachine::check). That function has no `self`, so use
+    /// this if the check depends on the state machine instance.
     pub check: Option<Check>,
     /// The clock that a leader uses to timestamp commands, if the state machine measures time.
     pub clock: Option<LogClock>,

@@ -184,8 +184,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns the extra hooks used by `Server` and [`Typed`](crate::typed::Typed). Implement this only to
-    /// delegate to a wrapped state machine. `apply` then receives commands with a header, which it must also
-    /// pass through.
+    /// delegate to a wrapped state machine. The wrapper's `apply` then receives commands with a header, and
+    /// must pass them to the wrapped state machine with the header intact.
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         None
     }

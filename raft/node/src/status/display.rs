@@ -14,7 +14,7 @@ impl fmt::Display for NodeStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let core = &self.core;
         if let Some(reason) = &self.stopped {
-            // The node's information about the other members is out of date.
+            // Omit the member lines, because a stopped node's information about other members is out of date.
             return write!(f, "{} {reason}", core.id);
         }
         let last = core.last_index;
@@ -52,7 +52,8 @@ impl NodeStatus {
     fn member(&self, id: NodeId) -> MemberStatus {
         let core = &self.core;
         let progress = core.progress.iter().find(|(node, _)| *node == id && id != core.id).map(|(_, it)| it);
-        // A leader counts its own copy of an entry only when that is durable.
+        // Use the durable index for the leader itself, which counts its own entries only once they are
+        // durable.
         let own = (id == core.id && core.role == StateRole::Leader).then_some(core.durable);
         MemberStatus {
             id,

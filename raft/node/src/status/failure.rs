@@ -57,7 +57,7 @@ pub enum FailureCause {
     UnknownCommand,
     /// The process died repeatedly during this call.
     Abort,
-    /// The replica promised to wait for the outcome of a request to skip the command.
+    /// The replica promised not to apply the command until the cluster has decided whether to skip it.
     Promise,
     /// A transaction with several entries failed to commit, and the index refers to its first entry. The
     /// replica restarts automatically and commits these entries one at a time to find the cause.

@@ -32,7 +32,7 @@ use crate::{
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// The status of the consensus algorithm; at most a tick old.
+    /// The status of the consensus algorithm. May be up to one tick out of date.
     pub core: Status,
     /// The leader's commit index, as far as this node has heard. It may be beyond the end of this node's log.
     pub leader_commit: LogIndex,
@@ -40,18 +40,20 @@ pub struct NodeStatus {
     pub queued_requests: usize,
     /// The number of messages from peers in the node's queue.
     pub queued_messages: usize,
-    /// The number of commands awaiting an outcome; at most a tick old.
+    /// The number of commands awaiting an outcome. May be up to one tick out of date.
     pub waiting_proposals: usize,
-    /// The number of queries awaiting an answer; at most a tick old.
+    /// The number of queries awaiting an answer. May be up to one tick out of date.
     pub waiting_queries: usize,
-    /// The number of [`Ready`](crate::consensus::Ready)s that storage is writing; at most a tick old.
+    /// The number of [`Ready`](crate::consensus::Ready)s that storage is writing. The value may be up to one
+    /// tick out of date.
     pub readys_being_written: usize,
-    /// The number of committed entries dispatched to the state machine but not yet applied; at most a tick
-    /// old.
+    /// The number of committed entries dispatched to the state machine but not yet applied. The value may be
+    /// up to one tick out of date.
     pub entries_being_applied: u64,
-    /// Whether the storage is full, in which case a leader rejects commands; at most a tick old.
+    /// Whether the storage is full, in which case a leader rejects commands. The value may be up to one tick
+    /// out of date.
     pub is_storage_full: bool,
-    /// Counts of events since the node was started; at most a tick old.
+    /// Counts of events since the node was started. The counts may be up to one tick out of date.
     pub counters: Counters,
     /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time
     /// when it quiesced.
@@ -64,8 +66,8 @@ pub struct NodeStatus {
     pub unresponsive_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
-    /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts skipped
-    /// entries. At most a tick old.
+    /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts the
+    /// entries skipped since the failure. The value may be up to one tick out of date.
     pub failure: Option<Arc<Failure>>,
     /// The reason why the node stopped, or `None` while it is running. A stopped node is reported as a
     /// follower without a leader.

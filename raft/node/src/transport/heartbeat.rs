@@ -21,8 +21,8 @@ pub struct ServerHeartbeat {
     pub number: u64,
     /// The groups whose leader is on the sender and has quiesced.
     pub quiesced: Vec<QuiesceNotice>,
-    /// The groups whose replica on the receiver must not quiesce, because the sender's replica is either a
-    /// leader that woke up or has lost contact with its leader.
+    /// The groups whose replica on the receiver must not quiesce, because the sender's replica either is a
+    /// leader that woke up, or has lost contact with its leader.
     pub awake: Vec<GroupId>,
 }
 

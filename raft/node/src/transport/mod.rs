@@ -16,7 +16,7 @@ use crate::{
 
 /// Sends a node's messages.
 pub trait Transport: Send {
-    /// Sends all `messages` to their receivers. The node drops those that are left in the vector.
+    /// Sends all `messages` to their receivers. The node drops any messages left in the vector afterwards.
     ///
     /// This method must not block. Drop messages that can be neither sent nor queued: Raft retransmits them
     /// if necessary. Messages to the same node should arrive in order, but Raft remains correct even if they
@@ -43,7 +43,7 @@ pub trait Transport: Send {
 
     /// Returns the group of the node, which is [`GroupId::DEFAULT`] by default.
     ///
-    /// Nodes of other groups may quiesce, if their [`Host`](crate::Host) monitors the other servers.
+    /// A node in any other group may quiesce, if its [`Host`](crate::Host) monitors the other servers.
     fn group(&self) -> GroupId {
         GroupId::DEFAULT
     }
@@ -80,7 +80,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// Reports the state of the snapshot that is being sent to `node`.
     ///
     /// The leader keeps waiting while the transfer is reported as [in progress](SnapshotStatus::InProgress).
-    /// After ten election timeouts without a report, it considers the snapshot lost. A few reports within
-    /// that time are enough.
+    /// After ten election timeouts without a report, it considers the snapshot lost, so reporting progress a
+    /// few times per such period is enough.
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus);
 }

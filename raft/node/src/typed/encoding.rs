@@ -57,7 +57,7 @@ const PROBED_BYTES_MAX: usize = 64 << 20;
 /// times the state's size.
 const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 
-/// The reason for [`EncodingError::RoundTripMismatch`] if decoding succeeds.
+/// The reason given in [`EncodingError::RoundTripMismatch`] when decoding succeeds but yields another value.
 const OTHER_VALUE: &str = "it decodes to a different value";
 
 /// Encodes a value and verifies that it round-trips. Applications need this only to propose commands as
@@ -69,8 +69,8 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, Encod
     encode_within::<T>(value, usize::MAX)
 }
 
-/// Like [`encode`], but fails before the output reaches twice `max_bytes`. A state may be so large that
-/// encoding all of it would stall its replica.
+/// Like [`encode`], but with a loose size limit: encoding may fail once the output exceeds `max_bytes`, and
+/// fails before twice that. A state may be so large that encoding all of it would stall its replica.
 pub fn encode_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
@@ -79,7 +79,8 @@ pub fn encode_within<T: Serialize + DeserializeOwned>(
     Ok(encode_to_vec::<T>(value, max_bytes)?.into_boxed_slice().into())
 }
 
-/// Like [`encode_within`], for bytes that are copied elsewhere soon. Most values need only one allocation.
+/// Like [`encode_within`], but keeps the spare capacity, for bytes that are copied elsewhere soon. Most
+/// values need only one allocation.
 pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
@@ -178,8 +179,8 @@ pub fn read_state<T: Serialize + DeserializeOwned>(
         match unknown_fields::require_known(&beginning, &state, PROBED_BYTES_MAX, EMPTY_VALUES)
             .map_err(Into::into)
         {
-            // The type serializes the skipped fields itself, as a struct does with its `tag`, so nothing is
-            // lost.
+            // The probes found no lost field. The type serializes the skipped fields itself, as a struct does
+            // with its `tag`.
             Ok(()) => dropped.clear(),
             Err(EncodingError::UnknownField(name)) => {
                 dropped.insert(name.to_string());

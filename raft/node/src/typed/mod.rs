@@ -188,8 +188,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Time is recorded in the log, so it is the same on every replica. `passed` is a whole number of
     /// milliseconds. The leader measures it with its monotonic clock, and time does not advance while there
-    /// is no leader. Measured from when its request was sent, a lease never expires early, apart from one
-    /// millisecond of rounding and clock drift. A leader change delays expiry: see
+    /// is no leader. A lease's duration, measured from when the request for it was sent, is never cut short,
+    /// except by clock drift and one millisecond of rounding. A leader change delays expiry: see
     /// `docs/guide/state_machines.md`.
     fn advance_time(&mut self, _passed: Duration) {}
 
@@ -198,8 +198,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// The leader [advances time](Self::advance_time) when the deadline is reached, usually within a tenth of
     /// a second, even if no command arrives. Without this method, a lease still expires before the next
-    /// command is applied, but reads may see it until then. The library calls this method after each batch of
-    /// commands, so it should be fast.
+    /// command is applied, but reads may see the expired lease until then. The library calls this method
+    /// after each batch of commands, so it should be fast.
     ///
     /// ```
     /// # use std::{collections::VecDeque, time::Duration};

@@ -35,9 +35,10 @@ use crate::{
 /// ```
 ///
 /// The leader adds its time and [epoch](Options::epoch) to each command, for
-/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots include
-/// them too, so read an export with [`restore`](StateMachine::restore). A node does not start unless
-/// [`VERSION`](Replicated::VERSION) is 1. To compare nodes, call [`digest`](Replicated::digest) in a query.
+/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots and
+/// exports start with the same header, so read an export with [`restore`](StateMachine::restore) instead of
+/// decoding it directly. A node does not start unless [`VERSION`](Replicated::VERSION) is 1. To compare
+/// nodes, call [`digest`](Replicated::digest) in a query.
 #[derive(Clone, Default, Debug)]
 pub struct Typed<R> {
     state: R,
@@ -102,7 +103,8 @@ impl<R: Replicated> Typed<R> {
         if !passed.is_zero() {
             self.state.advance_time(passed);
         }
-        // Forwarded commands are stamped on arrival, so reordered ones have decreasing timestamps.
+        // Keep the greater timestamp, so that no time is counted twice. Forwarded commands are stamped on
+        // arrival, so their timestamps can decrease along the log if they arrived out of order.
         let time = if time.term == last.time.term && passed.is_zero() { last.time } else { time };
         self.header = Some(Header { time, epoch: epoch.max(last.epoch) });
         command

@@ -11,8 +11,9 @@ use crate::{
     util::{pipe::pipe, tap::Tap},
 };
 
-/// Calls `write` with `output` and returns the result of `verify`, which reads the same bytes on another
-/// thread, so they are never all in memory at once. If `verify` fails, the output may be incomplete.
+/// Calls `write` with `output` and returns the result of `verify`. `verify` reads the bytes on another thread
+/// as they are written, so they are never all in memory at once. If `verify` fails, the output may be
+/// incomplete.
 ///
 /// # Errors
 /// Returns the error from `write`, unless a failure in `verify` caused it.

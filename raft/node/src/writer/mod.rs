@@ -92,8 +92,8 @@ pub(crate) struct Writer<W: StorageWriter> {
     wants_sync: bool,
     /// The work since the last report.
     report: WriteReport,
-    /// The underlying error, if the storage is full. Attempts may be expensive, so writes are then retried
-    /// only on [`WriteJob::ReclaimSpace`] or after a compaction.
+    /// The underlying error, if the storage is full. Write attempts on full storage may be expensive, so they
+    /// are retried only on [`WriteJob::ReclaimSpace`] or after a compaction.
     out_of_space: Option<Arc<io::Error>>,
     failure: Option<StopReason>,
 }

@@ -89,7 +89,7 @@ impl Admin {
         group: GroupId,
     ) -> Replicas {
         let mut replicas: Replicas = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
-        // The address may have been reassigned to another server.
+        // Discard a response from the wrong server, which may have taken over the address.
         for (server, answer) in &mut replicas {
             if answer.as_ref().is_ok_and(|replica| replica.server != *server) {
                 *answer = Err(RpcError::NoResponse);
@@ -107,7 +107,8 @@ impl Admin {
     ) -> Comparison {
         let begin = Instant::now();
         let mut backoff = BackoffRange::OPERATION.start();
-        // The last log index before the first request, and after the most recent failed request.
+        // The last log index before the first `AddDigest` request (`before`), and after the most recent
+        // failed one (`after`).
         let mut before = None;
         let mut after = Some(LogIndex::ZERO);
         loop {
@@ -120,7 +121,8 @@ impl Admin {
             };
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
             let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
-            // If the state machine is slow, the request times out but its entry is still applied.
+            // If the state machine is slow, an `AddDigest` request times out but its entry is still applied.
+            // Use any digest that was started since the first request.
             let before = *before.get_or_insert(best.last);
             let begun = replicas.values().flatten().flat_map(|it| &it.digests).map(|it| it.index).max();
             if let Some(index) = begun.filter(|index| *index > before.0) {
@@ -131,7 +133,8 @@ impl Admin {
             {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
-            // Each entry makes every replica copy its state, so append another only if the last one was lost.
+            // Each `Digest` entry makes every replica copy its state, so append another only if the previous
+            // one was lost.
             if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
                 let request = rpc::AddDigest(group).into();
                 let response =
@@ -197,7 +200,8 @@ impl Comparison {
         }
         let mut states = Vec::from_iter(by_value.into_values());
         states.sort_by_key(|servers| (Reverse(servers.len()), servers[0]));
-        // If no hashes contradict each other, all but the most common value come from different binaries.
+        // If no hashes contradict each other, any differences are due to different binaries. In that case,
+        // compare only the servers with the most common value.
         let contradicts = |(server, hash): &(NodeId, StateHash)| {
             hashes.iter().any(|it| it.1.contradicts(hash)).then_some(*server)
         };

@@ -60,7 +60,8 @@ impl Health {
         );
         problems.extend(voters.missing_links());
         if problems.is_empty() {
-            // A server may report a voter that was not queried, or that has not yet detected its own problem.
+            // Catch any unhealthy voter not listed above. Another server may report a voter that was not
+            // queried, or that has not yet detected its own problem.
             problems.extend(voters.quorums().find_map(
                 |Quorum { group, voters: incoming, outgoing, .. }| {
                     let (voter, problem) = incoming
@@ -112,8 +113,9 @@ impl fmt::Display for Health {
 fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String> {
     let mut messages: Vec<(String, Vec<String>)> = Vec::new();
     for ServerStatus { id, conditions, .. } in status.servers.values() {
-        // Omit secondary symptoms. For an unresponsive server, it is enough to report that the leader cannot
-        // reach it either. For a follower whose log has diverged, advice about its disk would be misleading.
+        // Omit secondary symptoms. Of the conditions about an unresponsive server, keep only the one that
+        // says the leader cannot reach it either. For a follower whose log has diverged, omit
+        // `FollowerBehind`, whose advice about the disk would be misleading.
         let is_consequence = |it: &Condition| match it.server.map(|other| status.servers.get(&other)) {
             Some(None) => it.kind != Kind::MemberUnresponsive,
             Some(Some(other)) => {
@@ -149,7 +151,8 @@ fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<Nod
     let committed = servers.values().map(|server| server.main.committed.0).max().unwrap_or_default();
     let members =
         leader.and_then(|leader| servers.get(&leader)).into_iter().flat_map(|leader| &leader.main.members);
-    // A new leader initializes every match index to 0, where it stays for an unresponsive member.
+    // Ignore a match index of 0. A new leader initializes every match index to 0, and an unresponsive
+    // member's stays there.
     let matched = members.filter_map(|member| Some((member.id, member.matched.filter(|index| *index > 0)?)));
     let applied = servers.values().map(|server| (server.id, server.main.applied.0));
     // If both are known, the applied index overwrites the match index.
@@ -262,9 +265,9 @@ impl<'a> VoterHealth<'a> {
 
     /// Returns how many healthy voters may fail, or `None` if there are already too few.
     ///
-    /// A leader needs only its own links. After it fails, however, a follower that can reach a majority may
-    /// lack entries, and one that has them may be unable to reach a majority. An election is therefore
-    /// guaranteed to succeed only if a majority is fully connected.
+    /// A current leader needs only its own links to a majority. After it fails, however, a follower that can
+    /// reach a majority may lack entries, and one that has them may be unable to reach a majority. An
+    /// election is therefore guaranteed to succeed only if a majority is fully connected.
     fn fault_tolerance(&self, quorum: &Quorum) -> Option<usize> {
         let voters: BTreeSet<NodeId> = quorum.voters.iter().chain(&quorum.outgoing).copied().collect();
         let healthy: Vec<_> =
@@ -322,7 +325,8 @@ impl<'a> VoterHealth<'a> {
         from == to || self.servers.get(&from).is_some_and(|server| server.connected.contains(&to))
     }
 
-    /// Each server sends on its own outbound connection, so a round trip needs both directions.
+    /// Returns whether the two servers can send to each other. Each server sends on its own outbound
+    /// connection, so a round trip needs both directions.
     fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
         self.reaches(one, other) && self.reaches(other, one)
     }

@@ -94,8 +94,8 @@ const CONCURRENT_GROUPS: usize = 8;
 /// server, its secret or certificate must grant the admin [role](crate::tcp::Role).
 ///
 /// Each [`Operation`] runs on a server. Once accepted, it continues even if the calling process exits.
-/// Operations are safe to retry. Retrying a completed removal is rejected if the address or name is no longer
-/// known.
+/// Operations are safe to retry. However, a retry of a completed removal is rejected if the cluster no longer
+/// knows the server's address or the group's name.
 ///
 /// Clones share connections. Like a client, an admin is pinned to its cluster (`docs/guide/clients.md`).
 #[derive(Clone)]
@@ -232,9 +232,9 @@ impl Admin {
     /// server is not [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
     ///
     /// The operation completes when the server is a voter in the metadata group, the main group, and every
-    /// group that is assigned a replica on it, so the application on that server must start those groups. For
-    /// a server that [joins](crate::ServerBuilder::join) as a voter, the operation just waits for this to
-    /// happen.
+    /// group that is assigned a replica on it. The application on that server must therefore start those
+    /// groups. For a server that [joins](crate::ServerBuilder::join) as a voter, the operation only waits
+    /// until the server is a voter in all these groups.
     pub fn promote(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Promote(server)))
     }
@@ -242,7 +242,7 @@ impl Admin {
     /// Demotes a voter to a [read replica](crate::ServerBuilder::learner), even if it is the leader. Once the
     /// operation completes, the server is not a voter in any group.
     ///
-    /// The operation is rejected for the last voter, and whenever [`remove`](Self::remove) would be.
+    /// The operation is rejected for the last voter, and whenever [`remove`](Self::remove) would be rejected.
     pub fn demote(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Demote(server)))
     }
@@ -298,8 +298,9 @@ impl Admin {
     /// operations, a backup stops if the calling process exits.
     ///
     /// The backup captures all groups at a single point in time after this call. To achieve this, commands
-    /// are paused briefly, or until an on-disk state machine finishes syncing. The source is the in-process
-    /// server if there is one, and otherwise preferably a follower. If the source fails, the backup restarts.
+    /// are paused briefly, or until an on-disk state machine finishes syncing. The backup is taken by the
+    /// in-process server if there is one, and otherwise preferably by a follower. If that server fails, the
+    /// backup restarts.
     ///
     /// The file is renamed into place only once it is complete and durable. Symlinks are followed, and pipes
     /// and devices are written to directly. If some groups cannot be saved, the rest are still saved and the
@@ -388,7 +389,7 @@ impl GroupAdmin {
     /// Skips the command at log index `index`, on which all replicas have [failed](crate::node::Failure). The
     /// decision is permanent: the command is never applied, even after the application is fixed. Each server
     /// restarts its replica, which then replays the log without the command. Servers other than the one that
-    /// handled the request may take slightly longer.
+    /// handled the request may finish this slightly after the operation completes.
     ///
     /// Every replica must first confirm that it has not applied the command. The operation is rejected if a
     /// replica has applied it or does not respond, so [remove](Admin::remove) any permanently lost server

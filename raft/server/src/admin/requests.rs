@@ -154,7 +154,7 @@ impl Admin {
     }
 
     /// Tries the servers in turn until one that knows a leader responds. Fails immediately if no server is
-    /// reachable, unless the request `resumes` an operation.
+    /// reachable, unless `resumes` is set, which marks a poll for an operation that was already accepted.
     fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
         let begin = Instant::now();
@@ -178,11 +178,13 @@ impl Admin {
                 Ok(Response::Forbidden(needs)) => {
                     return rejected(RejectionCause::Forbidden, RpcError::Forbidden(needs).to_string());
                 }
-                // A router would have failed over to another server on this response.
+                // Only the in-process server's `Stopped` response gets here, because a router fails over to
+                // another server instead.
                 Ok(Response::Rejected { reason: RejectionReason::Stopped, .. }) => {
                     return Err(AdminError::Aborted);
                 }
-                // If the connection was lost, the server may have stopped because it was removed.
+                // Keep retrying. If the connection was lost, the server may have stopped because the
+                // operation removed it.
                 Ok(Response::Rejected { .. }) | Err(CallError::Unknown(_)) => is_running = true,
                 Ok(response) => return Ok(response),
                 Err(_) => {}
@@ -221,8 +223,8 @@ impl Admin {
         }
     }
 
-    /// Resolves a group name to its ID. Unless `current` is set, this works even while the metadata group has
-    /// no leader.
+    /// Resolves a group name to its ID. If `current` is set, the lookup needs up-to-date metadata. Otherwise,
+    /// it works even while the metadata group has no leader.
     pub(super) fn find_group(&self, name: &str, current: bool) -> Result<GroupId, AdminError> {
         if name == MAIN_GROUP {
             return Ok(GroupId::MAIN);
@@ -258,7 +260,8 @@ impl Admin {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         let sources = if let Link::Local(local) = &self.link {
-            // Retry once from the start if a server that the local server copies a group from fails.
+            // List the local server twice, so that the backup restarts once if a peer that supplies a group
+            // fails.
             vec![BackupSource::Local(&**local), BackupSource::Local(&**local)]
         } else {
             let ClusterStatus { addresses, servers, .. } = self.status()?;
@@ -272,8 +275,8 @@ impl Admin {
                 .collect()
         };
         let mut output = open().or_else(|error| rejected(RejectionCause::BackupFailed, error.to_string()))?;
-        // From here on, every message starts with "the backup", which tells the `quorate` CLI that it owns
-        // the file.
+        // From here on, every message starts with "the backup". This prefix tells the `quorate` CLI that the
+        // `.unfinished` file belongs to this backup, so the CLI may delete it.
         blocked_on.set("the backup is waiting for each group to have a leader");
         let mut bytes = 0;
         let mut show_progress = |written: &[u8]| {

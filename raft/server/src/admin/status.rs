@@ -191,7 +191,8 @@ pub struct Event {
 impl ClusterStatus {
     /// Builds the cluster status from the responses, keyed by address.
     pub(crate) fn of(mut answers: BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> Self {
-        // A removed server may still respond.
+        // A removed server may still respond. Drop the status of a stopped server that no running server
+        // lists as a member.
         let runs =
             |server: &ServerStatus| server.conditions.iter().all(|it| it.kind != ConditionKind::Stopped);
         let members: Vec<_> = answers

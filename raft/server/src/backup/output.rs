@@ -57,9 +57,9 @@ impl Output {
         }
     }
 
-    /// Finalizes the backup, or deletes it if `written` is an error, in which case any existing file with the
-    /// same name is kept. The existing file is also kept if groups are missing, because it may hold their
-    /// only copy.
+    /// Finalizes the backup. If `written` is an error, deletes the temporary file instead and keeps any
+    /// existing file with the same name. An existing file is also kept if the new backup lacks groups,
+    /// because that file may hold their only copy. The new backup then gets the suffix `.incomplete`.
     pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), RecoveryError> {
         let Self { mut path, sink, failure, .. } = self;
         let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();

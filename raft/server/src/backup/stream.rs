@@ -62,7 +62,7 @@ impl Contents {
         })
     }
 
-    /// Adds a member. Ignores the content of a manifest.
+    /// Adds an archive member to the summary. The content of a `Manifest` member is ignored.
     fn add(&mut self, kind: Kind, content: &[u8]) -> Result<(), ReadError> {
         let groups = &mut self.manifest.groups;
         let (hash, parts) = &mut self.state;

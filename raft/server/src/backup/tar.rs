@@ -77,8 +77,8 @@ pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), Rea
     Ok((name.to_owned(), content))
 }
 
-/// Reads the end-of-archive marker. Trailing data is allowed, since a device will have some, but a second
-/// backup is rejected as ambiguous.
+/// Reads the end-of-archive marker. Trailing data is allowed, because a backup read from a device is followed
+/// by the rest of the device. A second backup after the marker is rejected as ambiguous.
 pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), ReadError> {
     if read_exactly(input, END.len())? != END {
         return Err(ReadError::CHANGED);
@@ -92,7 +92,8 @@ pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), Rea
     }
 }
 
-/// Allocates as data arrives, so that a bogus size cannot cause a large allocation.
+/// Reads exactly `size` bytes. Allocates as data arrives, so that a bogus size cannot cause a large
+/// allocation.
 fn read_exactly(input: &mut dyn Read, size: usize) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     input.take(size as u64).read_to_end(&mut bytes)?;

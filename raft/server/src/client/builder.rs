@@ -99,9 +99,8 @@ impl<T> ClientBuilder<T> {
     }
 
     /// Sets the request timeout. Default: 10 seconds for a [`Client`](super::Client), and 5 seconds for an
-    /// [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) also fails if no leader is
-    /// found to start it within this time, but its duration is otherwise unlimited. [`Duration::MAX`]
-    /// disables the timeout.
+    /// [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) fails if no leader is found to
+    /// start it within this time. Once started, it has no time limit. [`Duration::MAX`] disables the timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -77,12 +77,12 @@ pub enum CallError {
         /// The least privileged role that may send the request.
         needs: Role,
     },
-    /// Either the command [could not be encoded](super#which-types) and was not proposed, or a read result
-    /// could not be decoded.
+    /// Either the command [could not be encoded](crate::node::typed#which-types) and was not proposed, or a
+    /// read result could not be decoded.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    /// The command took effect, but its reply could not be [encoded](super#which-types) or exceeds the
-    /// message size limit. The string gives the reason.
+    /// The command took effect, but its reply could not be [encoded](crate::node::typed#which-types) or
+    /// exceeds the message size limit. The string gives the reason.
     #[error("the command was applied and must not be retried, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
     /// The command took effect and was retried because its reply did not arrive, but the servers had already
@@ -110,8 +110,8 @@ pub enum CallError {
     /// The awaited state change did not happen before the timeout. Retry, or increase the timeout.
     #[error("timed out waiting for the state to change; retry to keep waiting")]
     WaitTimedOut,
-    /// The call would block the only thread that can complete it: either the group's state machine thread,
-    /// for example in a read closure, or a main loop in a callback.
+    /// The call would block the only thread that can complete it. That is either the group's state machine
+    /// thread (for example, when called from a read closure) or a main loop (when called from a callback).
     #[error(
         "a read closure or state machine method cannot wait for its own group; make the call after it \
          returns"

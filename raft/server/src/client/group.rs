@@ -177,8 +177,8 @@ impl<S: State> Group<S> {
     /// threads blocked in `call`.
     ///
     /// You can collect the replies in any order and at any time. Keep each [`Pending`] until you have its
-    /// reply, because **dropping it cancels the command if it has not been sent yet** or needs a retry. The
-    /// guide shows how to send many commands (`docs/guide/clients.md`).
+    /// reply, because **dropping it cancels the command if it is still queued locally** behind 1,024 others,
+    /// or needs a retry. The guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
@@ -218,9 +218,9 @@ impl<S: State> Group<S> {
     /// ```
     ///
     /// # Errors
-    /// [`CallError`], which is [`ReadTimedOut`](CallError::ReadTimedOut) if the servers are too slow. A query that
-    /// the server does not know is retried until the timeout, because a rolling upgrade may be in progress. It then
-    /// fails with [`UnknownCommand`](crate::node::RejectionReason::UnknownCommand).
+    /// [`CallError`]. If the servers are too slow, the error is [`ReadTimedOut`](CallError::ReadTimedOut). A
+    /// query that the server does not recognize is retried until the timeout, because a rolling upgrade may
+    /// be in progress. It then fails with [`UnknownCommand`](crate::node::RejectionReason::UnknownCommand).
     pub fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
         self.query_async(query).wait(self.timeout)
     }

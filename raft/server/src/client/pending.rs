@@ -16,15 +16,16 @@ use crate::client::CallError;
 /// Block on the result with [`wait`](Self::wait), or await it as a future on any executor. The future has no
 /// timeout; use your executor's if you need one.
 ///
-/// The request makes progress whether or not you wait for it. The exception is a read closure without a local
-/// replica, which runs on the waiting thread. **Dropping a `Pending` cancels unsent requests**:
+/// The request makes progress whether or not you wait for it. The exception is a read closure when there is
+/// no local replica: that closure runs on the waiting thread. **Dropping a `Pending` may cancel the
+/// request**:
 ///
 /// | request | while the `Pending` is alive | after it is dropped |
 /// |---|---|---|
 /// | [`call_async`](super::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it, so it takes effect at most once |
 /// | a read or a watch | Sent and retried; the answer is stored here | Canceled |
 /// | an operation | Continues | Continues |
-#[must_use = "dropping a `Pending` cancels an unsent command or read; wait for its result"]
+#[must_use = "dropping a `Pending` may cancel the request; wait for its result"]
 pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
 /// An in-flight request. Blocking waits are separate from polling because they have a timeout, and can use it

@@ -136,8 +136,8 @@ impl RequestQueue {
         Arc::new(Self { route, barrier: token.map(Arc::downgrade).unwrap_or_default(), state })
     }
 
-    /// Changes the state, and then does all work that has become due. The result of `change` is returned without the
-    /// lock, so it may own values whose drop runs application code.
+    /// Applies `change` to the state, and then does all work that has become due. The result of `change` is
+    /// returned after the lock is released, so it may own values whose drop runs application code.
     pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut QueueState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);

@@ -1,8 +1,8 @@
 //! The caller's side of a read. The [queue](super::queue) sends and retries the read, and the caller's thread
 //! decodes the answer.
 //!
-//! A read closure runs on the local replica. Without one, the answer is a copy of the state, and the closure
-//! runs on the caller's thread.
+//! A read closure runs on the local replica. Without a local replica, a server responds with a copy of the
+//! state, and the closure runs on the caller's thread.
 
 use std::{
     any::Any,
@@ -39,18 +39,18 @@ use crate::{
 /// be partitioned and missing newer changes.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// An error older than this is not reported as the cause of a timeout, because the following attempt must be
-/// stuck.
+/// An error older than this is not reported as the cause of a timeout. The attempt after that error must be
+/// stuck, so the stuck attempt is the real cause.
 const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
 /// The state of one read across all of its attempts.
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
     queue: Arc<RequestQueue>,
-    /// The read request. A closure requests the entire state.
+    /// The read request. For a read closure, this requests the entire state.
     pub(super) read: Read,
-    /// The caller owns the closure, so that its captured values are never dropped on an internal client
-    /// thread.
+    /// The read closure, if any. The reference is weak and the caller owns the closure, so that its captured
+    /// values are never dropped on an internal client thread.
     closure: Option<Weak<Closure>>,
     /// Whether the read needs a local replica, because its closure waits for a change or reads an on-disk
     /// state machine.

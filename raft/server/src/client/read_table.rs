@@ -51,13 +51,13 @@ pub(super) struct ReadTable {
     /// other reads.
     foreground: Lane,
     background: Lane,
-    /// Ready reads that wait for a change on the local replica. They can take seconds, so no window limits
-    /// them.
+    /// The reads that are ready to send and will wait for a change on the local replica. They can take
+    /// seconds, so no window limits them.
     local_waits: VecDeque<u64>,
     paused: BTreeSet<u64>,
     batched_in_flight: usize,
-    /// Number of in-flight batched reads that hold back the next batch. Reset when that batch has waited too
-    /// long.
+    /// Number of in-flight batched reads that hold back the next batch. Reset to 0 once the next batch has
+    /// been held back for too long.
     awaited: usize,
     /// Deadline for sending the batched reads even if no batch is due.
     pub(super) batch_deadline: Option<Instant>,
@@ -287,7 +287,8 @@ impl ReadTable {
             .collect()
     }
 
-    /// `outcome` is `None` if the read was not executed because its batch hit a time or size limit.
+    /// Handles the outcome of one read, and returns the read if it has completed. `outcome` is `None` if the
+    /// read was not executed because its batch hit a time or size limit.
     fn on_outcome(
         &mut self,
         number: u64,
@@ -295,14 +296,15 @@ impl ReadTable {
         outcome: Option<ReadOutcome>,
     ) -> Option<EndedRead> {
         let mode = match outcome {
-            // These reads are expensive, so batching gains nothing. In another batch, most would be left over
-            // again, costing a round trip each.
+            // The batch hit a limit, so its reads are expensive and batching gains nothing. In another batch,
+            // most would be left over again, costing a round trip each.
             None => Mode::Alone,
             Some(ReadOutcome::Answered(Answer::Encoded(result))) if reader.is_unchanged(&result) => {
                 reader.record_unchanged();
                 let slot = self.slots.get_mut(&number)?;
                 slot.consistency = reader.later_consistency();
-                // A local replica waits for the change regardless of the mode.
+                // Keep the mode after `Unchanged`: the read already waits for the change, as a read on the
+                // local replica does in any mode. After a plain query, switch to a long poll.
                 if result == ReadResult::Unchanged { slot.mode } else { Mode::Watch }
             }
             Some(ReadOutcome::Retry(error)) => {

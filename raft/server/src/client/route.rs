@@ -190,8 +190,8 @@ impl Route for GroupRoute {
     fn propose(&self, commands: Vec<Bytes>, attempt: Attempt, on_replies: OnReplies) {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
-                // The replica validates commands with application code. A panic there must not block the
-                // session.
+                // The replica validates commands with application code. Turn a panic there into a rejection,
+                // or the session would wait forever for the replies.
                 let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
                 let ticket = ticket.unwrap_or_else(|_| Ticket::rejected(RejectionReason::UnknownCommand));
                 ticket.on_done(|outcome| on_replies(CallError::check(outcome)));
@@ -230,7 +230,8 @@ impl Route for GroupRoute {
                 *batch.first().task.lock() = Some(task);
             }
             Ok(Destination::Remote(_)) if reader.needs_replica => {
-                // A skip, a repair or a rebuild restarts the replica.
+                // If a replica is still placed on this server, retry: a skip, a repair or a rebuild may be
+                // restarting it.
                 let is_restarting = self.slot.as_ref().is_some_and(|slot| slot.is_listed());
                 let outcome = if is_restarting {
                     ReadOutcome::Retry(CallError::ReadTimedOut("this server's replica is not running".into()))
@@ -264,10 +265,11 @@ impl Route for GroupRoute {
 
     fn is_retryable(&self, error: &CallError) -> bool {
         match error.rejection_reason() {
-            // Remote servers may be upgraded to support the command, but a replica in this process will not
-            // be.
+            // Retry only without a local replica. Remote servers may be upgraded to support the command, but
+            // this process will not be.
             Some(RejectionReason::UnknownCommand) => self.replica().is_none(),
-            // If the replica was moved to another server, it has stopped here, but the group continues there.
+            // Retry unless the replica failed or the slot is closed. A replica that moved to another server
+            // has stopped here, but the group continues there.
             Some(RejectionReason::Stopped) => {
                 let stop_reason = self.replica().and_then(|replica| replica.node.stop_reason());
                 matches!(stop_reason, None | Some(StopReason::Requested)) && self.ended().is_none()

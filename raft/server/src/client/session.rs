@@ -274,8 +274,8 @@ impl SessionState {
         }
     }
 
-    /// Removes a command that its caller dropped. A command inside the window still gets its first attempt
-    /// and holds its slot until then, so that the window also limits abandoned commands.
+    /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
+    /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
     fn cancel(&mut self, sequence: u64) {
         let is_beyond_window = sequence >= self.window_end();
         if self.paused.remove(&sequence) || (is_beyond_window && self.ready.remove(&sequence)) {
@@ -289,8 +289,8 @@ impl SessionState {
     }
 
     /// Makes the next command open a new session if the current one may expire soon. A connection that has
-    /// been idle this long may be broken, and the outcome of a command lost in an expired session can never
-    /// be determined.
+    /// been idle this long may be broken and lose the command. If the session then expired before the retry,
+    /// the command's outcome could never be determined.
     fn abandon_if_idle(&mut self) {
         if self.used_at.is_some_and(|used_at| used_at.elapsed() >= self.options.timeout / 2) {
             self.id = None;
@@ -314,12 +314,13 @@ impl SessionState {
 
     /// Moves rejected commands from the front of the window to the back of the queue while others are waiting
     /// for a slot. A command that may have been applied cannot be renumbered. It fails with an unknown
-    /// outcome instead, and its caller is returned.
+    /// outcome instead, and this method returns its caller to wake.
     pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
         while *self.ready.last()? >= self.window_end() {
             let (&first, slot) = self.slots.first_key_value()?;
             let (rejection, _) = slot.rejection.clone()?;
-            // If the cluster rejects all commands, the window must still limit how many are sent.
+            // Unless the rejection may be specific to this command, renumber it only once half the window has
+            // completed. If the cluster rejects all commands, the window must still limit how many are sent.
             let remaining = self.slots.range(..self.window_end()).count() as u64;
             let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
             if !(may_concern_one(&rejection) || is_overtaken) || !self.paused.remove(&first) {
@@ -447,7 +448,8 @@ impl SessionState {
         None
     }
 
-    /// `response` is `None` if the outcome of the command is unknown.
+    /// Completes a command or pauses it for a retry, depending on `response`, which is `None` if the outcome
+    /// is unknown. Returns the caller to wake if the command has completed.
     fn on_response(&mut self, sequence: u64, response: Option<SessionResponse>) -> Option<WakeUp> {
         use SessionRejection::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
         let QueuedCommand { command, rejection, .. } = self.slots.get_mut(&sequence)?;
@@ -481,8 +483,8 @@ impl SessionState {
         self.end(sequence, |_| CommandResult::Final(end))
     }
 
-    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. The caller is
-    /// already awake.
+    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. Returns no
+    /// caller to wake, because the caller is the current thread.
     fn on_timeout(&mut self, sequence: u64) {
         let Some(slot) = self.slots.get_mut(&sequence) else { return };
         slot.wait = None;

@@ -60,7 +60,7 @@ impl ReadWatermark {
         }
     }
 
-    /// Records the reply to a command. Call this before the caller gets it.
+    /// Records the reply to a command. Call this before the reply is returned to the application.
     pub(super) fn record_write(&self) {
         self.0.lock().unindexed += 1;
     }

@@ -112,7 +112,8 @@ impl Backups {
             let reason = self.explain(*group, *reason, &status);
             backup.add_group(&self.empty_manifest(*group), |_| Err(io::Error::other(reason)))?;
         }
-        // Nothing can be restored without the metadata, and a backup without application state is useless.
+        // Fail if the metadata is missing, because nothing can be restored without it. Also fail if the main
+        // group is missing and there are no named groups, because the backup then has no application state.
         let needed = if sources.len() == 2 { GroupId::MAIN } else { GroupId::METADATA };
         if let Some(reason) =
             backup.manifest().missing().find(|it| it.id <= needed).and_then(|it| it.error.clone())
@@ -196,7 +197,8 @@ impl Backups {
         let own = self.metadata.server;
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
             let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
-            // A restore needs the metadata before all other groups.
+            // Copy the metadata group only from this server. Local groups are written first, and a restore
+            // needs the metadata before all other groups.
             groups.retain(|group| {
                 self.is_placed_on(*group, server) && (*group != GroupId::METADATA || server == own)
             });
@@ -215,7 +217,8 @@ impl Backups {
                         sources.found.insert(group, server);
                     }
                     (Some(RejectionReason::Stopped), _) | (_, None) => {}
-                    // It is worth waiting if any replica may recover by itself.
+                    // Prefer a transient reason, because it is worth waiting if any replica may recover by
+                    // itself.
                     (Some(new), Some(known))
                         if *known == RejectionReason::Stopped || needs_operator(*known) =>
                     {
@@ -297,8 +300,8 @@ impl Backups {
         }
     }
 
-    /// Explains why a group rejects requests. A stalled replica is unaware of its stall, so its own rejection
-    /// reason would blame the other servers.
+    /// Explains why a group rejects requests, naming a stalled disk or replica if there is one. A stalled
+    /// replica is unaware of its stall, so its own rejection reason would blame the other servers.
     fn explain(&self, group: GroupId, reason: RejectionReason, status: &ClusterStatus) -> String {
         let reason = if reason == RejectionReason::Stopped { RejectionReason::NoLeader } else { reason };
         let name = Some(self.metadata.name_of(group));

@@ -20,7 +20,8 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// Interval between checks. A replica counts as caught up if it lags its leader by no more than this.
+/// Interval between checks. A replica counts as caught up if it has applied everything that its leader had
+/// applied one interval earlier.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum and maximum time a candidate must stay ready before leadership is transferred to it.
@@ -172,7 +173,7 @@ impl TransferBackoff {
     /// Records the result of a check. Returns whether a transfer attempt is due.
     fn update(&mut self, candidate: &Candidate, now: Instant) -> bool {
         self.checked = now;
-        // Cap at the uptime to account for a restart between checks.
+        // Cap the ready time at the server's uptime, because the server may have restarted between checks.
         self.ready_for = candidate.ready_uptime.unwrap_or_default().min(self.ready_for + INTERVAL);
         let is_due = self.ready_for >= self.backoff;
         if is_due {

@@ -35,16 +35,16 @@ impl Lifecycle {
         }
     }
 
-    /// Runs until the metadata shows that this server was removed or `removed` completes, then stops the
-    /// server.
+    /// Runs until the metadata shows that this server was removed, or until the `removed` future completes.
+    /// Then stops the server.
     pub(crate) async fn run(&mut self, removed: impl Future<Output = ()>) {
         until(removed, self.update_directory()).await;
         self.store_stage(Stage::Removed);
         self.replicas.fail(&StopReason::Removed);
     }
 
-    /// Persists peer addresses whenever they change, and stops the server if its metadata or main replica
-    /// stops. Returns once the metadata shows that this server was removed.
+    /// Persists peer addresses whenever they change, and stops the server if its replica of the metadata
+    /// group or the main group stops. Returns once the metadata shows that this server was removed.
     async fn update_directory(&mut self) {
         let mut has_failed = false;
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {

@@ -114,7 +114,7 @@ impl MetadataStore {
     }
 
     /// Retries `attempt` until it returns a value or fails. An `InProgress` error is retried during the grace
-    /// period and rejects the operation afterward.
+    /// period, and is turned into a rejection after that.
     pub(super) fn retry_with_grace<T>(
         &self,
         blocked_on: &BlockedOn,
@@ -179,7 +179,8 @@ impl MetadataStore {
     /// Looks up a server by address or by ID, such as `n3`. IDs of removed servers also resolve, so that a
     /// removal can be retried.
     pub(crate) fn server_named(&self, server: &str) -> Result<ServerId, AdminError> {
-        // The member table may still list this address for another server that has since moved.
+        // Use the latest known addresses, because the member table may still list this address for another
+        // server that has since moved.
         let addresses = self.addresses();
         let by_address = addresses.iter().find(|(_, address)| address.is(server)).map(|(node, _)| *node);
         let members = &self.snapshot().members;
@@ -195,7 +196,8 @@ impl MetadataStore {
         )
     }
 
-    /// Fails if this server cannot start an operation. Fails fast, because another server may know a leader.
+    /// Fails if this server has stopped or knows no metadata leader, and so cannot start an operation. Does
+    /// not wait for a leader, because another server may know one.
     pub(crate) fn require_leader(&self) -> Result<(), RejectionReason> {
         if self.replica.node.stop_reason().is_some() {
             return Err(RejectionReason::Stopped);
@@ -204,7 +206,8 @@ impl MetadataStore {
     }
 
     /// Looks up a group by name. Stale metadata may refer to a group that was since removed and recreated, so
-    /// it is used only while the metadata group has no leader, to keep the other groups available.
+    /// it is used only while the metadata group has no leader. This fallback keeps the other groups
+    /// available, and is disabled if `must_exist` is set.
     pub(crate) async fn find_group(
         &self,
         name: &str,

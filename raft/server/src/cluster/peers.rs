@@ -25,8 +25,8 @@ pub(crate) struct Peers {
     /// `None` for a standalone server that does not listen for peers.
     pub(crate) transport: Option<Arc<TcpTransport>>,
     metadata: Arc<MetadataCache>,
-    /// Serves requests to this server itself, which may have no address. This is the only reference to a
-    /// higher layer.
+    /// Serves the requests that this server sends to itself, since it may have no address. This is the only
+    /// reference to a higher layer.
     local: OnceLock<Weak<dyn LocalServer>>,
 }
 

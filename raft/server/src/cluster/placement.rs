@@ -55,14 +55,16 @@ impl PlacementController {
 
     /// Runs the controller. It first syncs the metadata, which other controllers also wait for.
     pub(crate) async fn run(&self) {
-        // A stale table may lack a replica that was moved to this server.
+        // Act only on synced metadata, because a stale placement table may lack a replica that was moved to
+        // this server.
         while !self.metadata.has_synced() {
             tick().await;
             if self.metadata.has_leader() {
                 self.metadata.sync().await;
             }
         }
-        // Groups may have been removed while this server was down.
+        // Reconcile every group in the log once, because groups may have been removed while this server was
+        // down.
         let stored = self.replicas.log().and_then(|log| log.groups().ok());
         let mut due = BTreeSet::from_iter(stored.unwrap_or_default());
         let mut has_deleted = true;
@@ -120,7 +122,8 @@ impl PlacementController {
     }
 }
 
-/// Returns whether the replica has left this server. The caller must retry on error.
+/// Starts or deletes the group's local replica as needed. Returns whether the replica has left this server.
+/// The caller must retry on error.
 fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, ReconcileError> {
     replicas.learn_skips(group);
     match replicas.reconcile(group) {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Backoff before a server re-registers itself. It is not reset on success, because two servers running from
-/// copies of the same directory would constantly overwrite each other's address.
+/// copies of the same directory would then overwrite each other's address at a high rate.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: Duration::from_secs(10) };
 
 /// Registers joining servers, and re-registers this server when its address changes.
@@ -115,8 +115,9 @@ impl Registrar {
                 "{other} is running at {address}; give each server its own `advertise` address"
             )));
         }
-        // The other server has moved and will register its new address shortly. Until then, the table would
-        // mistake a new server at the old address for its replacement.
+        // The other server has moved and will register its new address shortly. Until then, make a new server
+        // at the old address retry, because the member table would mistake it for the other server's
+        // replacement.
         if known.is_none() { Err(RejectionReason::NoLeader.into()) } else { Ok(()) }
     }
 

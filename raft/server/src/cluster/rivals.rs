@@ -24,8 +24,8 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// Rival clusters usually appear right after startup. Later checks are less frequent, because each one dials
-/// all seeds.
+/// Backoff between checks. It starts short, because rival clusters usually appear right after startup. Later
+/// checks are less frequent, because each one dials all seeds.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), max: Duration::from_secs(3) };
 
 /// A server of another cluster at one of the configured addresses.
@@ -46,7 +46,8 @@ impl RivalDetector {
         Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), conditions: conditions.clone() }
     }
 
-    /// `seeds` are the addresses that were passed to `cluster` or `join`.
+    /// Checks for rival clusters periodically. `seeds` are the addresses that were passed to `cluster` or
+    /// `join`.
     pub(crate) async fn run(&self, seeds: &[String]) {
         let mut backoff = BACKOFF.start();
         loop {
@@ -62,7 +63,8 @@ impl RivalDetector {
     }
 
     async fn find_evidence(&self, seeds: &[String]) -> Option<String> {
-        // During log replay, the metadata may still lack members and predecessors.
+        // Only a single-server cluster is checked, and only once the metadata is synced. During log replay,
+        // the metadata may still lack members and predecessors.
         if !self.metadata.has_synced() || self.metadata.listed_addresses().len() > 1 {
             return None;
         }

@@ -49,8 +49,8 @@ impl Skipper {
     }
 
     /// Skips the command at `index` in a group's log, and waits until the local replica is past it. Fails if
-    /// a replica does not respond or catch up within the grace period, which allows for replicas that are
-    /// just starting.
+    /// a replica does not respond or catch up within the grace period. That period gives replicas that are
+    /// just starting time to do so.
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.metadata.retry_with_grace(blocked_on, || {
             let placement = self.metadata.snapshot().groups.group(group).cloned();
@@ -68,7 +68,8 @@ impl Skipper {
             let skip = GroupChange::Skip(Skip { group, index, round, generation, left });
             self.metadata.commit_one(MetadataCommand::Groups(skip)).map(|_| None)
         })?;
-        // The command is skipped even if this server cannot restart its replica.
+        // The skip has succeeded even if this server cannot restart its replica, so wait only briefly and
+        // ignore the result.
         if let Some(slot) = self.replicas.slot(group)
             && self.replicas.failure_of(group).is_some()
         {
@@ -78,7 +79,8 @@ impl Skipper {
     }
 
     /// Asks all replicas whether the command can be skipped, and collects their promises if `round` is set.
-    /// Returns the replicas that are exempt from promising. Fails with `InProgress` if a retry may succeed.
+    /// Returns the replicas that are exempt from promising because they have left the group. Fails with
+    /// `InProgress` if a retry may succeed.
     fn ask_replicas(
         &self,
         group: GroupId,
@@ -121,7 +123,8 @@ impl Skipper {
     }
 
     /// Verifies that this server has not applied the command at `index`. If `round` is set, also persists a
-    /// promise not to apply it until that round ends. May block.
+    /// promise not to apply it until that round ends. Returns the group's members if the local replica has
+    /// failed at `index`, or an empty list if its log ends before `index`. May block.
     pub(crate) fn promise_skip(
         &self,
         group: GroupId,
@@ -136,7 +139,7 @@ impl Skipper {
                 "{server} cannot write to its directory ({error})"
             )));
         }
-        // The replica may have advanced before it saw the promise.
+        // Check again, because the replica may have applied the command before it saw the promise.
         self.check_not_applied(group, index)
     }
 

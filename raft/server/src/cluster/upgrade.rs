@@ -91,7 +91,7 @@ impl Upgrader {
     /// Upgrades each outdated group to the latest version that all its servers support. Returns the reason if
     /// any group stays below the latest locally supported version.
     async fn upgrade(&self) -> Option<String> {
-        // A server that just started may not have applied the command that activated the version yet.
+        // Sync the metadata first, because it determines which servers must be asked.
         if !self.metadata.sync().await {
             return Some("the metadata group has no leader".to_owned());
         }
@@ -101,7 +101,8 @@ impl Upgrader {
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
         let mut servers: BTreeMap<ServerId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
-            // Include joining servers, because they have already passed their own version check.
+            // Include joining servers. They have already passed the version check for joining, which is not
+            // repeated for the new version.
             let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
             for node in desired.all() {
                 servers.entry(ServerId::of(node)).or_default().push(group);

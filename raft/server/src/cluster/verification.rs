@@ -60,7 +60,8 @@ impl CheckResults {
         };
         *counter += 1;
         let known = self.divergences.get(&group);
-        // An unchecked replica may be the one that diverged.
+        // A recorded divergence is resolved only if none of its servers went unchecked, because an unchecked
+        // replica may be the one that diverged.
         let is_complete = known
             .iter()
             .flat_map(|known| known.states.concat())
@@ -151,10 +152,11 @@ impl Verifier {
             return;
         };
         if replica.node.status().core.membership.members().count() == 1 {
-            // Clears any recorded divergence from replicas that have since left.
+            // A sole replica needs no digest. Comparing it anyway clears any recorded divergence from
+            // replicas that have since left.
             return self.compare(replica.group).await;
         }
-        // Schedule a retry in case the entry is lost. Computing the digest cancels it.
+        // Schedule a retry in case the `Digest` entry is lost. Computing the digest cancels the retry.
         digests.retry_later(replica.group);
         let _index = self.add_digest_entry(replica.group).await;
     }

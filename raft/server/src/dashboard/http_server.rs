@@ -79,8 +79,8 @@ impl HttpServer {
             if now >= next_tick {
                 next_tick = now + TICK;
                 self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
-                // An earlier accept may have run out of file descriptors, and the OS does not signal that
-                // connection again.
+                // Accept on every tick too. An earlier accept may have run out of file descriptors, and the
+                // OS does not signal that pending connection again.
                 self.accept();
                 pages.tick();
             }

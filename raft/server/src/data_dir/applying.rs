@@ -9,7 +9,8 @@
 //!
 //! A crashing call belongs to an entry that is already in the log, so it recurs during log replay at startup.
 //! A replica writes its [`Marker`] only during that replay. Markers are not fsynced, because the page cache
-//! survives a process crash. Once a startup finds any marker, markers identify individual calls.
+//! survives a process crash. A marker normally covers a whole batch, but once a startup finds a leftover
+//! marker, the replicas write one per call.
 //!
 //! A call that was in progress during a crash is a **suspect** until it returns. One crash is not enough to
 //! blame it, because the process may have been killed, or crashed by another group's call. After the second
@@ -103,8 +104,9 @@ impl Record {
         if let Some(Marker::Call(call)) = self.marker.take() {
             self.suspects.insert(0, call);
         }
-        // The application may have been fixed, so a rejected call gets another try. Not after a crash,
-        // though, or calls in two groups could take turns crashing the process.
+        // After a clean stop, keep only one suspect, so that a rejected call gets another try: the
+        // application may have been fixed. After a crash, keep more, or else calls in two groups could take
+        // turns crashing the process.
         self.suspects.truncate(if was_aborted { MAX_SUSPECTS } else { 1 });
     }
 }

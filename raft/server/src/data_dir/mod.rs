@@ -52,8 +52,8 @@ fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
     files.create_directories(path)?;
     let is_empty = files.list(path)?.iter().all(|name| IGNORED.iter().any(|ignored| name.ends_with(ignored)));
     if is_empty {
-        // This fails if another user owns the directory, as is common for mounted volumes. Its contents are
-        // still private.
+        // Ignore a failure, which occurs if another user owns the directory, as is common for mounted
+        // volumes. The directory's contents are still private.
         let _changed = files.make_private(path);
     }
     Ok(is_empty)
@@ -104,7 +104,7 @@ impl DataDir {
                 identity
             }
         };
-        // An interrupted restore may have left the marker behind. A later restore would treat it as
+        // Remove any marker left by an interrupted restore. Otherwise, a later restore would treat it as
         // permission to delete the log.
         let _absent = files.remove(&path.join(restored::MARKER));
         if identity.stage == Stage::New {

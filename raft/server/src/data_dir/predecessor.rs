@@ -18,8 +18,8 @@ pub(crate) struct Predecessor {
     pub(crate) cluster: u64,
     /// The predecessors of the old cluster.
     pub(crate) ancestors: BTreeSet<u64>,
-    /// A node ID greater than any in the restored metadata. A server that joined the old cluster after the
-    /// backup may have used it.
+    /// A node ID greater than any in the restored metadata. It may still have been used by a server that
+    /// joined the old cluster after the backup.
     pub(crate) free_node: u64,
 }
 
@@ -50,8 +50,8 @@ pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<M
 }
 
 /// Returns a snapshot of a group that has applied nothing. Without `metadata`, the group starts from the
-/// application's initial state. If entries follow, `system` must be the system state on which they were
-/// originally applied.
+/// application's initial state. If log entries follow the snapshot, `system` must be the system state on
+/// which they were originally applied.
 pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> WriteSnapshotFn {
     let state = metadata.map(codec::encode).unwrap_or_default();
     Box::new(move |output| {

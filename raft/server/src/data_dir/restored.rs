@@ -91,7 +91,7 @@ impl RestoredCluster {
     }
 
     /// Appends entries after the snapshot. Membership changes become no-op entries, so that the group keeps
-    /// its single replica. Commands at the `skipped` indexes are replaced too.
+    /// its single replica. Commands at the `skipped` indexes are replaced with `SystemCommand::Skipped`.
     pub(crate) fn add_entries<'a>(
         &mut self,
         group: GroupId,

@@ -77,8 +77,8 @@ impl Skips {
 
     /// Records that all rounds before `round` have ended, and which commands they skipped.
     ///
-    /// A failed write is not retried: the file still holds the promises, and the metadata holds the
-    /// decisions.
+    /// A failed write is not retried. This is safe because the file still holds the promises, and the
+    /// metadata holds the decisions.
     pub(crate) fn learn(&self, group: GroupId, round: u64, skipped: &BTreeSet<u64>) {
         let known = self.of(group);
         if !skipped.is_subset(&known.skipped) || known.promises.values().any(|promised| *promised < round) {

@@ -80,16 +80,16 @@ pub(crate) enum MemberChange {
     /// Records that the node has the role of this [generation](Member::generation), and starts removing the
     /// node it replaces.
     MarkConverged { node: ServerId, generation: u64 },
-    /// Starts removing the node, provided that the voters still equal `voters`. That set was verified to work
-    /// without the node, but another removal may have committed since. Servers that are `down` are avoided
-    /// when moving its replicas.
+    /// Starts removing the node, provided that the cluster's voters still equal `voters`. The caller has
+    /// verified that this set can work without the node, but another removal may have committed since.
+    /// Servers that are `down` are avoided when moving the node's replicas.
     Decommission { node: ServerId, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
     /// Deletes the node from the table after its removal from the Raft membership.
     Remove(ServerId),
     /// Starts removing the node, unless its join has completed in the meantime.
     CancelJoin(ServerId),
-    /// If `new` is still joining, makes it receive the replicas of `old`, and take over its place and role
-    /// once caught up.
+    /// Marks `new` as the replacement for `old`, provided that `new` is still joining. It then receives the
+    /// replicas of `old`, and takes over that server's place and role once it has caught up.
     Replace { old: ServerId, new: ServerId },
     /// Starts promoting a learner, provided that its generation still matches. This keeps a delayed duplicate
     /// from undoing a later change.
@@ -302,8 +302,9 @@ impl MemberTable {
             is_learner = old.is_learner;
             old.address = OptionalAddress::NONE;
         }
-        // Any server listed at this address must have moved too, and will register its new one. Rejecting the
-        // request would deadlock two servers that swap addresses.
+        // Clear the address of any other server listed at this address. That server must have moved too, and
+        // will register its new address. Rejecting the request would deadlock two servers that swap
+        // addresses.
         for other in self.members.values_mut().filter(|other| other.address == address) {
             other.address = OptionalAddress::NONE;
         }

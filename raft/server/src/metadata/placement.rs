@@ -39,7 +39,8 @@ pub(crate) struct PlacementTable {
     /// Fencing token epoch of the most recently created group. Each new group gets a greater epoch than all
     /// earlier ones.
     epoch: u64,
-    /// Maps that grow with the number of groups use structural sharing, so that cloning the table is cheap.
+    /// The placements by group ID. Like the other maps that grow with the number of groups, this one uses
+    /// structural sharing, so that cloning the table is cheap.
     groups: RedBlackTreeMapSync<GroupId, Placement>,
     /// Group IDs by name.
     #[serde(skip)]
@@ -85,8 +86,8 @@ pub(crate) enum GroupChange {
 pub(crate) struct Skip {
     pub(crate) group: GroupId,
     pub(crate) index: u64,
-    /// The round for which all replicas of this [generation](Placement::generation) gave their promise,
-    /// except those in `left`.
+    /// The skip round in which the promises were given. All replicas of this
+    /// [generation](Placement::generation) have promised, except those in `left`.
     pub(crate) round: u64,
     pub(crate) generation: u64,
     /// Replicas that were being removed, and are no longer members.
@@ -174,7 +175,7 @@ impl PlacementTable {
     pub(crate) fn last_replica_on(&self, group: GroupId, server: ServerId) -> Option<NodeId> {
         match self.group(group) {
             Some(placement) => placement.last_departed(server),
-            // No replica of a removed group may start again.
+            // Report the highest possible replica ID, so that no replica of a removed group can start again.
             None => self.was_removed(group).then(|| replica_on(server.node_id(), u32::MAX)),
         }
     }

@@ -22,7 +22,7 @@ pub(crate) struct Batch<T>(pub(crate) Vec<T>);
 ///
 /// A batch is due once `waiting` reaches a quarter of `in_flight`. A lone request therefore never waits, and
 /// batches grow with load without a timer or an extra thread. This resembles Nagle's algorithm (RFC 896),
-/// which keeps only one packet in flight.
+/// except that Nagle's keeps only one packet in flight.
 pub(crate) const fn is_batch_due(waiting: usize, bytes: usize, in_flight: usize) -> bool {
     4 * waiting >= in_flight || waiting >= BATCH_MAX || waiting * bytes >= BATCH_BYTES
 }

@@ -49,8 +49,8 @@ pub(crate) enum Request {
     /// Looks up a group by name. The response is [`Response::Group`].
     ///
     /// If there is no such group, the response is [`Response::NoGroup`], and the caller tries another server
-    /// or waits for the group to be created. With `must_exist`, only a server that knows a leader responds,
-    /// and a missing group fails the request.
+    /// or waits for the group to be created. With `must_exist`, a server that knows no leader rejects the
+    /// request, and a missing group fails it.
     FindGroup {
         name: String,
         must_exist: bool,

@@ -32,9 +32,9 @@ pub(crate) enum PeerRequest {
     TransferLeader { group: GroupId, to: NodeId },
     /// Asks the server to confirm that it has not applied the command at `index`. If `round` is set, the
     /// server also durably promises not to apply the command until that round is over. Returns the group's
-    /// members if the replica failed at `index`, or an empty list if its log is shorter. Otherwise the
-    /// response is [`Failed`](super::Response::Failed) if the command cannot be skipped, or
-    /// [`InProgress`](super::Response::InProgress).
+    /// members if the replica failed at `index`, or an empty list if its log ends before `index`. Otherwise
+    /// the response is [`Failed`](super::Response::Failed) if the command cannot be skipped, or
+    /// [`InProgress`](super::Response::InProgress) if the caller must retry.
     PromiseSkip { group: GroupId, index: u64, round: Option<u64> },
     /// Returns, for each group, the reason the server cannot [export](Self::Export) it, if any.
     CanExport(Vec<GroupId>),

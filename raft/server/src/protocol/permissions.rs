@@ -1,6 +1,7 @@
 //! Maps each request to the role it requires. `docs/guide/security.md` has the same table for users.
 //!
-//! The request kind determines the required role, except that a proposal may require a more privileged one.
+//! The request kind determines the required role, except that the commands in a proposal may require a more
+//! privileged role.
 //!
 //! A server authorizes each request before handling or forwarding it. Proposals are inspected down to the
 //! innermost command, using the same decoders as the replicas. Undecodable commands are rejected, because a
@@ -41,7 +42,8 @@ impl Request {
 
 fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
     Some(match request {
-        // A server changes the metadata only through its local node, after checking that the change is safe.
+        // Allow only `AdvanceTime`, because a server changes the metadata only through its local node, after
+        // checking that the change is safe.
         GroupRequest::Propose(commands) if group == GroupId::METADATA => commands
             .0
             .iter()

@@ -29,7 +29,8 @@ impl fmt::Display for DataDirReport {
             let name = metadata.name_of(group);
             let last = held.last().unwrap_or_default();
             write!(f, "\n  {name}: up to entry {last}, committed up to {}", held.committed())?;
-            // A corrupt entry may have changed the voters.
+            // Show the voters only if the whole log is readable, because a corrupt entry may have changed
+            // them.
             let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
             if let Some(membership) = log.and_then(|log| log.membership()) {
                 write!(f, ", voters {}", list(membership.voters.incoming.nodes()))?;

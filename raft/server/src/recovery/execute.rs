@@ -51,7 +51,7 @@ impl RecoveryPlan {
         let open = |from: usize| Ok((from, Survivor::open(&self.reports[from])?));
         let sources: BTreeSet<_> = self.groups.iter().flat_map(GroupPlan::sources).collect();
         let survivors = sources.into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
-        // Each lost metadata entry may have added a server.
+        // Skip one node ID per lost metadata entry, because each of them may have added a server.
         let GroupPlan { last, end, .. } = &self.groups[0];
         let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
         let ancestors = self.metadata.predecessors.clone();
@@ -77,8 +77,8 @@ impl RecoveryPlan {
         let group = *group;
         let from = log.snapshot_from;
         let parts = |from| survivors[&from].parts(group, &self.reports[from]);
-        // Verify that the directory is unchanged, because its on-disk state machine must not have advanced
-        // either.
+        // Check that the source's log has not changed since the inspection. If it has, the on-disk state
+        // machine may have advanced too.
         parts(from)?;
         let write: WriteSnapshotFn = if log.snapshot.is_initial {
             self.initial_snapshot(group)

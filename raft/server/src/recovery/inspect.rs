@@ -121,7 +121,8 @@ impl DataDirReport {
             listed => listed.unwrap_or_default(),
         };
         match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
-            // The log may come from another cluster whose entries have the same indexes and terms.
+            // Do not use an unexpected log. It may come from another cluster whose entries have the same
+            // indexes and terms.
             Ok(log) if report.expects_other_log(log.incarnation()) => {
                 report.corruption = Some(OTHER_LOG.to_owned());
             }
@@ -211,8 +212,8 @@ impl GroupDataReport {
         let state = report.state_name(group);
         let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
         let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
-        // Only the application can tell which entries a state machine has applied. The end of the log is the
-        // only known upper bound.
+        // Only the application can tell which entries an on-disk state machine has applied. The end of the
+        // log is the only known upper bound, so the state machine is usable only if that end is known.
         report.has_state = is_complete && report.is_end_known;
         let current = report.current_snapshot();
         let intact = log.intact_snapshots(group)?;

@@ -86,8 +86,8 @@ impl MergedLog {
         })
     }
 
-    /// Returns a log with only the initial state, discarding all data of `replicas`. `from` is any readable
-    /// report.
+    /// Returns a log with only the initial state, discarding all data of `replicas`. `from` is the index of
+    /// any readable report.
     pub(super) fn initial(from: usize, replicas: &Replicas<'_>, membership: Membership) -> Self {
         let end =
             replicas.iter().filter_map(|(_, held)| held.last()).map(|last| last.index.0).fold(1, u64::max);

@@ -252,7 +252,8 @@ impl<'a> Survivors<'a> {
         let committed = LogIndex(log.committed);
         let end = LogIndex(log.end);
         let membership = log.membership();
-        // A replica with corrupt entries still shows which entries it acknowledged.
+        // A replica's acknowledgments are known if the end of its log is known and it has lost no entries.
+        // Corrupt entries do not matter, because they still show what the replica acknowledged.
         let is_known = |node| {
             let mut replicas = self.replicas.iter().map(|(_, held)| held);
             replicas.any(|held| held.replica == Some(node) && held.is_end_known && !held.has_lost_entries())
@@ -262,7 +263,7 @@ impl<'a> Survivors<'a> {
                 voters.nodes().filter(|node| !is_known(*node)).map(|node| group.server_of(node)).collect()
             }
             Some(_) => BTreeSet::new(),
-            // Any server may have been the only voter.
+            // The membership is unknown, so any server may have been the only voter.
             None => metadata
                 .members
                 .matching(|_| true)

@@ -91,7 +91,8 @@ pub(crate) enum RepairState {
 
 /// Repairs the log of one server.
 pub(crate) struct Repairer {
-    /// The index and the term of each entry that the last round would have discarded.
+    /// For each group, the index and term of the entry that the last round found discardable. The entry is
+    /// discarded only if the next round agrees.
     discardable: BTreeMap<GroupId, (u64, u64)>,
     /// Caches the first corrupt index and the voters before it, because finding them requires reading all
     /// earlier entries.
@@ -129,14 +130,14 @@ impl Repairer {
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
             let progress = self.repair(log, group, others, peers);
-            // Keep the flag while a repair is in progress, because a two-round repair may fail in every
-            // second round.
+            // Keep the group in `failed` while a repair is in progress. Otherwise, a two-round repair that
+            // always fails in its second round would never be reported.
             if progress.as_ref().is_ok_and(|progress| *progress != RepairState::InProgress) {
                 self.failed.remove(&group);
             }
             let progress = progress.unwrap_or_else(|error| {
-                // Retry the first failure without a warning: the peer's log probably just changed after it
-                // responded.
+                // On the first failure, retry without a warning. The peer's log probably changed just after
+                // the peer sent its summary.
                 if self.failed.insert(group) {
                     return RepairState::InProgress;
                 }
@@ -187,8 +188,9 @@ impl Repairer {
                     self.record(group, "the affected entries were removed because the snapshot covers them");
                     continue;
                 }
-                // The first round of responses only proves that no leader can still commit the entry. The
-                // second proves that none already did.
+                // Discard only if two consecutive rounds agree. The first round of responses only proves that
+                // no leader can still commit the entry. The second proves that no leader has already
+                // committed it.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
                     self.discardable.insert(group, (index, term));
                     return Ok(RepairState::InProgress);
@@ -297,8 +299,8 @@ impl Repairer {
             return false;
         }
         let fetch = |first| {
-            // A peer that has the entry just before the local log's first also has identical earlier entries
-            // (§5.3).
+            // If a peer has the entry that precedes the local log (`own.base`), all its earlier entries match
+            // this replica's too (§5.3).
             let mut sources =
                 others.iter().filter(|(_, other)| other.log.term(own.base) == own.term(own.base));
             let entries = log.compacted_entries(reader, LogIndex(first), LogIndex(own.base));

@@ -70,9 +70,9 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     }
     let index = first.first;
     let term = own.term(first.first)?;
-    // The peer's last entry comes from a later leader, so its log is a prefix of that leader's (§5.3). That
-    // leader had every entry committed by an earlier leader (§5.4.3), and only earlier leaders can count this
-    // server's copy.
+    // The entry can be discarded if a later leader's log lacks it. A peer whose last entry comes from a later
+    // leader has a prefix of that leader's log (§5.3). That leader had every entry committed by an earlier
+    // leader (§5.4.3), and only earlier leaders can count this server's copy toward a commit.
     let has_replaced = |log: &LogSummary| {
         log.last_term() > own.last_term() && index > log.base && !log.contains(index, term)
     };
@@ -94,8 +94,8 @@ fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
     from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
 }
 
-/// Plans the replacement of a stopped replica's corrupt snapshot. Any peer's state will do if it reaches the
-/// start of the local log, alone or together with that peer's subsequent entries.
+/// Plans the replacement of a stopped replica's corrupt snapshot. A peer's state is usable if it covers the
+/// log up to the start of the local log, either alone or together with that peer's subsequent entries.
 fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
         let is_intact = log.corrupt.iter().all(|run| run.last <= *state || run.first > own.base);
@@ -162,14 +162,14 @@ pub(super) fn quorum_step(
     if own.commit >= index || others.values().any(|other| knows_commit(&other.log)) {
         return wait(format!("; it is committed, so {RECOVER}"));
     }
-    // A leader of this or an earlier term may hold this server's acknowledgment while its own copy of the
-    // entry is still only in memory.
+    // A leader of this or an earlier term may still commit the entry. It may hold this server's
+    // acknowledgment while its own copy of the entry is still only in memory.
     let may_commit = |other: &ReplicaSummary| other.leads_in.is_some_and(|led| led <= own.last_term());
     if voter_set.nodes.is_empty() || others.values().any(may_commit) {
         return wait("; waiting for the next leader".to_owned());
     }
     // A server that lost entries, or that now hosts a different replica, does not know what the voter
-    // acknowledged.
+    // acknowledged, so it cannot prove that the voter never had the entry.
     let never_had = |node: NodeId| {
         others.get(&group.server_of(node)).is_some_and(|ReplicaSummary { log, .. }| {
             !log.has_lost_entries
@@ -177,8 +177,8 @@ pub(super) fn quorum_step(
                 && !log.contains(index, term)
         })
     };
-    // A server that completed its write may have acknowledged the entry, and a power failure cannot explain
-    // the corruption.
+    // Only an unconfirmed write can have been torn by a power failure. A server that completed its write may
+    // have acknowledged the entry.
     let is_torn = |log: &LogSummary| {
         log.corrupt.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
     };

@@ -14,8 +14,8 @@ const PORTION_BYTES: usize = 1 << 20;
 /// The voters in effect just before an entry.
 #[derive(Default)]
 pub(super) struct VoterSet {
-    /// The voters after all earlier entries. A leader that committed the entry counted either this
-    /// configuration or the previous one, and any majorities of the two overlap (thesis §4.1).
+    /// The voters after applying all earlier membership changes. A leader that committed the entry used
+    /// either this configuration or the previous one, and any majorities of the two overlap (thesis §4.1).
     pub(super) voters: JointConfig,
     /// All nodes that have been voters since the last entry known to be committed. Any of them may be the
     /// leader.

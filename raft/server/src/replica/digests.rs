@@ -36,8 +36,8 @@ const KEPT: usize = 4;
 const THREADS: usize = 2;
 
 /// After computing a digest, the server waits this multiple of the computation time (up to [`PAUSE_MAX`])
-/// before starting another comparison. Large states are thus hashed rarely: below that cap, each server that
-/// starts comparisons costs a replica at most 0.5% of one CPU.
+/// before starting another comparison. Large states are thus hashed rarely. Unless that cap is reached, the
+/// comparisons that one server starts cost each replica at most 0.5% of one CPU.
 const PAUSE_FACTOR: u32 = 200;
 
 /// Caps the pause between comparisons, so that one hung digest does not suspend them for days.
@@ -58,8 +58,8 @@ pub(crate) struct Digests {
     state: Mutex<State>,
 }
 
-/// Times are stored compactly as milliseconds since startup, because there may be tens of thousands of
-/// groups.
+/// Digest and scheduling state for all groups. Times are stored compactly as milliseconds since startup,
+/// because there may be tens of thousands of groups.
 #[derive(Default)]
 struct State {
     /// Each replica's recent digests, oldest first.

@@ -42,14 +42,15 @@
 //!
 //! # What is not covered
 //! A new build of the application may fail on a command that an earlier build applied and acknowledged. A
-//! replica then withholds its promise, but an in-memory state machine only knows its applied index as of its
-//! last clean shutdown. If all replicas that applied the command were killed or removed, it can be skipped. A
-//! removed replica may also expose the command to local reads until its server learns of the removal.
+//! replica that knows it applied the command withholds its promise, but an in-memory state machine only knows
+//! its applied index as of its last clean shutdown. The command can therefore be skipped if all replicas that
+//! applied it were killed or removed. A removed replica may also expose the command to local reads until its
+//! server learns of the removal.
 //!
 //! A database must fully roll back a commit that returns an error. Otherwise, its replica promises even
-//! though it has applied the command, which only a digest comparison detects. The same goes for a directory
-//! that is replaced by a copy from before a skip and started with a fixed application: its main replica has
-//! neither the promise nor the skipped indexes.
+//! though it has applied the command, and only a digest comparison detects the divergence. A replica also
+//! diverges if its directory is replaced by a copy from before a skip and started with a fixed application:
+//! the main replica in that copy has neither the promise nor the skipped indexes.
 
 use std::{
     any::Any,
@@ -246,7 +247,8 @@ impl ApplyGuard {
         failed: &Result<DatabaseError, Box<dyn Any + Send>>,
         show_command: impl FnOnce() -> String,
     ) -> bool {
-        // The next startup must not blame the last call if this process later dies.
+        // Mark the last call as returned, so that the next startup does not blame that call if this process
+        // later dies.
         self.end_batch();
         let Some((method, rejection)) = self.current.take() else { return false };
         let (cause, message) = match failed {

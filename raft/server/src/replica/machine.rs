@@ -70,8 +70,8 @@ pub(super) struct GroupState {
     pub(super) digests: Arc<Digests>,
     /// Whether this batch may have changed the application's state since its last digest.
     pub(super) is_changed: bool,
-    /// The last log index when the replica started. Peers have long since discarded their digests for entries
-    /// up to this index.
+    /// The last log index when the replica started. No digests are computed for entries up to this index,
+    /// because peers have long since discarded theirs.
     pub(super) last_at_start: LogIndex,
     /// Whether the current entry asks for a digest.
     pub(super) is_digest_due: bool,
@@ -182,7 +182,7 @@ impl ReplicaMachine {
             self.sessions.apply(index, &command, |payload| self.state.apply(index, payload))?;
         self.record_command(index, bytes, &command, &response);
         self.applied = id;
-        // A digest reads a view, which shows only what is committed.
+        // Also commit before a digest, because a digest reads a view, which shows only committed changes.
         if (has_own_commit || self.state.is_digest_due)
             && let Commit::Rejected(reply) = self.commit()?
         {
@@ -253,8 +253,8 @@ impl ReplicaMachine {
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
         if self.state.system.migrated < self.state.system.version {
             self.state.notify_and_migrate()?;
-            // A recovered log starts with a snapshot of the initial state at this entry, which must not
-            // overwrite the migration's record.
+            // Record the first entry as applied. A recovered log starts with a snapshot of the initial state
+            // at this entry, and that snapshot must not overwrite the migration's record.
             self.applied = first;
             let _done = self.commit()?;
         }
@@ -284,7 +284,8 @@ impl ReplicaMachine {
     fn commit_rest(&mut self) -> Result<(), DatabaseError> {
         if self.failure().is_none() && self.journal.as_ref().is_some_and(|journal| journal.is_uncommitted) {
             let committed = self.guarded(self.applied, &Bytes::new(), Self::commit);
-            // An error would stop the node, but a halted replica keeps running.
+            // If the commit halted the replica, do not return the error. That would stop the node, but a
+            // halted replica must keep running.
             if self.failure().is_none() {
                 return committed.map(drop);
             }
@@ -384,7 +385,7 @@ impl GroupState {
     fn on_loaded(&mut self) {
         self.versions.activate(self.group, self.system.version);
         self.digests.on_loaded(self.group);
-        // An on-disk state machine does not persist the epoch.
+        // An on-disk state machine does not persist the epoch, so set it after each load.
         if self.user.database().is_some() {
             self.user.begin_epoch(self.system.epoch);
         }

@@ -232,8 +232,9 @@ impl MetadataCache {
         let first_node = self.initial_members.first_node();
         for (node, member) in members.iter().filter(|(node, _)| *node >= first_node) {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
-            // A missing address only means that the server left its old one. If the table turns out to be
-            // older than the address book, the reconciler rediscovers the servers.
+            // Ignore a missing address unless the member is marked as lost, because it only means that the
+            // server left its old address. If the table turns out to be older than the address book, the
+            // reconciler rediscovers the servers.
             if has_moved && self.has_synced() && (member.is_lost || member.address.get().is_some()) {
                 self.set_address(node, &member.address);
             } else if has_moved && !self.book.lock().contains_key(&node) {
@@ -257,8 +258,8 @@ impl MetadataCache {
     ///
     /// A wrong address only delays messages, because the handshake verifies the peer's identity.
     pub(crate) fn on_announce(&self, node: ServerId, address: &OptionalAddress) {
-        // The lock keeps the transport from receiving the address after it was told to refuse the node's
-        // connections.
+        // Hold the lock, so that the transport cannot get a node's address after it has been told to refuse
+        // that node. Setting the address would lift the refusal.
         let mut announced = self.announced.lock();
         let members = &self.snapshot().members;
         let is_known = self.book.lock().contains_key(&node) || members.get(node).is_some();
@@ -268,8 +269,8 @@ impl MetadataCache {
         }
     }
 
-    /// Updates the address book. No two servers can share an address, and this server's own address always
-    /// wins.
+    /// Records `node`'s address in the address book, and clears it from any other server that had it. This
+    /// server's own address is never changed or given to another server.
     fn set_address(&self, node: ServerId, address: &OptionalAddress) {
         let mut book = self.book.lock();
         if node == self.server || book.get(&self.server).is_some_and(|own| own == address) {
@@ -284,8 +285,9 @@ impl MetadataCache {
         self.set_peer(node, address);
     }
 
-    /// Passes an address, if set, to the transport. A restored cluster's first server may have no address in
-    /// the table yet, and the one it announced to the transport must be kept.
+    /// Passes `node`'s address to the transport, or does nothing if `address` is unset. The transport must
+    /// keep any address that it already has, because a restored cluster's first server may announce its
+    /// address to the transport before the member table lists one.
     fn set_peer(&self, node: ServerId, address: &OptionalAddress) {
         if let Some(peers) = &self.peers
             && let Some(address) = address.get()
@@ -305,8 +307,9 @@ impl MetadataCache {
         for (node, address) in
             self.listed_addresses().into_iter().filter(|(node, _)| !announced.contains(node))
         {
-            // Skip unchanged addresses: a server that moved may already have given the transport its new
-            // address, which must not be overwritten.
+            // Update only the addresses that differ from the address book. A server that moved may have
+            // announced its new address directly to the transport, and setting the old address again would
+            // overwrite the new one.
             let is_taken = announced.iter().any(|other| book.get(other) == Some(&address));
             if book.get(&node) != Some(&address) {
                 self.set_address(node, if is_taken { &OptionalAddress::NONE } else { &address });
@@ -341,7 +344,8 @@ impl MetadataCache {
         addresses.filter_map(|(server, address)| Some((server, address.0?))).collect()
     }
 
-    /// Returns the [latest addresses](Self::latest_addresses) for a status or a manifest.
+    /// Returns the [latest addresses](Self::latest_addresses) in the form used by status reports and
+    /// manifests.
     pub(crate) fn public_addresses(&self) -> BTreeMap<NodeId, Option<String>> {
         self.latest_addresses().into_iter().map(|(server, address)| (server.node_id(), address.0)).collect()
     }

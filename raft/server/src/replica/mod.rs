@@ -141,7 +141,8 @@ impl Replica {
     /// decoded only during a rolling upgrade.
     fn is_version_pending(&self, commands: &[Bytes]) -> bool {
         let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
-        // A stopped node rejects the command with a more useful reason.
+        // Skip the check if the node has stopped, because the node then rejects the command with a more
+        // useful reason.
         is_outdated
             && self.node.stop_reason().is_none()
             && commands
@@ -151,13 +152,13 @@ impl Replica {
     }
 
     /// Waits until the replica has applied everything committed before this call (thesis §6.4). A halted
-    /// replica only advances past those entries.
+    /// replica advances past those entries without applying them.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
-    /// Waits until a quorum confirms the leader or elects a new one. A new leader accepts commands
-    /// immediately, but confirms reads only after committing an entry.
+    /// Waits until a quorum confirms the leader or elects a new one. An election ends the wait on its own,
+    /// because a new leader accepts commands immediately but confirms reads only after committing an entry.
     pub(crate) async fn await_leader(&self) -> Outcome<()> {
         let elected = self.node.next_leader();
         let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;
@@ -209,8 +210,8 @@ impl Replica {
         }
     }
 
-    /// Returns a function that evaluates a read against a state. It aborts if the result far exceeds
-    /// `max_bytes`.
+    /// Returns a function that evaluates a read against a state. The function stops encoding and fails the
+    /// read if the result far exceeds `max_bytes`.
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
         let StateType { query, encode, .. } = self.state_type;
         move |state| match &read {

@@ -79,8 +79,8 @@ enum SlotState {
     /// Stopped while a repair or a rebuild replaces its data.
     Suspended,
     /// The state machine outlived its node and may still write, so its directory must not be opened or
-    /// deleted. The result is `Ok` if the state machine itself requested the stop, which therefore could not
-    /// wait for it.
+    /// deleted. The result is `Ok` if the state machine itself requested the stop, because the node then
+    /// could not wait for the state machine to exit.
     Hung(Weak<()>, Result<(), StopReason>),
     /// The state machine panicked during startup and would do so again. Cleared when the replica leaves this
     /// server.
@@ -137,8 +137,8 @@ impl ReplicaSlot {
         if let SlotState::Running(running) = &status.state {
             return Some(Arc::clone(&running.replica));
         }
-        // During shutdown, keep serving clients until leadership is transferred. Followers would only forward
-        // their commands back to this server.
+        // During shutdown, keep serving clients until leadership is transferred. If the clients moved to
+        // followers now, the followers would only forward the commands back to this server.
         let SlotState::Stopping(replica) = &status.state else { return None };
         if status.closed.is_some() && replica.leads() { Some(Arc::clone(replica)) } else { None }
     }
@@ -179,7 +179,7 @@ impl ReplicaSlot {
     }
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
-    /// `start` returns `None` if it must not run yet.
+    /// `start` returns `None` if the replica must not run yet.
     pub(super) fn reconcile(
         &self,
         metadata: &MetadataCache,
@@ -192,7 +192,7 @@ impl ReplicaSlot {
             status.is_listed = spec.is_some();
             match (&status.state, spec) {
                 (SlotState::Running(running), Some(spec)) if running.replica.id() == spec.node => break,
-                // The node has logged the reason if it had stopped by itself.
+                // Ignore the stop reason: if the node had stopped by itself, it has already logged why.
                 (SlotState::Running(_), _) => drop(self.stop(&mut status, true)),
                 (SlotState::Absent, Some(spec)) => {
                     self.start(&mut status, || start(&spec))?;

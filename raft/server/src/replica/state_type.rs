@@ -25,7 +25,7 @@ pub(super) struct StateType {
     pub(super) name: &'static str,
     /// The latest state machine version that the application supports.
     pub(super) version: u32,
-    /// Returns the version that introduced an encoded command, if the application knows the command.
+    /// Returns the version that introduced an encoded command, or 1 if the command cannot be decoded.
     pub(super) introduced_in: fn(&[u8]) -> u32,
     /// Answers an encoded query. The last argument is the size limit for [`state::encode_within`].
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,

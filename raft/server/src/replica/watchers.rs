@@ -29,7 +29,8 @@ const SWEEP_AFTER: usize = 64;
 /// The readers waiting for a replica's state to change. They are also notified when the replica stops.
 #[derive(Default)]
 pub(crate) struct Watchers {
-    /// Each reader is completed with the delay before its next check, which grows with the number of readers.
+    /// The waiting readers. Each is notified with the delay before its next check. That delay grows with the
+    /// number of readers.
     readers: Mutex<Readers>,
     /// When the most recently notified readers are scheduled to recheck.
     last_turn: Option<Instant>,
@@ -49,7 +50,8 @@ pub(crate) struct NextChange {
 }
 
 impl NextChange {
-    /// Call this before a check, which must [register](Watchers::add) the completion.
+    /// Creates a notification and its completion. Call this before checking the state, and
+    /// [register](Watchers::add) the completion as part of that check.
     pub(crate) fn new() -> (Completion<Duration>, Self) {
         let (reader, changed) = Completion::ticket();
         (reader, Self { changed, interval: sleep(CHECK_INTERVAL) })

@@ -374,7 +374,8 @@ impl Permit {
             account.has_lost_reply.store(false, Ordering::Relaxed);
             return others <= 2 * CONNECTION_BYTES_MAX;
         }
-        // If one reply did not fit, the next ones would probably be computed and discarded too.
+        // Once one reply has not fit, reject further reads: their replies would probably be computed and then
+        // discarded too.
         others <= GUARANTEED_BYTES && !account.has_lost_reply.load(Ordering::Relaxed)
     }
 
@@ -399,8 +400,8 @@ impl Permit {
         fits
     }
 
-    /// Returns whether memory use is within the limit, excluding this request. Otherwise a request larger
-    /// than the limit could never be served.
+    /// Returns whether memory use is within the limit. This request's own size is excluded, because a request
+    /// larger than the limit could otherwise never be served.
     fn has_room(&self) -> bool {
         self.control.bytes.load(Ordering::Relaxed).saturating_sub(self.request.amount)
             <= self.control.max_bytes

@@ -64,7 +64,7 @@ pub(super) struct Connection {
     pub(super) reading: ReadHalf,
     /// Buffers the next piece of response data, or a pong.
     writing: WriteHalf,
-    /// Woken when the next piece may be sent to another server.
+    /// Reschedules this connection when pacing allows the next piece to be sent to another server.
     waker: Waker,
     /// The client's authenticated role.
     pub(super) role: Role,
@@ -150,8 +150,8 @@ impl Connection {
     }
 
     /// If the client is slow to send a request or read its responses, returns how many of the connection's
-    /// charged bytes remain to be transferred, and whether it made progress recently. Downloads are exempt,
-    /// because there are few of them and each holds only one chunk.
+    /// charged bytes remain to be transferred, and whether the transfer made progress recently. Otherwise
+    /// returns `None`. Downloads are exempt, because there are few of them and each holds only one chunk.
     pub(super) fn lag(&self, now: Instant) -> Option<(usize, bool)> {
         let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
@@ -308,7 +308,8 @@ impl Connection {
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);
         } else if let Request::Peer(PeerRequest::Export(_)) = request {
-            // A server taking a backup starts all its downloads at once but reads them sequentially.
+            // Disable the timeout, because a server taking a backup starts all its downloads at once but
+            // reads them sequentially.
             self.download_timeout = Some(Duration::MAX);
         }
         shared.service.serve(request)

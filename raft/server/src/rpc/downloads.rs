@@ -37,7 +37,7 @@ pub(super) struct Downloads(Arc<()>);
 struct ChunkWriter {
     chunk: Vec<u8>,
     max_bytes: usize,
-    /// The connection sends a completion whenever it has room for another response.
+    /// Receives a completion from the connection whenever the connection has room for another response.
     wanted: Receiver<Completion<Response>>,
 }
 

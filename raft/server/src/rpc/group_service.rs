@@ -36,8 +36,8 @@ use crate::{
 pub(super) const HEAD_BYTES: usize = 64;
 
 /// A read that needs a leader is rejected after this short timeout if the replica knows no leader. Reads thus
-/// fail over from a partitioned leader as soon as it steps down, which is about when the others elect its
-/// successor.
+/// fail over from a partitioned leader as soon as it steps down. The other replicas elect its successor at
+/// about the same time.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A read that started behind others from the same connection is rejected as busy if the state machine does
@@ -229,15 +229,17 @@ fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> i
             let core = replica.node.status().core;
             let applied = replica.node.last_applied();
             let Some(leader) = core.leader else { return true };
-            // Keep waiting while the leader makes progress. Expensive commands are just as slow on other
-            // servers, so if the leader gave up too, no read would ever succeed.
+            // On the leader, restart the timeout whenever more of the backlog has been applied. Expensive
+            // commands are just as slow on other servers, so if the leader gave up too, no read would ever
+            // succeed.
             let backlog = *backlog.get_or_insert(core.hard_state.commit);
             if leader == core.id && applied_before < applied.min(backlog) {
                 since = Instant::now();
                 applied_before = applied;
             }
         }
-        // The read may already have been waiting in its lane for the current state machine call.
+        // Also count how long the current state machine call has run, because the read may already have been
+        // waiting for that call while queued in its lane.
         since.elapsed().max(replica.time_in_call()) >= STALL_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })

@@ -238,11 +238,11 @@ impl IoThread {
         first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes slow connections while memory use is too high to read new requests. Returns whether it was too
-    /// high.
+    /// Closes slow connections while memory use is too high to read new requests. Returns whether memory use
+    /// was too high.
     ///
-    /// Connections with the most data left to transfer are closed first. The last one is spared if it is
-    /// making any progress. Otherwise clients on slow links could evict each other forever.
+    /// Connections with the most data left to transfer are closed first. The last slow connection is spared
+    /// if it is making any progress, because clients on slow links could otherwise evict each other forever.
     fn reclaim(&mut self, now: Instant) -> bool {
         let mut shortage = self.shared.control.excess();
         if shortage == 0 {

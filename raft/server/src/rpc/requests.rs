@@ -38,8 +38,8 @@ pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
     fn serve(&self, request: Request) -> NextStep;
 
-    /// See [`ClientAcceptor`](crate::tcp::internals::ClientAcceptor). A server without a cluster has no
-    /// predecessors.
+    /// See [`ClientAcceptor`](crate::tcp::internals::ClientAcceptor). The default is `true`, because a server
+    /// without a cluster has no predecessors to learn of.
     fn knows_predecessors(&self) -> bool {
         true
     }
@@ -211,7 +211,7 @@ impl Requests {
     /// any.
     pub(super) fn poll(&mut self) -> bool {
         // Start new requests first. One large reply fills the output buffer, so if replies came first, the
-        // replica would sit idle until all of them were sent.
+        // replica would sit idle until all ready replies were sent.
         let has_begun = self.poll_tasks(Self::begin_next);
         let has_continued = self.poll_tasks(|requests| requests.tasks.next_due(&requests.waker));
         has_begun || has_continued

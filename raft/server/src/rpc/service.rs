@@ -65,7 +65,8 @@ impl Service for RpcService {
 
     fn serve(&self, request: Request) -> NextStep {
         let max_bytes = self.max_bytes;
-        // Acquire the log only on the thread that reads it, because dropping the last reference closes it.
+        // Pass the replicas rather than the log. Only the thread that reads the log may acquire it, because
+        // dropping the last reference closes the log.
         let source = || RepairSource::new(Arc::clone(&self.replicas));
         match (request, self.dispatcher.get().cloned()) {
             // Serve these even before startup completes: this server may be waiting for repair, and others

@@ -15,7 +15,8 @@ use std::{
 
 use crate::env::{Instant, sync::Mutex};
 
-/// Must exceed the commit latency, even across regions, or the window never reaches its maximum size.
+/// The period over which served requests are counted. It must exceed the commit latency, even across regions,
+/// or the window never reaches its maximum size.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The ratio of the maximum window size to the initial size.

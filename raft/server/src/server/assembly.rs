@@ -87,8 +87,8 @@ impl Threads {
         }
         // This also interrupts repair and rebuild downloads.
         self.peers.close();
-        // If a component hangs, the directory stays locked. Wait only briefly for one that has already timed
-        // out.
+        // If a component hangs, the directory stays locked. If stopping the replicas has already timed out,
+        // wait only briefly for the directory to be released.
         let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
         let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { STOP_TIMEOUT };
         let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
@@ -100,7 +100,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // A caller that needs the reason calls `stop`.
+        // Ignore the result: a caller that needs the stop reason calls `stop` explicitly.
         let _stopped = self.stop();
     }
 }
@@ -222,7 +222,8 @@ impl StartingServer {
                 Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
                 Box::pin(async { drop(stopped.await) }),
             ]);
-            // No application-owned value may outlive shutdown.
+            // Drop the controllers before `in_use`, which shutdown waits for, so that no application-owned
+            // value outlives shutdown.
             drop((placement, reporter, skipper, membership, upgrader, verifier, lifecycle, in_use));
         })?;
         Ok(dispatcher)
@@ -280,8 +281,9 @@ impl StartingServer {
 
     /// Listens for other servers. Recreates the `incarnations` file if it is corrupt or on a bad block.
     ///
-    /// Losing the `incarnations` file is safe. It detects peers that lost their data, but such a peer never
-    /// returns with its old node ID, because its `identity` file holds both the ID and the incarnation.
+    /// Losing the `incarnations` file is safe. The file detects peers that lost their data, but such a peer
+    /// never returns with its old node ID: the ID and the incarnation are both in the peer's `identity` file,
+    /// so they are lost together.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
         let cluster = self.info.cluster();
         let node = self.info.node.node_id();

@@ -79,8 +79,9 @@ pub struct ServerConfig {
     /// that do not read their replies can use that much memory.
     pub max_client_bytes: usize,
     /// Maximum number of client commands that this server has submitted to a group and that are not yet
-    /// applied. Below this cap, the effective limit is 1/32 of it plus the number of commands that the group
-    /// applied in the last half second. Each connection is always allowed one request. Default: 2,048.
+    /// applied. The effective limit adapts to the group's speed: it is 1/32 of this value plus the number of
+    /// commands that the group applied in the last half second, up to this value. Each connection is always
+    /// allowed one request. Default: 2,048.
     ///
     /// The value is clamped between 1 and half of the main group's [`Options::max_pending_requests`]. In a
     /// named group with a smaller `max_pending_requests`, a few greedy clients can cause all clients'

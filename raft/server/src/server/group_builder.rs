@@ -129,7 +129,8 @@ impl GroupBuilder {
             // Starting a group waits for the metadata group, which may need this thread.
             return Err(ServerError::WouldDeadlock);
         }
-        // Validate first, or the group would be created and then wait for a replica that cannot start.
+        // Validate the configuration first. Otherwise, the group would be created and would then wait for a
+        // replica that cannot start.
         self.replicas.check_config(&self.config)?;
         let groups = self.find_or_create(type_name::<R>())?;
         let config = Arc::new(self.config);
@@ -168,7 +169,8 @@ impl GroupBuilder {
     }
 
     fn create_missing(&self, state_type: &str) -> Result<(), AdminError> {
-        // Stale metadata may still list groups that another server has already reported as removed.
+        // Sync first, because stale metadata may still list a group whose removal another server has already
+        // confirmed.
         self.metadata.sync_within(self.timeout)?;
         let missing: Vec<_> =
             self.names.iter().filter(|name| self.metadata.group_named(name).is_none()).collect();

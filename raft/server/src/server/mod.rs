@@ -24,8 +24,9 @@
 //! - Never copy a data directory to start a second server. If two processes run with the same data, the other
 //!   servers detect this and ignore both.
 //!
-//! The following two mistakes create a second, empty cluster alongside the old one. A single-server cluster
-//! raises the `rival_cluster` condition while the old servers dial it, but a larger one does not notice:
+//! The following two mistakes create a second, empty cluster alongside the old one. If the new cluster has a
+//! single server, it raises the `rival_cluster` condition while the old servers dial it. A larger new cluster
+//! does not notice the mistake:
 //!
 //! - Wiping several servers' directories, then starting them with a `cluster` list that contains none of the
 //!   servers that still have their data.
@@ -274,8 +275,8 @@ impl<R: State> Server<R> {
     /// [`StopReason`] if the server had already stopped on its own, or if the disk or a state machine
     /// [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
-        // Avoid a deadlock: another thread that is stopping the server holds the lock while it waits for the
-        // calling closure.
+        // On a main loop or applier thread, only try the lock. Another thread that is stopping the server
+        // holds it while waiting for this thread, so blocking would deadlock.
         let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };
         threads.map_or(Ok(()), |mut threads| threads.stop())
     }

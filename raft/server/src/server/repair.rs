@@ -34,8 +34,9 @@ impl Inbox for Discard {
 }
 
 impl StartingServer {
-    /// Blocks until both `group` and the metadata group, which starts last, are free of corruption. Other
-    /// servers can read this server's log in the meantime.
+    /// Blocks until both `group` and the metadata group are free of corruption. The metadata group is
+    /// included because it starts after the main group. Other servers can read this server's log in the
+    /// meantime.
     pub(super) fn repair(
         &self,
         replicas: &Replicas,
@@ -69,7 +70,7 @@ impl StartingServer {
                     return Ok(());
                 }
             };
-            // A failed log cannot be repaired until it is reopened.
+            // Give up if the log itself has failed, because it cannot be repaired until it is reopened.
             log.corrupt_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
                 return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });

@@ -63,7 +63,8 @@ impl Settings {
                 wrong("listen", NO_ADDRESS)
             }
             Stage::Member { info, .. } => {
-                // Detect a restored server's first start: it has no stored address until then.
+                // A restored server has no stored address before its first start. On that start, check that
+                // the configured peers do not already run another cluster.
                 if info.addresses.values().all(|address| address.get().is_none()) {
                     self.check_for_rival(&info, directory)?;
                 }

@@ -185,8 +185,8 @@ impl<S: State> TestCluster<S> {
         (self.configure)(builder).start(self.initial_state.clone())
     }
 
-    /// Makes the first server campaign in the metadata group and the main group, which saves an election
-    /// timeout.
+    /// Makes the first server campaign in the metadata group and the main group, so that startup need not
+    /// wait for an election timeout.
     fn elect_first_leaders(&self) -> Result<(), ServerError> {
         let elected = poll(|| {
             for replica in self.server(0).replicas.all() {

@@ -93,8 +93,8 @@ pub enum SessionCommand {
         /// The command's sequence number within its session. Each command gets a new number and keeps it
         /// across retries.
         sequence: u64,
-        /// The lowest sequence number whose response the client is still waiting for, at most `sequence`.
-        /// Nodes discard responses and reject commands below this number.
+        /// The lowest sequence number whose response the client is still waiting for. It is at most
+        /// `sequence`. For lower numbers, nodes discard the stored responses and reject the commands.
         first_outstanding: u64,
         /// The command for the state machine.
         command: Bytes,

@@ -72,8 +72,8 @@ pub(super) struct Limits {
 /// All sessions as of the last applied log entry.
 pub(crate) struct SessionTable {
     time: LogTime,
-    /// A persistent map, so that a snapshot's copy shares memory with it and later updates copy only what
-    /// they change.
+    /// The open sessions. The map is persistent (copy-on-write), so that a snapshot's copy shares memory with
+    /// it and later updates copy only what they change.
     sessions: OpenSessions,
     /// Each session's expiry time, earliest first.
     ends: BTreeSet<(u64, SessionId)>,
@@ -240,9 +240,10 @@ impl SessionTable {
 
     /// Opens a session at `index`, evicting another one if the table is full.
     fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
-        // A client retries the open request if the response is late. The retry gets a new session, so that
-        // two clients never share one even if their nonces are not random. If the original request arrives
-        // last, the client finds its session expired and opens another.
+        // A client retries the open request if the response is late. The retry closes the unused session with
+        // the same nonce and gets a new one, so that two clients never share a session even if their nonces
+        // are not random. If the original request arrives after the retry, the client finds its session
+        // expired and opens another.
         let mut latest = self.last_uses.iter().rev().take(REPEAT_DISTANCE);
         if let Some(&(_, unused)) = latest.find(|(used, id)| id.nonce == nonce && id.index == *used) {
             self.close(unused);

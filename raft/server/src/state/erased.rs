@@ -38,7 +38,8 @@ pub trait State: Erase<<Self as State>::View> + Clone + Send + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, returned to its sender.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
+    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one
+    /// kind of query.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned + Send + 'static;

@@ -97,7 +97,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, returned to its sender.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
-    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
+    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one
+    /// kind of query.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
@@ -180,8 +181,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     }
 
     /// Stores `metadata` under `key`, replacing any previous value, and commits it together with all changes
-    /// since the last commit. This should not fsync. There may be no other changes, and therefore no open
-    /// transaction.
+    /// since the last commit. This should not fsync. It may be called when nothing else has changed, in which
+    /// case no transaction is open.
     ///
     /// The metadata contains the applied index and the changes to client sessions. Keys count up from 0 and
     /// periodically restart at 0. Never delete a key.
@@ -381,7 +382,7 @@ impl<D: OnDiskStateMachine> Erase<D::View> for OnDisk<D> {
     }
 }
 
-/// The error returned by all calls after reopening the state machine failed.
+/// The error that all calls return once an attempt to reopen the state machine has failed.
 const NOT_OPEN: &str = "the state machine could not be reopened";
 
 /// Forwards a replica's calls to an [`OnDiskStateMachine`] and manages its directory.

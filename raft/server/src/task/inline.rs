@@ -36,7 +36,7 @@ impl Wake for InlineTask {
         let waker = Waker::from(Arc::clone(&self));
         let mut state = self.0.lock();
         state.is_woken = true;
-        // If another call is polling the future, that call polls it again.
+        // If another call is polling the future, that call sees `is_woken` and polls it again.
         let Some(mut future) = state.future.take() else { return };
         while state.is_woken && !state.has_ended {
             state.is_woken = false;

@@ -31,7 +31,8 @@ struct Task<F> {
 /// State shared between a set and its wakers.
 struct Wakeups<K> {
     keys: VecDeque<K>,
-    /// Taken by the first wakeup, so that a burst of them wakes the owner once.
+    /// The waker of the set's owner. The first wakeup takes it, so that a burst of wakeups wakes the owner
+    /// once.
     owner: Option<Waker>,
 }
 

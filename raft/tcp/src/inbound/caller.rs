@@ -40,7 +40,7 @@ fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
     let reason = error.refusal();
     let count = shared.counters.refused.add(reason.code(), 1);
     if socket.received_bytes() == 0 {
-        // Load balancers and port scanners connect without sending anything.
+        // Do not log this: load balancers and port scanners connect without sending anything.
         return;
     }
     // These errors are expected during startup, when a client exits mid-handshake, and while server addresses
@@ -136,7 +136,8 @@ impl From<io::Error> for ReceiveError {
 }
 
 impl AcceptedCaller {
-    /// Returns the caller's [`Peer`], if it is a known peer. It may become one while connected.
+    /// Returns the caller's [`Peer`], or `None` if the caller is not a known peer. A caller can become a peer
+    /// while its connection is open.
     pub(crate) fn peer(&self, shared: &Shared) -> Option<&Peer> {
         if self.peer.get().is_none()
             && let Some(peer) = shared.peer(self.node)
@@ -147,7 +148,8 @@ impl AcceptedCaller {
         self.peer.get().map(|peer| &**peer)
     }
 
-    /// Returns the message if its sender is on the calling server and its receiver on this one.
+    /// Returns the message if it is from a replica on the calling server to a replica on this server.
+    /// Otherwise rejects it as forged.
     pub(crate) fn checked(
         &self,
         shared: &Shared,

@@ -36,7 +36,8 @@ fn run(shared: &Shared) {
 /// hangs on a read.
 pub(crate) fn check(shared: &Shared) {
     let Some(status) = shared.options.credential_status() else { return };
-    // A certificate and its key are not replaced atomically, so this condition is raised only after a delay.
+    // A certificate and its key are not replaced atomically, so a reload may fail briefly.
+    // `CredentialsUnusable` is therefore reported only after a delay.
     let unusable = |error| format!("cannot reload the credentials (still using the previous ones): {error}");
     shared.conditions.set(Kind::CredentialsUnusable, status.error.map(unusable));
     let expiring = |expiry| {

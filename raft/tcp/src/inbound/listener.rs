@@ -82,7 +82,7 @@ fn take(shared: &Arc<Shared>, socket: TcpStream, from: IpAddr) -> io::Result<()>
     let socket = Socket::new(socket);
     let unauthenticated = shared.unauthenticated.add_from(&socket, from)?;
     // Evict an old connection instead of refusing the new one. A legitimate caller completes its handshake
-    // before it becomes the oldest, even if it shares its address with an attacker.
+    // before its connection becomes the oldest, even if it shares its address with an attacker.
     let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);

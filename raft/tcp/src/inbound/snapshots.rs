@@ -119,7 +119,8 @@ impl SnapshotConnection<'_> {
                 let is_valid = *body == spool.arrived().checksum.to_be_bytes();
                 return if is_valid { Ok(()) } else { Err(ReceiveError::SnapshotCorrupt) };
             } else if kind != Kind::Ping {
-                // The sender uses pings to show that it is still reading the data.
+                // Pings are allowed because the sender uses them as keepalives while it reads the snapshot
+                // data. Any other frame is an error.
                 return Err(FrameError::Misplaced(kind).into());
             }
         }

@@ -57,8 +57,8 @@ fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Li
             // The queued messages are stale, and Raft will retransmit them. Drop them, so that the next
             // connection starts with fresh ones.
             let mut dropped = peer.drop_waiting();
-            // Always notify group 0. Notify other groups only if they had queued messages, because there may
-            // be thousands of groups.
+            // Always tell group 0 that the peer is unreachable. Tell other groups only if they had queued
+            // messages, because there may be thousands of groups.
             dropped.retain(|it| matches!(it, Queued::Message(message) if message.group != GroupId::DEFAULT));
             shared.report_lost(dropped);
             shared.report_unreachable(GroupId::DEFAULT, peer.id);
@@ -80,7 +80,8 @@ fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Li
             Err(_) => {}
         }
     }
-    // The last attempt may have raised a condition while the peer was being closed.
+    // Clear the peer's conditions again: the last attempt may have raised one while the peer was being
+    // closed.
     peer.conditions.forget();
     None
 }
@@ -88,8 +89,8 @@ fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Li
 impl Shared {
     /// Sets the address of `node`, and connects to it if it is new. Does nothing for a node that is refused.
     pub(super) fn set_peer(self: &Arc<Self>, node: NodeId, address: String) -> Option<Arc<Peer>> {
-        // Holding this lock prevents the node from being refused, or the transport from closing its peers,
-        // concurrently.
+        // Hold the lock, so that a concurrent `refuse_peer` or `stop` cannot miss the peer that is added
+        // here.
         let mut peers = self.peers.write();
         if node == self.identity.node || self.threads.are_stopping() || self.removed.read().contains(&node) {
             return None;
@@ -117,9 +118,9 @@ impl Shared {
         }
     }
 
-    /// Adds a caller with no known address as a peer, using its listen address. Otherwise a node that missed
-    /// the caller's join could not respond to it. The guess is wrong behind a NAT, so it never replaces a
-    /// known address.
+    /// Adds a caller with no known address as a peer, guessing that it is reachable at its listen address.
+    /// Otherwise, if this node has not yet learned that the caller joined the cluster, it could not respond.
+    /// The guess is wrong behind a NAT, so it never replaces a known address.
     pub(super) fn guess_address(self: &Arc<Self>, node: NodeId, listens_at: &[u8], calls_from: IpAddr) {
         let Ok(mut address) = String::from_utf8_lossy(listens_at).parse::<SocketAddr>() else { return };
         if address.ip().is_unspecified() {

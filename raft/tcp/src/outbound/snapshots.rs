@@ -44,7 +44,7 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the offset that precedes the data of each piece.
 const POSITION_BYTES: usize = 8;
-/// See [`FlowControl::new`].
+/// The initial window for [`FlowControl::new`].
 const INITIAL_WINDOW: u64 = 16 << 10;
 /// The read size for skipping data that the receiver already has.
 const SKIP_BYTES: usize = 256 << 10;

@@ -56,7 +56,7 @@ pub(crate) struct Peer {
     pub(super) base_delay: Mutex<BaseDelay>,
     /// The open connections to the peer.
     pub(super) sockets: Sockets<()>,
-    /// Whether a connection from the peer has closed since it was last reported as down.
+    /// Whether a connection from the peer has closed since the peer was last reported as down.
     pub(super) has_disconnected: AtomicBool,
     pub(super) is_connected: AtomicBool,
     /// The round-trip time in microseconds, or 0 if it is not known.
@@ -167,7 +167,7 @@ impl Peer {
     }
 
     /// Adds a socket that was connected to `address`. Returns `None` if the peer has [moved](Self::move_to)
-    /// since then, because `move_to` closes only the sockets that were added before.
+    /// to another address in the meantime, since `move_to` could not close a socket that was not added yet.
     ///
     /// # Errors
     /// Returns an error if the peer is closed.
@@ -196,7 +196,8 @@ impl Peer {
                     // If the write fails, the poller hits an error too and closes the connection.
                     writer.write(self).is_ok_and(|has_more| !has_more)
                 }
-                // A thread that is writing may have missed the new messages.
+                // The connection is busy or the queue is too large, so leave the messages to the poller. A
+                // thread that is already writing may have missed them.
                 Some(Some(_)) | None => false,
             };
         is_done || self.needs_write.swap(true, Ordering::SeqCst)
@@ -281,7 +282,7 @@ impl SnapshotSlot {
     /// over, and the node offers another snapshot if the peer still needs one.
     ///
     /// Returns whether the new snapshot supersedes another. An in-progress snapshot is superseded only if it
-    /// is from an earlier term, because the receiver would ignore it.
+    /// is from an earlier term, because the receiver would ignore a snapshot from that term.
     pub(super) fn put(&self, snapshot: GroupMessage) -> bool {
         let mut state = self.0.lock();
         let in_progress = state.in_progress.as_ref().filter(|other| other.group == snapshot.group);

@@ -5,9 +5,9 @@
 //! have priority over appends, but get at most about half the bandwidth when the two compete.
 //!
 //! If several groups are catching up, their combined windows exceed the queue's capacity and some appends are
-//! dropped. The follower would reject the appends after such a gap, and the leader retransmits those before
-//! it. This wasted traffic could use most of the bandwidth, so the queue allows neither gaps nor duplicates
-//! in a follower's appends.
+//! dropped, leaving a gap. The follower would reject the appends after the gap, and the leader's
+//! retransmissions would duplicate the appends still queued before it. This wasted traffic could use most of
+//! the bandwidth, so the queue allows neither gaps nor duplicates in a follower's appends.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,7 +24,8 @@ use crate::{
 /// The approximate size of a message in memory, without its entries.
 const OVERHEAD: usize = 128;
 
-/// Proposals have priority over queued appends until they are this many bytes ahead.
+/// Proposals have priority over queued appends until this many more bytes of proposals than of appends have
+/// been sent.
 const AHEAD_MAX: usize = 1 << 20;
 
 /// A message and the group it belongs to.
@@ -37,8 +38,8 @@ pub(crate) struct GroupMessage {
 /// An item in a send queue.
 pub(crate) enum Queued {
     Message(GroupMessage),
-    /// Queued even if the queue is full, because losing a server heartbeat would wake all quiesced groups
-    /// that the two servers share.
+    /// A server heartbeat. It is queued even if the queue is full, because losing one would wake all quiesced
+    /// groups that the two servers share.
     ServerHeartbeat(Bytes),
 }
 
@@ -132,7 +133,8 @@ impl Lane {
 }
 
 impl Queued {
-    /// If this is an append with entries, returns its follower, and the span from its previous entry to its last.
+    /// If this is an append with entries, returns its follower and the index range `previous..last`, where
+    /// `previous` is the entry before the append's first one.
     fn as_append(&self) -> Option<(Follower, Range<LogIndex>)> {
         let Self::Message(GroupMessage { group, envelope }) = self else { return None };
         let Message::AppendRequest { previous, entries, .. } = &envelope.message else { return None };

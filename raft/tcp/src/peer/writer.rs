@@ -33,7 +33,7 @@ use quorate_node::{Completion, Outcome};
 /// batch.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
-/// See [`FlowControl::new`]. Sending this much takes 52 ms at 10 Mbit/s.
+/// The initial window for [`FlowControl::new`]. Sending this much takes 52 ms at 10 Mbit/s.
 const INITIAL_WINDOW: u64 = 64 << 10;
 
 /// The write half of a connection to a peer.
@@ -137,7 +137,8 @@ impl PeerWriter {
         let queued = peer.queue.lock().pop(has_room && self.rest.is_empty());
         match queued {
             Some(Queued::Message(message)) => self.put_message(peer, &message, piece),
-            // The peer notices that a server heartbeat is missing, and keeps its groups awake.
+            // Drop an oversized server heartbeat. The peer notices that one is missing, and keeps its groups
+            // awake.
             Some(Queued::ServerHeartbeat(heartbeat)) if heartbeat.len() > self.max_message_bytes => {}
             Some(Queued::ServerHeartbeat(heartbeat)) => self.put(Kind::ServerHeartbeat, &heartbeat),
             None if self.rest.is_empty() || !has_room => return false,

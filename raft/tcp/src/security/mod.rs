@@ -35,7 +35,7 @@ pub trait Codec: Send + Sync {
     fn role(&self) -> Role;
 
     /// Checks that the peer is allowed to act as the node `claimed`. Unless certificates name individual
-    /// nodes, any peer with the server role is.
+    /// nodes, a peer with the server role may act as any node.
     fn check_identity(&self, _claimed: &Identity) -> Result<(), ConnectError> {
         require_server(self.role())
     }
@@ -66,7 +66,8 @@ impl Codec for PlainCodec {
         Ok(())
     }
 
-    /// Any caller could claim to be a server, so a less privileged role would protect nothing.
+    /// Every caller gets the server role. Without authentication, any caller could claim to be a server, so a
+    /// less privileged role would protect nothing.
     fn role(&self) -> Role {
         Role::Server
     }

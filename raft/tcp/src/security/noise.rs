@@ -35,8 +35,9 @@ use crate::{
 };
 
 const NOISE: &str = "Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s";
-/// The size of the header before the Noise message. It contains the magic bytes, the version, the same `code`
-/// as a hello, and the role of the caller.
+/// The size of the header that precedes the Noise message in each side's handshake message. The header
+/// contains the magic bytes, the protocol version, a status code (`ACCEPTED`, or the reason for refusing the
+/// connection) and, in the caller's message, the caller's role.
 const HEADER_LENGTH: usize = 16;
 const ROLE_OFFSET: usize = 11;
 /// The size of a record's length field.
@@ -46,8 +47,8 @@ const TAG_BYTES: usize = 16;
 /// The maximum plaintext size of an outgoing record. The protocol allows more, but the receiver can decrypt
 /// only complete records, so smaller records reduce latency.
 const MAX_PLAIN_BYTES: usize = 32 << 10;
-/// The maximum size of the first incoming record. Until it is decrypted, the peer could be an attacker
-/// replaying a recorded handshake.
+/// The maximum size of the first incoming record. The limit is small because, until that record is decrypted,
+/// the peer could be an attacker replaying a recorded handshake.
 const MAX_FIRST_RECORD_BYTES: usize = 256;
 
 /// The codec for a connection on which both sides have proved their roles.

@@ -94,7 +94,7 @@ impl<C: Credentials> Reloadable<C> {
     pub(super) fn from_files(mut paths: Vec<PathBuf>) -> Result<Self, C::Error> {
         let contents = read::<C>(&paths)?;
         let credentials = C::parse(&paths, &contents)?;
-        // A pipe can be read only once.
+        // Disable reloading unless all paths are regular files, because a pipe can be read only once.
         if !paths.iter().all(|path| fs::is_regular_file(path)) {
             paths.clear();
         }

@@ -51,8 +51,8 @@ pub(super) struct Certificates {
     role: Role,
     /// The earliest expiry in the local certificate chain, relative to the Unix epoch.
     expires_at: Duration,
-    /// The error, if any, with which a server trusting the same CA would have rejected the local certificate
-    /// at load time.
+    /// The error from verifying the local certificate against the local CA certificates at load time, if any.
+    /// A server that trusts the same CA would reject the certificate with this error.
     refusal: Option<rustls::Error>,
 }
 
@@ -60,8 +60,9 @@ pub(super) struct Certificates {
 pub(super) struct PeerChain {
     chain: Vec<CertificateDer<'static>>,
     is_caller: bool,
-    /// The time of the handshake. A reload does not close a connection merely because the peer's certificate
-    /// has since expired, as that would disconnect the first server to be renewed after expiry.
+    /// The time of the handshake. A reload verifies the chain as of this time, so that it does not close a
+    /// connection merely because the peer's certificate has since expired. Otherwise, if all certificates had
+    /// expired, the first server to be renewed would disconnect from the others.
     time: UnixTime,
 }
 
@@ -261,7 +262,8 @@ impl Credentials for Certificates {
             (None, Some(refusal)) => {
                 Err(unusable(format!("the certificate fails verification against the CA ({refusal})")))
             }
-            // Client certificates may come from a CA that only the servers trust.
+            // If the current certificate also fails verification, accept the new one anyway: client
+            // certificates may come from a CA that only the servers trust.
             _ => Ok(()),
         }
     }

@@ -1,4 +1,5 @@
-//! Tracks authenticated nodes of another cluster that dial this server as one of their members.
+//! Tracks authenticated nodes of another cluster that dial this server because they regard it as a member of
+//! their cluster.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use crate::env::{Instant, sync::Mutex};
 /// A series of dials expires after this long without a new one. Nodes redial at least every 2 s.
 const EXPIRY: Duration = Duration::from_secs(6);
 
-/// A shorter series can be harmless: the other cluster may be about to learn that its member has moved.
+/// How long a series of dials must last to count as persistent. A shorter series can be harmless: the other
+/// cluster may be about to learn that its member has moved to another address.
 const PERSISTENT_AFTER: Duration = Duration::from_secs(2);
 
 /// The latest series of dials.

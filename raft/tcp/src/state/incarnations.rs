@@ -56,8 +56,8 @@ impl Incarnations {
                 let written = self.file.as_ref().map_or(Ok(()), |path| {
                     atomic_file::write(&*file_system(), path, render(&known).as_bytes())
                 });
-                // An incarnation that was not persisted would be lost on restart, so do not rely on it now
-                // either.
+                // If the write failed, forget the incarnation and refuse the connection, because the record
+                // would be lost on restart.
                 written.map_err(|cause| {
                     known.remove(&node);
                     ConnectionRefusal::IncarnationNotSaved.error(format!(

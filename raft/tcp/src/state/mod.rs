@@ -57,9 +57,9 @@ pub(crate) struct Shared {
     pub(super) duplicates: DuplicateDetector,
     /// Removed nodes, whose connections are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
-    /// Current and former peers with their counters, which must not decrease when a peer is removed. A former
-    /// peer may not know of its removal yet, so messages to it cause no warning, and its address is not
-    /// guessed.
+    /// Current and former peers with their counters. Former peers are kept so that the counters never
+    /// decrease. A former peer may not know of its removal yet, so undeliverable messages to it cause no
+    /// warning, and its address is not guessed if it connects.
     pub(super) known_peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
     /// Retired clusters whose state this cluster took over. Connections from their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
@@ -144,8 +144,8 @@ impl Shared {
     /// Reports `peer` as down to all groups if the incoming connection from it has also closed. Call this
     /// after a failed connection attempt.
     ///
-    /// The incoming connection is closed only after its last message has been delivered. A message delivered
-    /// after the report would make the nodes follow their dead leader again.
+    /// Waiting for the incoming connection to close ensures that the peer's last message has been delivered.
+    /// A message delivered after the report would make the nodes follow their dead leader again.
     pub(super) fn report_if_down(&self, peer: &Peer) {
         if !self.incoming.has_messages_from(peer.id) && peer.has_disconnected.swap(false, Ordering::SeqCst) {
             for inbox in self.inboxes.all() {
@@ -195,7 +195,7 @@ impl Shared {
 
     /// Stops sending to `node`, and closes its connections.
     pub(super) fn remove_peer(&self, node: NodeId) {
-        // Do this first, so that `guess_address` cannot re-add the peer.
+        // Mark the node as known first, so that `guess_address` cannot re-add it as a peer.
         self.known_peers.write().entry(node).or_default();
         if let Some(peer) = self.peers.write().remove(&node) {
             peer.close();

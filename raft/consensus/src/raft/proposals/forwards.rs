@@ -1,5 +1,5 @@
-//! Tracks forwarded proposals. A follower keeps each one until it knows the outcome. The leader records the
-//! latest one per follower, so that it accepts proposals in order and at most once.
+//! Tracks forwarded proposals. A follower keeps each one until it knows the outcome. The leader records each
+//! follower's latest sequence number, so that it accepts proposals in order and at most once.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -46,8 +46,8 @@ struct SentForward {
 impl PendingForwards {
     /// The number of election timeouts without a response before a proposal's outcome is reported as unknown.
     const TIMEOUT_FACTOR: u32 = 2;
-    /// Bytes per extra tick of timeout. The timeout scales with the largest in-flight message, whose data
-    /// must cross the network twice.
+    /// The number of bytes that add one tick to the timeout. The timeout scales with the largest in-flight
+    /// message, whose data must cross the network twice: to the leader, and back in an append.
     const BYTES_PER_TICK: usize = 4 << 10;
 
     /// `boot` derives from the seed, so that sequence numbers are not reused after a restart.
@@ -160,8 +160,8 @@ impl PendingForwards {
         }
     }
 
-    /// Resolves proposals from earlier terms once an entry from `term` is committed. Any that do not precede
-    /// that entry in the log can never be committed (§5.4).
+    /// Resolves proposals from earlier terms once an entry from `term` is committed. A proposal that does not
+    /// precede that entry in the log can never be committed (§5.4).
     pub(crate) fn on_committed(&mut self, term: Term) {
         while let Some(sent) = self.sent.front().filter(|sent| sent.term < term) {
             let outcome =
@@ -174,7 +174,8 @@ impl PendingForwards {
         let for_size = u32::try_from(self.window.largest() / Self::BYTES_PER_TICK).unwrap_or(u32::MAX);
         let timeout = election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(for_size);
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
-            // Fail queued batches now, or the last one would wait through several consecutive timeouts.
+            // Reject the batches queued behind the full window now. Otherwise, the last batch would wait
+            // through several consecutive timeouts.
             if self.window.is_full() {
                 self.reject_unsent();
             }
@@ -231,7 +232,8 @@ impl AcceptedForwards {
     /// then be mistaken for a new proposal.
     const BOOTS_MAX: usize = 10_000;
 
-    /// Whether the message before the one with this `order` has been handled or skipped.
+    /// Whether the leader has handled or skipped the message that `order` names as its predecessor. True if
+    /// there is no predecessor.
     pub(crate) fn has_predecessor(&self, from: NodeId, order: ForwardOrder) -> bool {
         let Some(previous) = order.previous else { return true };
         let highest = self.boots.get(&from).and_then(|boots| boots.get(&(previous >> BOOT_SHIFT)));

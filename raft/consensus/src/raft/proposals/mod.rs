@@ -1,7 +1,7 @@
 //! Proposals: the leader appends them as long as there is room, and followers forward them to the leader.
 //!
-//! A forwarded proposal carries a [`ForwardId`] in its context. It is valid for one leader in one term, and
-//! that leader accepts only increasing IDs, so the network can neither duplicate nor reorder proposals.
+//! A forwarded proposal carries a [`ForwardId`] in its context. The ID is valid for one leader in one term,
+//! and that leader accepts only increasing IDs, so proposals are never appended twice or out of order.
 //! Out-of-order messages wait in a [`reorder`] buffer. Commands proposed together form a **batch**, which
 //! travels in one message and is accepted atomically. The follower recognizes its proposals when they are
 //! replicated back to it.
@@ -70,7 +70,8 @@ impl Raft {
         }
         let first = self.forwards.assign_ids(&mut batch);
         let size = batch.iter().map(Proposal::size).sum();
-        // The transport carries messages up to the larger of the two limits.
+        // The batch travels in one message, and the transport carries messages up to the larger of
+        // `max_message_bytes` and `max_entry_bytes`.
         if size > self.config.max_message_bytes {
             self.require_size(size)?;
         }
@@ -106,7 +107,8 @@ impl Raft {
         if let Some(transfer) = leader.transfer.as_ref().filter(|transfer| transfer.is_closing) {
             return Err(ProposeError::TransferringLeadership { to: transfer.to });
         }
-        // A removed leader is about to step down, and its successor must have the whole log by then.
+        // A removed leader is about to step down. It rejects proposals so that its successor has the whole
+        // log by then.
         if leader.settling.is_some() && !self.membership.voters.contains(self.id) {
             return Err(ProposeError::NoLeader);
         }
@@ -184,7 +186,8 @@ impl Raft {
             self.ignore(from, "propose", "not the leader of that term");
             return;
         }
-        // Only members may use the buffer, so that its size is bounded.
+        // Buffer a message whose predecessor has not arrived. Only members may use the buffer, so that its
+        // size is bounded.
         if let Role::Leader(leader) = &mut self.role
             && let Some(order) = order
             && !leader.accepted.has_predecessor(from, order)
@@ -227,7 +230,8 @@ impl Raft {
         let mut rejected = Vec::new();
         for batch in Proposal::batches(proposals) {
             let (Some(first), Role::Leader(leader)) = (batch.first(), &mut self.role) else { return };
-            // A context set by another Raft implementation may happen to look like an ID.
+            // Term 0 means that the sender is another Raft implementation. Do not parse its context, which
+            // may happen to look like an ID.
             let id = if term == Term::ZERO { None } else { first.forward_id() };
             if batch.iter().any(|proposal| proposal.kind == EntryKind::ConfChange) {
                 self.on_forwarded_change(from, first);
@@ -260,7 +264,8 @@ impl Raft {
             // Record the message's last sequence number, which the next message waits for.
             leader.accepted.take(ForwardId { origin: from, sequence: order.last });
         }
-        // A follower that has the whole log finds its proposals in the next append.
+        // An up-to-date follower needs no `ProposeAccepted`, because the next append contains the proposals
+        // that it forwarded.
         let is_behind = self.role.progress_mut(from).is_some_and(|progress| progress.matched < last);
         if is_behind && !accepted.is_empty() {
             self.send(from, Message::ProposeAccepted { sequences: accepted, first: last.next() });
@@ -284,7 +289,8 @@ impl Raft {
 
     /// Handles the leader's confirmation that it appended these proposals, starting at index `first`.
     pub(crate) fn on_propose_accepted(&mut self, sequences: Vec<u64>, first: LogIndex) {
-        // The driver must learn an entry's ID before the entry is committed.
+        // The driver must learn an entry's ID before the entry is committed, so ignore a late confirmation
+        // for an index that is already committed or durable on this node.
         if first > self.log.committed().max(self.log.durable()) {
             let ids = (first.0..LogIndex::MAX.0).map(|index| EntryId::new(self.term.0, index));
             self.forwards.on_answers(sequences.into_iter().zip(ids.map(ForwardOutcome::Appended)), self.now);

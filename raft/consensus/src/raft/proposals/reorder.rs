@@ -66,9 +66,11 @@ impl ReorderBuffer {
         self.messages.is_empty()
     }
 
-    /// Whether `from` has more buffered than a follower may have in flight. This bounds the buffer.
+    /// Whether the buffered messages from `from` exceed a follower's in-flight limits. This bounds the
+    /// buffer.
     fn exceeds_window(&self, from: NodeId, config: &Config) -> bool {
-        // A follower sends until its window is full, so its last message may exceed the limit.
+        // Do not count the last message's bytes: a follower sends until its window is full, so that message
+        // may take the total over the limit.
         let bytes: usize = self.messages_of(from).rev().skip(1).map(|(_, message)| message.bytes).sum();
         bytes > config.max_inflight_bytes || self.messages_of(from).count() > config.max_inflight_messages
     }

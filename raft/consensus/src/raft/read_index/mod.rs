@@ -3,9 +3,9 @@
 //! The leader records its commit index, then confirms with a heartbeat round that it is still the leader. The
 //! read can then be served at the recorded index. All reads that start between two `Ready`s share one round.
 //!
-//! A follower requests the read index from its leader. The request shows that it still follows that leader,
-//! so it counts toward the confirming quorum. With three voters, the leader can therefore respond
-//! immediately.
+//! A follower requests the read index from its leader. The request shows that the follower still accepts that
+//! leader, so the follower counts toward the confirming quorum. With three voters, the leader can therefore
+//! respond immediately.
 //!
 //! A read is reported to the driver only after a `Ready` has dispatched the entry at its index, so the driver
 //! cannot serve it too early.
@@ -23,8 +23,9 @@ use crate::{
 };
 use pending::{Reader, SentRead, WaitingRead};
 
-/// The read timeout, in election timeouts, as for forwarded proposals. A follower read may take two round
-/// trips, and each must be shorter than an election timeout for a leader to be elected at all.
+/// The read timeout, as a multiple of the election timeout. Forwarded proposals use the same factor. A
+/// follower read may take two round trips, and each must be shorter than an election timeout for a leader to
+/// be elected at all.
 const READ_TIMEOUT: u32 = 2;
 
 impl Raft {

@@ -180,7 +180,8 @@ impl LeaderReads {
     }
 
     pub(crate) fn has_unsent_round(&self) -> bool {
-        // In a single-node cluster, the reads are already confirmed.
+        // An open round with no waiting reads need not be sent. This happens in a single-node cluster, where
+        // reads are confirmed immediately.
         self.is_open && !self.waiting.is_empty()
     }
 

@@ -19,8 +19,8 @@ use crate::{
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// A snapshot is also due after this much time in `apply`, which a restart would spend again on replay. That
-/// time must also exceed `REPLAY_TIME_FACTOR` times the duration of the last snapshot.
+/// A snapshot is also due after this much time in `apply`, because a restart would spend that time again on
+/// replay. The apply time must also exceed `REPLAY_TIME_FACTOR` times the duration of the last snapshot.
 const REPLAY_TIME: Duration = Duration::from_secs(4);
 const REPLAY_TIME_FACTOR: u32 = 2;
 
@@ -158,20 +158,21 @@ impl Compaction {
         is_due
     }
 
-    /// Returns the last entry to compact away for a snapshot that starts now.
+    /// Returns the last entry to compact away for a snapshot that starts now, or `None` to retain no entries.
     fn choose_base(&self) -> Option<LogIndex> {
         if self.is_urgent {
             // Retain nothing, because the storage may be out of space.
             return None;
         }
         let may_stay = |point: &&CompactionPoint| {
-            // If the entries after the previous snapshot are retained, it can serve as a fallback should the
-            // new one get corrupted.
+            // Retain more if that keeps all entries after the previous snapshot, which can then serve as a
+            // fallback should the new snapshot get corrupted.
             let is_previous = point.index == self.snapshot_index && point.index > LogIndex::ZERO;
             let bytes = self.bytes_since(point);
             bytes <= self.after_bytes / 4 || (is_previous && bytes / 2 <= self.after_bytes)
         };
-        // Older entries may be small but slow to apply, and a new member would have to replay them all.
+        // Retain nothing from before the previous snapshot. Those entries may be small but slow to apply, and
+        // a new member would have to replay them all.
         self.points
             .iter()
             .filter(|point| point.index >= self.snapshot_index)
@@ -227,7 +228,7 @@ impl Compaction {
         let largest = sent.map(|sent| sent.data.size()).fold(self.snapshot_bytes, u64::max);
         // A follower that lags by more than this catches up faster from a new snapshot. As long as its link
         // is faster than the client write rate, the entries it misses during a transfer are no larger than
-        // the snapshot. The factor of 2 leaves time to install it.
+        // the snapshot. The factor of 2 leaves the follower time to install the snapshot.
         let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
         let usual = self.usual_base;
@@ -302,8 +303,8 @@ impl Compaction {
         }
     }
 
-    /// Returns whether no snapshot is in progress, awaiting a retry, or due in order to discard entries. The
-    /// last case is ignored if the state machine `has_failed`.
+    /// Returns `true` unless a snapshot is in progress, is awaiting a retry, or is due in order to discard
+    /// entries. The last case is ignored if the state machine `has_failed`.
     pub(crate) fn is_idle(&self, has_failed: bool) -> bool {
         let is_due = self.is_urgent && self.discarded > self.snapshot_index && !has_failed;
         !is_due && self.retry_in.is_none() && !self.is_in_progress

@@ -72,7 +72,8 @@ impl Snapshots {
         if !self.requests.is_empty() {
             self.compaction.is_urgent = true;
         }
-        // A checkpoint marker needs a sync that starts after its entry, and only one sync runs at a time.
+        // Wait for the running sync: a checkpoint marker needs a sync that starts after the marker's entry is
+        // applied, and only one sync runs at a time.
         if dispatch.is_syncing {
             return;
         }
@@ -104,7 +105,8 @@ impl Snapshots {
 
     /// Processes an applier report before `dispatch` does.
     pub(super) fn on_applied(&mut self, report: &mut ApplyReport, dispatch: &Dispatch, context: &Context) {
-        // An on-disk state machine does not replay its entries after a restart.
+        // Apply time estimates the replay time after a restart. An on-disk state machine does not replay its
+        // entries, so its apply time is not counted.
         if !dispatch.is_durable {
             self.compaction.apply_time += report.apply_time;
         }

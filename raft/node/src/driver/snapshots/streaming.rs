@@ -57,7 +57,8 @@ impl StreamedSnapshots {
     /// first index.
     fn fetch(&self, replaced: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut state = self.0.lock();
-        // The log must contain the entries after the snapshot.
+        // Use the copy only if it is at least as new as the stored snapshot, and the log still contains the
+        // entries after it.
         if let Some(ready) = state.ready.take()
             && ready.last.index >= replaced
             && ready.last.index.next() >= first
@@ -96,7 +97,8 @@ impl<S: Storage> StreamingStorage<S> {
         match checkpoint_index(&stored) {
             Ok(checkpoint) => Ok((Some(stored), checkpoint.is_some())),
             Err(error) => {
-                // If this read detected corruption, the storage reports it on the next call.
+                // Ask again: if the failed read detected corruption, the storage reports it on this next
+                // call.
                 self.storage.snapshot()?;
                 Err(error.into())
             }
@@ -125,7 +127,8 @@ impl<S: Storage> Storage for StreamingStorage<S> {
         if let Some(fetcher) = self.reads.fetcher.get() {
             let entries =
                 fetcher.poll(first, last, max_bytes).ok_or(StorageError::LogTemporarilyUnavailable)?;
-            // The log may have changed since the read. If it has the last entry, it has all of them (§5.3).
+            // The log may have changed since the fetch. If it still contains the last fetched entry, it
+            // contains all the fetched entries (§5.3).
             if let Some(id) = entries.last_id()
                 && first >= self.first_index()?
                 && self.term(id.index).is_ok_and(|term| term == id.term)

@@ -43,8 +43,8 @@ const NAME_BYTES_MAX: usize = 100;
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
     depth: Depth,
-    /// Whether the type skipped an item or read one through `deserialize_any`. Serde does the latter to
-    /// buffer items, which it may drop later.
+    /// Whether the type skipped an item or read one through `deserialize_any`. Serde uses `deserialize_any`
+    /// to buffer items, and may later drop them unnoticed.
     pub(super) may_have_ignored: bool,
     /// Names of the non-empty fields that the type skipped, if the caller collects them. Requires stream
     /// input.
@@ -281,7 +281,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         visitor.visit_f64(number)
     }
 
-    /// The keys of a flattened map may have any type.
+    /// Accepts any item, not only a string, because the keys of a flattened map may have any type.
     #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if dec::if_major(self.peek()?) == major::STRING { self.text(visitor) } else { self.item(visitor) }
@@ -309,7 +309,8 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
                 self.input.advance(1);
                 visitor.visit_none()
             }
-            // Other tags have a shorter head and belong to the inner value.
+            // Only `SOME_TAG` has this head. Other known tags have a shorter one and belong to the inner
+            // value.
             SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => Err(Error::custom("unknown CBOR tag")),
             _ => self.wrapped(|inner| visitor.visit_some(inner)),
         }

@@ -9,8 +9,9 @@
 //!
 //! Element order is ignored in sets and maps, because equal `HashSet`s and `HashMap`s iterate in different
 //! orders. Serde presents a set like a list, so only the collection's type name distinguishes them. List
-//! order affects only digests: if a `Serialize` implementation collects a `Vec` from a `HashMap`, a false
-//! divergence alarm is tolerable, but failing every snapshot is not.
+//! order affects digests but not fingerprints. A `Serialize` implementation may collect a `Vec` from a
+//! `HashMap`, in arbitrary order. That can cause a false divergence alarm, which is tolerable, but it must
+//! not make every snapshot fail its round-trip check.
 //!
 //! Both hashes detect accidental errors. They are not meant to resist an attacker, who could send any value
 //! anyway.
@@ -69,8 +70,8 @@ impl Digest {
         self.value
     }
 
-    /// Returns a hash of the field names and types. If it differs between two application versions, a digest
-    /// mismatch may only mean that one of them has a new field.
+    /// Returns a hash of the field names and types. If this hash differs between two application versions, a
+    /// digest mismatch need not be a divergence: one version may just have a new field.
     pub fn layout(&self) -> u64 {
         self.layout.iter().fold(START, |hash, field| mix::<false>(hash, *field))
     }
@@ -83,8 +84,8 @@ impl AddAssign for Digest {
     }
 }
 
-/// The hash, and the variant if the value is an enum. Only the latter tells apart untagged variants with
-/// equal fields.
+/// A value's hash and, if the value is an enum, its discriminant. Only the discriminant tells apart untagged
+/// variants with equal fields.
 pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
 
 /// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
@@ -442,8 +443,8 @@ impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.hasher.hash_of(START, key)?;
-        // Serde presents a struct with `flatten` as a map with `str` keys, whereas collections have owned
-        // keys.
+        // Add `str` keys to the layout, because they are field names: serde presents a struct with `flatten`
+        // as a map with `str` keys, whereas collections have owned keys.
         if !IS_EXACT && type_name::<T>() == type_name::<str>() {
             self.hasher.layout.insert(self.key);
         }

@@ -62,7 +62,7 @@ struct LongContainer {
 }
 
 /// Returns an error if `bytes` contains a field that was ignored when decoding `command`, or if probing would
-/// decode more than `budget` bytes. Values whose first byte is in `harmless` may be ignored.
+/// decode more than `budget` bytes. An ignored field is no error if its value's first byte is in `harmless`.
 pub(super) fn require_known<T>(
     bytes: &[u8],
     command: &T,
@@ -122,7 +122,7 @@ impl<'a> Walk<'a> {
         Ok(walk)
     }
 
-    /// Returns the fields that occur more often here than in `again`.
+    /// Returns the fields that occur more often in this value than in `again`, its re-encoded form.
     fn fields_missing_in(&self, again: Option<&[u8]>) -> impl Iterator<Item = &Field> {
         let mut surplus = BTreeMap::<u64, isize>::new();
         for field in &self.fields {

@@ -76,12 +76,13 @@ impl ClusterPin {
             // A server that has not joined a cluster holds no data, so any client may talk to it.
             if let Some(found) = connection.cluster.filter(|found| *id != Some(*found)) {
                 if *id != expected {
-                    // Another connection changed the ID concurrently, and the server only checked the old
-                    // one.
+                    // Another connection changed the ID concurrently. Reconnect, because the server checked
+                    // only the old ID.
                     continue;
                 }
                 if let Some(expected) = expected {
-                    // No cluster has ID 0, but the handshake treats it as a wildcard.
+                    // Reject an expected ID of 0 here: no cluster has that ID, but the handshake treats it as
+                    // a wildcard.
                     if !self.follows_successors || expected == 0 {
                         return Err(ConnectError::OtherCluster { expected, found });
                     }

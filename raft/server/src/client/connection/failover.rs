@@ -11,8 +11,8 @@
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
-//! The client only switches to the server that responded, because the leader that it reports may be dead or
-//! unreachable from this client.
+//! The client switches only to the server that responded, not to the leader that this server reports. That
+//! leader may be dead or unreachable from this client.
 
 use super::pool::Liveness;
 use crate::protocol::Topology;
@@ -143,7 +143,7 @@ impl Observation<'_> {
         if self.topology.has_replica {
             return self.names_another_leader(current.address);
         }
-        // The probed server does not know the leader, but looks it up when it forwards a command.
+        // A server without a replica does not know the leader, but looks it up when it forwards a command.
         current.role != Some(ServerRole::Leader) || current.liveness == Liveness::Disconnected
     }
 

@@ -276,8 +276,8 @@ impl ConnectionPool {
         self.dialer.members.lock().clone()
     }
 
-    /// Records the addresses of the cluster's servers. A possibly stale list extends the known addresses
-    /// instead of replacing them.
+    /// Records the addresses of the cluster's servers. If `has_synced` is false, the list may be stale, so it
+    /// extends the known addresses instead of replacing them.
     pub(crate) fn learn(&self, addresses: Vec<String>, has_synced: bool) {
         if has_synced {
             *self.dialer.members.lock() = addresses;
@@ -324,7 +324,7 @@ impl Dialer {
 }
 
 impl Connection {
-    /// Sends a request without blocking. The ticket completes as applied if a response arrives.
+    /// Sends a request without blocking. The ticket's outcome is `Applied` if any response arrives.
     pub(crate) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
         let (completion, ticket) = Completion::ticket();
         let on_response =
@@ -342,7 +342,7 @@ impl Connection {
         let attempts = async {
             let was_connected = self.liveness() != Liveness::Disconnected;
             match self.send(request).await {
-                // The server may have just closed the old stream, or restarted.
+                // Retry once, because the server may have just closed the old stream, or restarted.
                 Outcome::Unknown(_) | Outcome::Rejected(_) if was_connected => self.send(request).await,
                 outcome => outcome,
             }
@@ -470,7 +470,7 @@ impl Connection {
         // Keep only a weak reference, so that this thread does not keep the client alive.
         let connection = Arc::downgrade(&self);
         drop(self);
-        // This server's member list may be stale, so only add addresses and never remove any.
+        // The remote server's member list may be stale, so only add addresses and never remove any.
         let on_members = |members| dialer.add_members(members);
         // The pool itself holds one reference.
         let is_used = || connection.strong_count() > 1;

@@ -40,7 +40,7 @@ use crate::{
     task::wake_after,
 };
 
-/// How often an active router refreshes the leader and the cluster's member list.
+/// How often an active router asks for the current leader and the cluster's member list.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A client that cannot reach the leader reroutes commands through another follower after this long without a
@@ -123,7 +123,7 @@ impl Router {
                 router.state.lock().probed_at = None;
                 router.send_to_group(request, attempt, on_response);
             }
-            // Only the lookup was sent, not the request itself.
+            // Only the lookup was sent, not the request itself, so do not report an unknown outcome.
             Err(CallError::Unknown(_)) => on_response(Err(CallError::unreachable())),
             outcome => on_response(outcome),
         };
@@ -232,7 +232,7 @@ impl Router {
         }
         let untried = self.candidates(state).into_iter().filter(is_untried);
         let connection = untried.map(|address| self.pool.to(&address)).min_by_key(|connection| {
-            // An untried address may be unreachable from this client.
+            // Prefer a connected server, because any other address may be unreachable from this client.
             let is_unproven =
                 self.preference == Preference::Leader && connection.liveness() == Liveness::Disconnected;
             (state.errors.order_of(&connection.address), is_unproven)
@@ -367,8 +367,8 @@ struct RouterState {
     current: Option<Current>,
     /// Number of times commands were rerouted to a non-leader since the last fast response.
     reroutes: u32,
-    /// The server that commands were last rerouted away from. Even a server without a replica is preferred
-    /// over it.
+    /// The server that commands were last rerouted away from. The router prefers even a server without a
+    /// replica over this one.
     avoided: Option<String>,
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
@@ -446,8 +446,9 @@ impl RouterState {
         Transmission { number, connection: Arc::clone(connection), id, is_read, sent_at: now }
     }
 
-    /// Returns the request, unless a failover has moved it. A late response still counts as proof that the
-    /// server works; otherwise the requests queued behind it would be moved over and over.
+    /// Records the outcome, and returns the request, or `None` if a failover has already moved it. A late
+    /// response still counts as proof that the server works; otherwise the requests queued behind the late
+    /// one would be moved over and over.
     fn on_outcome(&mut self, sent: &Transmission, outcome: &RpcResult) -> Option<RoutedRequest> {
         self.record(&sent.connection, outcome, sent.is_read, sent.sent_at.elapsed());
         Some(self.in_flight.remove(&sent.number)?.routed)
@@ -459,7 +460,8 @@ impl RouterState {
             self.has_timer = false;
             return None;
         }
-        // A slow read is never moved off a live server, regardless of what other servers report.
+        // Ignore slow reads on a live server other than the current one. Probing would not help, because a
+        // read is never moved off a live server, regardless of what other servers report.
         Some(self.stalled(|request| {
             request.is_command
                 || self.is_current(&request.connection)
@@ -573,7 +575,8 @@ impl RouterState {
         let is_busy = rejection == Some(RejectionReason::Busy);
         let mut problem = match outcome {
             Ok(response) => ServerProblem::of(response),
-            // The request was too large, or there were too many requests.
+            // This client rejected the request, as too large or because too many were queued, so there is
+            // nothing to record about the server.
             Err(CallError::Rejected(_)) => return,
             Err(_) => Some(ServerProblem::Down(source.last_error())),
         };
@@ -591,8 +594,8 @@ impl RouterState {
                 self.current = None;
                 self.probed_at = None;
             } else if took < REROUTE_AFTER {
-                // Reset the backoff only on a fast response. If all servers are slow, rerouting would pile up
-                // duplicates on each.
+                // Reset the reroute backoff only on a fast response. If all servers are slow, frequent
+                // rerouting would pile up duplicate commands on each of them.
                 self.reroutes = 0;
             }
         }

@@ -102,14 +102,16 @@ struct Requests {
     sent_watches: usize,
     /// Whether a thread is writing.
     is_writing: bool,
-    /// Time of the last response, or of the next request sent if nothing was outstanding in between.
+    /// When the client started waiting for the next response: the time of the last response, or of a later
+    /// send that found no request in flight.
     responded_at: Option<Instant>,
     /// Total bytes received as of the last liveness check.
     received_bytes: u64,
     /// Number of consecutive liveness checks with no data received.
     silent_checks: u32,
     /// Number of silent checks during which only watches were outstanding, capped at [`QUIET_CHECKS`].
-    /// Silence was expected then, regardless of what the client has sent since.
+    /// Silence was expected then, so these checks do not make the server suspect, even if the client has
+    /// since sent other requests.
     quiet_checks: u32,
     /// Whether the reader thread is running a response callback, which may be slow. Nothing is read during
     /// that time, so silence says nothing about the server.
@@ -134,7 +136,8 @@ impl Outgoing {
             }
         );
         let caller = Caller { bytes: frame.len(), is_watch, on_response };
-        // A log index is meaningless in another cluster.
+        // Restrict a read with a log index to the current cluster, because the index is meaningless in
+        // another.
         Self { id, frame, generation: has_index.then(|| pin.generation()), caller }
     }
 
@@ -266,8 +269,8 @@ impl Stream {
         let mut has_responded = false;
         loop {
             let frame = match frames.read_next() {
-                // Once a caller has seen the restored cluster, it must not receive responses from the old
-                // one.
+                // Stop reading if the client has switched to a restored cluster. A caller that has seen that
+                // cluster must not receive responses from the old one.
                 Ok(frame) if !self.is_outdated() => frame,
                 Err(FrameError::Broken(error)) if is_timeout(&error) && is_used() => continue,
                 _ => break,

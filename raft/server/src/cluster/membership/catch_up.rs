@@ -85,7 +85,7 @@ impl CatchUp {
             let target = *self.targets.entry(group).or_insert(committed);
             match health.problem(server.node_id(), &metadata.name_of(group)) {
                 Some(problem) if problem.is_fault() => {
-                    // The targets will be stale by the time the fault clears.
+                    // Restart the catch-up, because the targets will be stale by the time the fault clears.
                     *self = Self::default();
                     return Some(format!("{server} {problem}"));
                 }
@@ -122,6 +122,6 @@ fn awaited_groups(metadata: &ClusterMetadata, server: ServerId) -> Vec<GroupId> 
 /// Returns a group's commit index, or `None` if it has no leader with a quorum or no working state machine.
 fn commit_index<'a>(mut replicas: impl Iterator<Item = &'a ReplicaProgress> + Clone) -> Option<u64> {
     let committed = replicas.clone().filter_map(|replica| replica.committed).max()?;
-    // A new leader is about to commit its first entry.
+    // Return at least 1, because a new leader is about to commit its first entry.
     replicas.any(|replica| replica.has_quorum).then_some(committed.max(1))
 }

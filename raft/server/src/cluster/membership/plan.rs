@@ -56,8 +56,8 @@ impl DesiredMembers {
         self.wanted().chain(self.learners.iter().copied())
     }
 
-    /// Returns a variant that removes outgoing voters immediately if they are down. Running voters still stay
-    /// until their replacements are promoted.
+    /// Returns a copy of the desired members in which outgoing voters that are down can be removed
+    /// immediately. Outgoing voters that are running still stay until their replacements are promoted.
     pub(super) fn without_waiting(&self, membership: &Membership, observed: &Observed) -> Self {
         let (voters, joining) = self.wanted().partition(|node| membership.voters.contains(*node));
         let kept = membership.voters.nodes().filter(|node| observed.running.contains(node)).collect();
@@ -71,7 +71,7 @@ impl DesiredMembers {
         let is_wanted = |node: &NodeId| self.wanted().any(|wanted| wanted == *node);
         let is_running = |node: &NodeId| observed.running.contains(node);
         let voters = membership.voters.incoming.nodes();
-        // Changing the learners never affects the majority.
+        // Update the learners first, which is always safe because it never affects the majority.
         let is_learner =
             |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
         let candidates: Vec<_> = self.wanted().filter(is_learner).collect();

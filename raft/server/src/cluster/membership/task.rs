@@ -42,9 +42,9 @@ pub(in crate::cluster) fn desired_members(
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let members = &metadata.members;
-    // A server stops as soon as it learns of its removal, so it stays a member until its other replicas have
-    // moved away. It is only a learner in the meantime, because it may be dead. A server that lost its data
-    // is gone anyway.
+    // A server stops as soon as it learns of its removal, so a leaving server stays in the metadata group
+    // until its other replicas have moved away. It stays only as a learner, because it may be dead. A server
+    // that lost its data is not kept, because it is gone anyway.
     let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
     let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
     Some(DesiredMembers {
@@ -55,7 +55,8 @@ pub(in crate::cluster) fn desired_members(
     })
 }
 
-/// Returns the metadata commands that record which pending changes `membership` completes.
+/// Returns the metadata commands that mark pending changes as complete, for those changes that `membership`
+/// already reflects.
 fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<MetadataCommand> {
     if let Some(placement) = metadata.groups.group(group) {
         let is_done = !placement.is_converged && *membership == placement.desired_membership();
@@ -146,7 +147,8 @@ impl<'a> MembershipTask<'a> {
                 continue;
             }
             let (step, problems) = self.plan(&desired, &status).await;
-            // Replan if needed: a server removed during the probes has no groups left to catch up in.
+            // Replan if the desired members changed during the probes. A server that was removed meanwhile
+            // has no groups left to catch up in, so it would wrongly appear caught up.
             if desired_members(&self.metadata.snapshot(), self.replica.group) != Some(desired) {
                 continue;
             }
@@ -188,7 +190,8 @@ impl<'a> MembershipTask<'a> {
         if after.role != StateRole::Leader || after.hard_state.term != before.hard_state.term {
             return Ok(None);
         }
-        // A new leader may have only just applied a membership change from the previous leader.
+        // If the membership has changed, `done` is stale. This can happen because a new leader may have only
+        // just applied a membership change from the previous leader.
         let is_unchanged = after.membership == before.membership;
         Ok(found.map(|(desired, done)| (after, desired, if is_unchanged { done } else { Vec::new() })))
     }
@@ -212,7 +215,7 @@ impl<'a> MembershipTask<'a> {
             matches!(desired.next_step(membership, observed), Step::Change { .. } | Step::Done)
         };
         if !is_clear(&observed) {
-            // A read replica that is down must not delay anything.
+            // Probe only current and future voters, so that a read replica that is down delays nothing.
             let mut catch_ups = BTreeMap::new();
             for node in desired.wanted().chain(membership.voters.nodes()) {
                 catch_ups.entry(node).or_insert(self.catch_ups.remove(&node).unwrap_or_default());
@@ -252,8 +255,8 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Checks that `node` is running and eligible to vote. Returns the node and whether it has caught up,
-    /// which requires `has_log`.
+    /// Checks that `node` is running and eligible to vote. Returns the node and whether it has caught up. It
+    /// counts as caught up only if it has received the log (`has_log`) and applied it.
     async fn probe(
         &self,
         node: NodeId,
@@ -265,14 +268,16 @@ impl<'a> MembershipTask<'a> {
         if !self.peers.is_running(group, ServerId::of(node)).await {
             return Err(Blocker::NotRunning(ServerId::of(node)));
         }
-        // The placement table chose the server without knowing which versions its application supports.
+        // Check the version here, because the placement table chose the server without knowing which versions
+        // its application supports.
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             check_version(self.peers, group, &[self.replica.id()], ServerId::of(node)).await?;
         }
         Ok((node, has_log && self.has_applied(node, catch_up).await))
     }
 
-    /// Returns whether a learner that has received the log has also applied it.
+    /// Returns whether a learner that has received the log has also applied it. Outside the metadata group,
+    /// this check is waived if the leader's state machine has failed.
     async fn has_applied(&self, node: NodeId, catch_up: &mut CatchUp) -> bool {
         let group = self.replica.group;
         if group == GroupId::METADATA {
@@ -296,8 +301,8 @@ impl<'a> MembershipTask<'a> {
         result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
     }
 
-    /// Records completed changes in the metadata, once every majority of the group's voters knows the
-    /// membership.
+    /// Records completed changes in the metadata, after waiting until every majority of the group's voters
+    /// includes one that knows the membership.
     async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), Blocker> {
         let voters = membership.voters.incoming.nodes();
         let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);

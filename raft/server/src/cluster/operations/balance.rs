@@ -13,9 +13,9 @@ pub(super) struct LedGroup {
 
 /// Returns the groups whose leadership should move, each with its target server.
 ///
-/// Leadership moves to the server that leads the fewest groups, provided that it leads at least two fewer
-/// than the current leader. This repeats until nothing moves, so any two servers that share a group end up
-/// leading about the same number.
+/// Leadership of a group moves to the eligible server that leads the fewest groups, provided that it leads at
+/// least two fewer than the current leader. This repeats until nothing moves, so each group's leader ends up
+/// leading at most one group more than any other server that could lead that group.
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
     for led in groups {

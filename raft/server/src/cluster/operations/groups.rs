@@ -34,8 +34,9 @@ impl Operations {
             );
         }
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
-        // Other servers stop their replicas when they apply the change, but the local replica must not serve
-        // any request after this method returns. A hung state machine is reported as a condition.
+        // Stop the local replica now, because it must not serve any request after this method returns. Other
+        // servers stop theirs when they apply the change. Ignore errors: a hung state machine is reported as
+        // a condition.
         let _hung = self.replicas.reconcile(group);
         Ok(())
     }
@@ -109,8 +110,8 @@ impl Operations {
         self.metadata.snapshot().members.get(ServerId::of(node)).map(|member| member.priority)
     }
 
-    /// Tries for a few seconds to transfer the group's leadership to `server`. The caller has just checked
-    /// its health.
+    /// Tries for a few seconds to transfer the group's leadership to `server`. The caller must have just
+    /// checked that server's health.
     fn transfer_leader(&self, group: GroupId, server: ServerId) -> Result<(), AdminError> {
         let mut redirect = None;
         self.metadata.retry(RESPONSE_TIMEOUT, |_| {
@@ -190,8 +191,8 @@ impl Operations {
         }
     }
 
-    /// Returns the named groups that have a leader, each with its highest-priority healthy voters. The flag
-    /// is false if more groups or voters may be ready soon.
+    /// Returns the named groups that have a leader, each with its highest-priority healthy voters. Also
+    /// returns whether the list is complete, which is false if more groups or voters may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.peers.collect_status(RESPONSE_TIMEOUT);
         let voters = VoterHealth::new(&status.servers);

@@ -64,7 +64,8 @@ impl Operations {
         }
     }
 
-    /// Starts an operation unless it was already started, and returns its current status.
+    /// Starts the operation with this `id`, unless it was already started. Returns `Ok` if it has succeeded,
+    /// and otherwise an error response, which is `InProgress` while it is running.
     ///
     /// An operation may take minutes and outlive the caller's connection, so the server responds immediately.
     /// If this server fails, the caller retries on another one, which restarts the operation.
@@ -93,8 +94,8 @@ impl Operations {
             Err(AdminError::Rejected { cause, message }) => {
                 Err(ErrorResponse::OperationRejected(cause, message))
             }
-            // If the server has stopped, the operation finishes shortly. It succeeds if it was this server's
-            // own removal.
+            // Report progress even if this server has stopped, because the operation then finishes shortly.
+            // The operation succeeds if it was this server's own removal.
             Err(AdminError::InProgress(text)) if availability != Err(RejectionReason::NoLeader) => {
                 Err(ErrorResponse::InProgress(text))
             }
@@ -103,7 +104,8 @@ impl Operations {
     }
 
     fn execute(&self, id: u64, command: &AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        // A server that just started may not have applied its entire log yet.
+        // Sync the metadata first, because a server that just started may not have applied its entire log
+        // yet.
         self.metadata.sync_within(OPERATION_TIMEOUT)?;
         match *command {
             AdminCommand::Promote(server) => self.promote(server, blocked_on),

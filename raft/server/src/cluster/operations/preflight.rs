@@ -79,7 +79,8 @@ pub(super) fn check_removal(
                 "the replica of {} on {node} would move to {server}, which is not healthy",
                 describe_group(name)
             );
-            // A server learns from the metadata which replicas it must start.
+            // The server must also be healthy in the metadata group, from which it learns which replicas to
+            // start.
             check_healthy(health, server, METADATA_NAME, &consequence)?;
             check_healthy(health, server, name, &consequence)?;
         }
@@ -87,8 +88,8 @@ pub(super) fn check_removal(
     Ok(())
 }
 
-/// Fails if `new` is unhealthy in a group where `old` has a healthy voter. A group that has failed on both
-/// servers must not block the replacement.
+/// Fails if `new` is unhealthy in a group where `old` has a healthy voter. Other groups are ignored, because
+/// a group that has failed on both servers must not block the replacement.
 pub(super) fn check_replacement(
     health: &VoterHealth<'_>,
     old: ServerId,

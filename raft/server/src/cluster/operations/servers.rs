@@ -58,18 +58,20 @@ impl Operations {
         let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
         let voters = self.metadata.snapshot().members.voters();
         if is_learner && voters.contains(&old) {
-            // Check this first, because a promotion deletes the server's copies of the groups that do not
-            // need it yet.
+            // Check before promoting, because a promotion deletes the new server's replicas of the groups
+            // that do not need a voter on it yet.
             self.preflight(blocked_on, |health| {
                 check_replacement(health, old, new, &self.metadata.snapshot())
             })?;
             self.promote(new, blocked_on)?;
         }
-        // The removal is already in progress, unless `new` joined earlier. Do not wait for the groups yet:
-        // until `old` is removed they may need its replicas, and it may be down.
+        // Completing the join of `new` has already started the removal of `old`, unless `new` had joined
+        // before this operation. Do not wait for the groups to converge first: until `old` is removed, they
+        // may need its replicas, and `old` may be down.
         self.remove_server(old, blocked_on)?;
         if self.metadata.server == old {
-            // A removed server receives no further updates. The groups that it left have already converged.
+            // This server was removed and receives no further updates, so it cannot wait for `new`. The
+            // groups that it left have already converged.
             return Ok(());
         }
         self.wait_for_replicas_on(new, blocked_on)
@@ -106,14 +108,15 @@ impl Operations {
             Ok((!metadata.members.was_removed(node))
                 .then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
         });
-        // A server that removes itself stops, and receives no further updates from the cluster.
+        // A server that removes itself stops and receives no further updates, so treat that stop as success.
         let has_left =
             node == self.metadata.server && matches!(self.replicas.stop_reason(), Some(StopReason::Removed));
         if has_left { Ok(()) } else { end }
     }
 
     /// Commits a server's removal or demotion if it is safe. If two such changes race, the second is
-    /// rechecked. `change` receives the voters and the subset that is down.
+    /// rechecked. `change` builds the command from the current voters and the subset of them that is
+    /// unhealthy.
     fn remove_voter(
         &self,
         node: ServerId,
@@ -127,7 +130,8 @@ impl Operations {
         let plan = |health: &VoterHealth<'_>| {
             let metadata = self.metadata.snapshot();
             let voters = metadata.members.voters();
-            // Removing a server that is down never reduces the number of working replicas.
+            // Skip the safety check for a server that is down, because removing it never reduces the number
+            // of working replicas.
             let is_needed = voters.contains(&node)
                 && health.problem(node.node_id(), MAIN_NAME) != Some(Unhealthy::NoAnswer);
             let down = voters
@@ -156,7 +160,8 @@ impl Operations {
     pub(super) fn promote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {
-            // Catching up is acceptable: the promotion waits for it, including in the named groups.
+            // A server that is only catching up passes this check, because the promotion waits for it to
+            // catch up, including in the named groups.
             let consequence = format!("cannot promote unhealthy server {node}");
             self.preflight(blocked_on, |health| {
                 [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| {

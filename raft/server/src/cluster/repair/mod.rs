@@ -79,7 +79,8 @@ impl Repairs {
         }
     }
 
-    /// Starts the thread that scrubs and repairs the log. Close the connections before stopping it.
+    /// Starts the thread that scrubs and repairs the log. Close the peer connections before stopping the
+    /// thread, to interrupt any download.
     pub(crate) fn start(mut self, threads: &mut Workers, mut scrubber: Scrubber) -> io::Result<()> {
         threads.repeat("quorate-repair", Duration::ZERO, move || {
             let Some(log) = self.replicas.log() else { return INTERVAL };
@@ -129,7 +130,7 @@ impl Repairs {
             self.repairer.metrics.snapshots_repaired.inc_by(1);
             self.repairer.record(group, "it was replaced by a new snapshot");
         }
-        // The reconciler starts the replica.
+        // Notify the reconciler, which starts the replica if it is not running.
         self.metadata.mark_changed(group);
     }
 
@@ -150,13 +151,15 @@ impl Repairs {
             drop(replica.node.discard_log(index));
             return "taking a snapshot to replace it".to_owned();
         }
-        // The leader will not send a snapshot, because this replica's log matches its own.
+        // This replica cannot apply the corrupt entry, and the leader will not send a snapshot, because the
+        // two logs match. Stop the replica, so that the repair can fetch a peer's state.
         if let Some((from, _)) = in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least) {
             self.stop_for_repair(&replica, index);
             return format!("fetching a snapshot from {from} to replace it");
         }
         let status = replica.node.status().core;
-        // The entry cannot be replicated, which blocks all further commits. A stopped replica can discard it.
+        // A leader cannot replicate a corrupt entry, so an uncommitted one blocks all further commits. The
+        // entry can be discarded only once the replica is stopped.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
             self.propose_noop(&replica);
@@ -177,7 +180,8 @@ impl Repairs {
         }
     }
 
-    /// Asks the leader to append a no-op entry, because an idle group's log does not grow otherwise.
+    /// Asks the leader to append a no-op entry. A replacement snapshot needs a newer entry, and an idle
+    /// group's log does not grow otherwise.
     fn propose_noop(&self, replica: &Replica) {
         let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {
@@ -185,7 +189,8 @@ impl Repairs {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
                 let _response = block_on(self.peers.send(ServerId::of(leader), request, PROBE_TIMEOUT));
             }
-            // If there is no leader, this wakes a quiesced replica.
+            // Submit locally if this replica is the leader or knows none. In the latter case, this wakes a
+            // quiesced replica.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),
         }
     }

@@ -95,7 +95,8 @@ impl Peers for RemotePeers<'_> {
 
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>> {
         let request = PeerRequest::Entries { group, first, last }.into();
-        // A large entry can take a long time on a slow link. The connection itself detects a dead server.
+        // Use a long timeout, because a large entry can take a long time on a slow link. The connection
+        // itself detects a dead server.
         match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
             Ok(Response::Entries(entries)) => {
                 Ok(entries.into_iter().map_while(|entry| wire::decode_entry(entry).ok()).collect())

@@ -5,9 +5,9 @@
 //! fails, the replica restarts from its own snapshot and log.
 //!
 //! **Precondition: while the replica is stopped, the source can still learn of every commit that the replica
-//! applied.** This matters because the copy must not be older than the state it replaces. It holds
-//! automatically if the other voters form a majority. Otherwise, the replica first stops committing and waits
-//! until the source reaches its commit index.
+//! applied.** This matters because the copy must not be older than the state it replaces. The precondition
+//! holds automatically if the other voters form a majority. Otherwise, the replica first stops committing and
+//! waits until the source reaches the replica's commit index.
 //!
 //! Replaying the entries that caused the divergence could cause it again, so the source also takes a
 //! snapshot, and both replicas discard those entries.
@@ -179,8 +179,8 @@ impl Rebuilder {
         if membership.voters.is_quorum(is_running) {
             return Ok(());
         }
-        // Only groups with one or two voters may become unavailable during a rebuild, because they cannot
-        // avoid it.
+        // The group would be unavailable during the rebuild. Allow that only for groups with one or two
+        // voters, which cannot avoid it.
         if membership.voters.nodes().count() > 2 {
             return Err(RebuildError::NoMajority);
         }
@@ -212,7 +212,8 @@ impl Rebuilder {
         let group = stopped.group;
         let log = self.replicas.log().ok_or(io::ErrorKind::Interrupted)?;
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-        // The applied index must not regress.
+        // The copy must be at least as recent as the replica's state, so that the applied index does not
+        // regress.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
         let copy = self
             .peers
@@ -221,16 +222,16 @@ impl Rebuilder {
         let Export { last, membership, write, .. } =
             copy.map_err(|error| io::Error::other(format!("cannot fetch the state from {from}: {error}")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
-        // An on-disk state machine that is as recent as the snapshot would be used instead of it. If the
-        // server crashes before this point, the rebuild fails and the next comparison reports the divergence
-        // again.
+        // Discard the on-disk state machine, which would be used instead of the snapshot if it is at least as
+        // recent. If the server crashes before this point, the rebuild fails and the next comparison reports
+        // the divergence again.
         suspended.discard_state(stopped.id())
     }
 }
 
 /// Stops `replica` from committing further entries on its own, and returns its commit index. A leader steps
-/// down. A sole voter cannot, so it pauses commands instead. Commands forwarded by a learner bypass the pause
-/// and can still make the copy fail (`docs/guide/limits.md`).
+/// down. A sole voter cannot step down, so it pauses commands instead. Commands forwarded by a learner bypass
+/// the pause and can still make the copy fail (`docs/guide/limits.md`).
 fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
     let node = &replica.node;
     let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {

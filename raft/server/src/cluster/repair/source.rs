@@ -78,7 +78,8 @@ impl RepairSource {
     }
 
     /// Writes a state that covers the log up to `least`: the stored snapshot if possible, or else the running
-    /// replica's state.
+    /// replica's state. If `is_chosen` is set, the replica is the source of a rebuild, so its running state
+    /// is always used, and is persisted first.
     pub(crate) fn write_state(
         &self,
         group: GroupId,
@@ -125,8 +126,8 @@ fn copy_state(replica: &Replica) -> io::Result<Export> {
     outcome.into_result().map_err(io::Error::other)
 }
 
-/// Persists the source replica's state once it has applied `at_least`. Otherwise, the replica would replay
-/// its log after a restart, possibly with a different result.
+/// Waits until the source replica has applied `at_least`, then persists its state. Without this snapshot, the
+/// replica would replay its log after a restart, possibly with a different result.
 fn store_state(replica: &Replica, at_least: LogIndex) -> io::Result<()> {
     let node = &replica.node;
     // Each request waits for its result, and is retried only if a busy or slow node rejects it.

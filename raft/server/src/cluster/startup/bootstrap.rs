@@ -14,8 +14,8 @@
 //!
 //! **The protocol cannot create two clusters.** A cluster exists only if all of its directories are prepared
 //! for it, and each directory is prepared only once, so two clusters never share a directory. A server whose
-//! directory was wiped has a new directory ID. The others are already prepared, so they no longer propose,
-//! and tell it to join instead.
+//! directory was wiped has a new directory ID. The other servers are already prepared, so they no longer
+//! propose, and they tell the wiped server to join instead.
 //!
 //! **Servers can crash at any time.** A prepared server resumes with the same members after a restart. If the
 //! cluster was created in the meantime, it learns this from any member.
@@ -23,8 +23,8 @@
 //! **If a directory is wiped, the bootstrap may have to start over.** Suppose that a member loses its
 //! directory after the others have prepared. If any of them learned that this member was prepared too, the
 //! cluster exists or soon will, and the wiped server must join it. Otherwise, the cluster can never exist and
-//! all servers must start over, but they may only be told so once it is certain that no cluster exists. A
-//! server therefore **gives up** when it finds such a conflict with a peer that it does not know to be
+//! all servers must start over. This may be reported only once it is certain that no cluster exists. A server
+//! therefore **gives up** when it finds such a conflict with a peer, unless it knows that the peer was
 //! prepared. From then on, it will not create the cluster, and tells the others so. The bootstrap fails once
 //! all servers have given up ([`Bootstrap::failure`]). No timeout is involved, so the failure is detected
 //! even if servers restart frequently.

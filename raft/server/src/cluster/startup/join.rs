@@ -30,9 +30,9 @@ const RECEIVED_MAX: usize = 64;
 /// Maximum clock skew when a server creates or joins a cluster. NTP keeps clocks far closer than this.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(3600);
 
-/// Fails with the skew if another clock is too far from the local one. Fencing token epochs start from the
-/// wall-clock time, so a server whose clock is far ahead could issue tokens that a restored cluster's tokens
-/// do not exceed.
+/// Returns the skew as an error if another server's clock is too far from the local one. Fencing token epochs
+/// start from the wall-clock time. If a server's clock were far ahead, its tokens could exceed those that a
+/// restored cluster issues later.
 pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
     let apart = Duration::from_millis(env::unix_millis().abs_diff(other_ms));
     if apart > CLOCKS_APART_MAX { Err(apart) } else { Ok(()) }
@@ -85,7 +85,8 @@ pub(crate) struct Join<'a> {
 struct Wait {
     since: Instant,
     backoff: Backoff,
-    /// Reports that the server is waiting. The running server's conditions do not exist yet.
+    /// Reports that the server is waiting. This is a separate instance, because the running server's
+    /// `Conditions` does not exist yet.
     conditions: Conditions,
     /// List and address mismatches that were already logged.
     warned: BTreeSet<String>,
@@ -193,7 +194,8 @@ impl Join<'_> {
             return Ok(());
         }
         match self.port.and_then(TcpTransport::claimed_by) {
-            // A claim by the cluster being created only means that its other servers have already started.
+            // Ignore a claim by the cluster being created, which only means that its other servers have
+            // already started.
             Some(cluster) if bootstrap.prepared_cluster() != Some(cluster) => {
                 Err(JoinError::DataLost { cluster }.into())
             }

@@ -51,8 +51,8 @@ pub(crate) struct Reporter {
     conditions: Conditions,
     events: EventLog,
     started: Instant,
-    /// Whether the metrics or the dashboard use the cluster status, which `observed` caches with its
-    /// timestamp.
+    /// Whether the metrics or the dashboard use the cluster status. If so, `observed` caches that status and
+    /// the time when it was collected.
     is_observed: AtomicBool,
     observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
 }
@@ -172,7 +172,7 @@ impl Reporter {
             applied: LogIndex(node.applied()),
             members,
             failure: node.failure.as_deref().cloned(),
-            // Read the digests after `applied`, so that none up to that index is missing.
+            // Read the digests after `applied`, so that every digest up to the applied index is included.
             digests: self.verifier.digests_of(replica.group),
             equal_at: self.verifier.equal_at(replica.group),
         }
@@ -188,13 +188,14 @@ impl Reporter {
             let voters = &status.core.membership.voters;
             let hangs = stalls.iter().any(|stall| stall.group == Some(self.metadata.name_of(*group)));
             let works = voters.contains(replica.id()) && status.failure.is_none() && !hangs;
-            // The status may be one tick old, and clients may already have received replies for later
-            // entries.
+            // Use the applied index as a lower bound. The status may be up to one tick out of date, and
+            // clients may already have received replies for later entries.
             let committed = status.core.hard_state.commit.max(replica.node.last_applied());
             let has_quorum = if replica.leads() {
                 voters.is_quorum(|node| !status.unresponsive_members.contains(&node))
             } else {
-                // A leader without a majority would have stepped down.
+                // With `check_quorum`, a known leader implies a quorum, because a leader without a majority
+                // would have stepped down.
                 status.core.leader.is_some() && self.replicas.config().raft.check_quorum
             };
             ReplicaProgress { applied: status.applied(), committed: works.then_some(committed.0), has_quorum }
@@ -252,8 +253,8 @@ impl Reporter {
         let voters = self.metadata.status().core.membership.voters;
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
         for (group, placement) in self.metadata.snapshot().groups.named() {
-            // A group's voters differ from its placement only during a move. A replica without a leader may
-            // have missed the change.
+            // A group's voters differ from its placement only during a move, so ask the local replica only
+            // then. Ignore a replica without a leader, because it may have missed the change.
             let moving = (!placement.is_converged)
                 .then(|| self.replicas.get(group))
                 .flatten()

@@ -26,14 +26,15 @@ pub(super) struct DiskStatus {
     pub(super) running: Option<u64>,
     /// The error of the last probe.
     pub(super) error: Option<String>,
-    /// The shorter of the last two fsyncs. A single slow one may only mean that the process was paused.
+    /// The duration of the faster of the last two fsyncs. A single slow fsync may only mean that the process
+    /// was paused.
     pub(super) fsync_time: Duration,
     pub(super) usage: DiskUsage,
 }
 
-/// Exercises the disk periodically. An idle server writes nothing, so a hung disk or a deleted directory
-/// would otherwise go unnoticed until the next command, and an unwritable directory until the log needs a new
-/// file.
+/// Exercises the disk periodically, because an idle server writes nothing. Without the probe, a hung disk or
+/// a deleted directory would go unnoticed until the next command, and an unwritable directory would go
+/// unnoticed until the log needs a new file.
 pub(super) struct DiskProbe {
     replicas: Arc<Replicas>,
     status: Arc<Mutex<DiskStatus>>,
@@ -76,8 +77,8 @@ impl DiskProbe {
                 .or_else(|| self.repair_files()),
             Err(error) => {
                 let text = format!("{error}; check the disk and data directory before restarting");
-                // Idle replicas would not notice the failure, and would keep voting for a leader that depends
-                // on them.
+                // Fail all replicas explicitly. Idle ones would not notice the failure, and would keep voting
+                // for a leader that depends on them.
                 let reason = error.into();
                 for replica in &self.replicas.all() {
                     replica.node.fail(Clone::clone(&reason));
@@ -109,7 +110,7 @@ impl DiskProbe {
 
     /// Repairs the small files that the server needs to start. Returns a message if one remains corrupt.
     fn repair_files(&self) -> Option<String> {
-        // While the log is open, no other server can run in this directory.
+        // Keep the log open during the repair, so that no other server can run in this directory meanwhile.
         let _log = self.replicas.log()?;
         self.identity.repair(&self.logger).or(self.replicas.repair_skips(&self.logger))
     }
@@ -133,7 +134,7 @@ impl DiskProbe {
         self.status.lock().fsync_time = fsync_time.min(self.last_fsync_time);
         self.last_fsync_time = fsync_time;
         match written {
-            // The log preallocates its space and reports a full disk itself.
+            // Ignore a full disk here, because the log preallocates its space and reports a full disk itself.
             Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
             written => written,
         }

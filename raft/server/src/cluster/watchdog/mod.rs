@@ -215,7 +215,7 @@ impl Check<'_> {
         let slots = replicas.slots();
         let mut running = Vec::with_capacity(slots.len());
         for slot in slots {
-            // Once the server has stopped, the last main replica reports why.
+            // Once the server has stopped, check the main group's most recent replica, whose status says why.
             let last =
                 || (slot.group == GroupId::MAIN && replicas.stop_reason().is_some()).then(|| replicas.main());
             let Some(replica) = slot.replica().or_else(last) else { continue };
@@ -331,8 +331,9 @@ impl Check<'_> {
 struct ReplicaMonitor {
     /// The monitored node. If the replica is recreated on this server, it has a different ID.
     node: Option<NodeId>,
-    /// The replica's last index, or the leader's commit index, at the time it found a leader. Until it has
-    /// applied this index, its state may be arbitrarily stale and its health is unknown.
+    /// The greater of the replica's last index and the leader's commit index, taken when the replica found a
+    /// leader. Until the replica has applied this index, its state may be arbitrarily stale and its health is
+    /// unknown.
     backlog: Option<u64>,
     /// Whether the last check found the replica and its followers healthy.
     is_healthy: bool,
@@ -396,8 +397,8 @@ impl Check<'_> {
         works
     }
 
-    /// `stall` holds the state machine call that the replica is stuck in, if any, and how long it has been
-    /// stalled.
+    /// Returns whether the replica is running, and adds a condition if not. For a stalled replica, `stall`
+    /// holds the state machine call that it is stuck in, if any, and how long it has been stalled.
     fn is_running(
         &mut self,
         name: &str,
@@ -410,7 +411,8 @@ impl Check<'_> {
                 self.unhealthy.is_server_unhealthy |= [MAIN_NAME, METADATA_NAME].contains(&name);
                 (Kind::Stopped, format!("this node cannot continue and has {reason}"))
             }
-            // Restoring a large snapshot can take this long, and a restart would only start it over.
+            // Report a long restore as catching up, not as a stall. A large snapshot can take this long, and
+            // a restart would only start the restore over.
             (_, Some((Some(Call::Restore), lasted)), _) => {
                 (Kind::CatchingUp, format!("this replica has been loading a snapshot for {lasted:.0?}"))
             }
@@ -442,14 +444,15 @@ impl Check<'_> {
     fn has_caught_up(&mut self, name: &str, status: &NodeStatus, monitor: &mut ReplicaMonitor) -> bool {
         let applied = status.applied();
         let last = status.core.last_index.max(status.leader_commit).0;
-        // The leader may overwrite the log's tail with fewer entries.
+        // Cap the backlog at `last`, because the leader may overwrite the log's tail with fewer entries.
         monitor.backlog = status.core.leader.map(|_| monitor.backlog.unwrap_or(last).min(last));
         // A new replica needs the log up to the entry that added it. Until the metadata is synced, the server
         // does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
             && self.watchdog.metadata.has_synced();
-        // Without a leader, the node raises a condition itself.
+        // Do not report a replica that has lost its leader, because the node raises a condition for that
+        // itself.
         if (has_started && !monitor.applied.is_late)
             || (status.core.leader.is_none() && status.counters.leader_changes > 0)
         {
@@ -476,8 +479,8 @@ impl Check<'_> {
         before.retain(|_| is_same_term && core.role == StateRole::Leader);
         let mut all_keep_up = true;
         for (node, progress) in core.progress.iter().filter(|(node, _)| *node != core.id) {
-            // A new member can take a long time to receive the state. It reports that itself, and is not a
-            // voter yet.
+            // Skip a new member, which can take a long time to receive the state. It reports that delay
+            // itself, and is not a voter yet.
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
                 continue;
             }

@@ -26,8 +26,8 @@ impl StallTimer {
     }
 }
 
-/// Watches an index that must keep up with another, such as a follower's last index with the leader's commit
-/// index.
+/// Watches an index that must keep up with another. For example, a follower's last index must keep up with
+/// the leader's commit index.
 ///
 /// Lag is measured in time, because an entry count says little: a thousand entries may take a millisecond,
 /// while a single one may never arrive.
@@ -40,7 +40,8 @@ pub(super) struct LagTimer {
 }
 
 impl LagTimer {
-    /// Returns whether `index` is late. It stays late until it has reached a target in time.
+    /// Returns whether `index` is late, meaning that it has not reached its target within the stall time. It
+    /// stays late until it reaches a later target in time, or catches up with `latest`.
     pub(super) fn observe(&mut self, index: u64, latest: u64, time: CheckTime) -> bool {
         let is_overdue = time.now.saturating_sub(self.since) >= time.stall_time;
         if index < self.target.min(latest) {

@@ -40,8 +40,8 @@ pub(crate) struct Placement {
     /// which keeps replica IDs unique.
     departed: BTreeMap<ServerId, u32>,
     /// Incremented whenever the desired members change. A leader's report for an earlier generation is
-    /// ignored even if the members were the same, because another leader may have changed the membership in
-    /// between.
+    /// ignored even if that generation had the same desired members, because another leader may have changed
+    /// the Raft membership in between.
     pub(crate) generation: u64,
     /// Whether the group has its desired members.
     pub(crate) is_converged: bool,
@@ -206,8 +206,9 @@ impl Placement {
         }
     }
 
-    /// Removes the learners on servers for which `leaves` returns true. Learners that cannot still be voters
-    /// can be deleted immediately, even if the group has no leader.
+    /// Removes the learners on servers for which `leaves` returns true. A demoted learner may still be a
+    /// voter, so it moves to `leaving`. Any other can be deleted immediately, even if the group has no
+    /// leader.
     pub(super) fn remove_learners(&mut self, leaves: impl Fn(ServerId) -> bool) {
         for node in self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect::<Vec<_>>() {
             if self.demoted.contains(&node) {

@@ -152,7 +152,7 @@ impl Replicas {
         self.read_threads.tasks()
     }
 
-    /// Returns a counter that grows while background reads complete, or `None` if there are none.
+    /// Returns the number of background reads completed so far, or `None` if none is running.
     pub(crate) fn background_read_progress(&self) -> Option<u64> {
         self.read_threads.progress()
     }
@@ -368,7 +368,7 @@ impl Replicas {
     }
 
     /// Deletes the data of the group's replicas that have left this server, and returns whether there were
-    /// any. The metadata must be up to date.
+    /// any such replicas. The metadata must be up to date.
     pub(crate) fn delete_departed(&self, group: GroupId) -> Result<bool, StorageError> {
         let server = self.metadata.server;
         let groups = &self.metadata.snapshot().groups;

@@ -103,8 +103,8 @@ impl Replicas {
         // A server proposes through its own replica. Without this, calls and operations on a follower would
         // never succeed.
         raft.forward_proposals = true;
-        // The main group's status doubles as the server's, so it must detect unresponsive members
-        // immediately.
+        // The main group's status doubles as the server's, so that group must detect unresponsive members
+        // immediately. It therefore never quiesces.
         let is_main = group == GroupId::MAIN;
         let host = if is_main { &host.without_quiescence() } else { host };
         options.monitor_state_machine = false;

@@ -28,7 +28,7 @@ const FILES: u8 = 0x02;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Bytes between fsyncs while restoring a file. The log is usually on the same disk, and its fsyncs would
-/// otherwise stall behind one for the entire database.
+/// otherwise stall behind a single fsync of the entire database.
 const SYNC_BYTES: u64 = 32 << 20;
 
 /// No common file system allows longer names.
@@ -166,7 +166,8 @@ fn restore_file(files: &dyn FileSystem, directory: &Path, input: &mut dyn Read) 
         }
         file.write_all_at(piece, offset)
     })?;
-    // The database assumes that existing files are durable, so its next sync may skip them.
+    // Fsync the file here. The database assumes that existing files are durable, so its next sync may skip
+    // them.
     file.sync_all()
 }
 
