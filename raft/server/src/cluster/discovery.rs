@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::tick};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::Ticker};
 use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
@@ -37,13 +37,13 @@ impl Discovery {
 
     /// Runs until a peer reports that this server was removed. `address` is this server's own, and `seeds`
     /// come from the application.
-    pub(crate) async fn run(&self, address: &OptionalAddress, seeds: &[String]) {
+    pub(crate) async fn run(&self, ticker: &Ticker, address: &OptionalAddress, seeds: &[String]) {
         let mut hints = BTreeSet::new();
         let mut backoff = BACKOFF.start();
         loop {
             while self.has_found_all() {
                 backoff.reset();
-                tick().await;
+                ticker.tick().await;
             }
             let mut addresses = hints.clone();
             addresses.extend(expand_seeds(seeds).await);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{MetadataStore, reconciler::tick};
+use super::{MetadataStore, reconciler::Ticker};
 use crate::{
     data_dir::{DataDir, Stage},
     health::{Conditions, Kind},
@@ -37,15 +37,15 @@ impl Lifecycle {
 
     /// Runs until the metadata shows that this server was removed, or until the `removed` future completes.
     /// Then stops the server.
-    pub(crate) async fn run(&mut self, removed: impl Future<Output = ()>) {
-        until(removed, self.update_directory()).await;
+    pub(crate) async fn run(&mut self, ticker: &Ticker, removed: impl Future<Output = ()>) {
+        until(removed, self.update_directory(ticker)).await;
         self.store_stage(Stage::Removed);
         self.replicas.fail(&StopReason::Removed);
     }
 
     /// Persists peer addresses whenever they change, and stops the server if its replica of the metadata
     /// group or the main group stops. Returns once the metadata shows that this server was removed.
-    async fn update_directory(&mut self) {
+    async fn update_directory(&mut self, ticker: &Ticker) {
         let mut has_failed = false;
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {
             if let Some(reason) = self.replicas.stop_reason()
@@ -59,7 +59,7 @@ impl Lifecycle {
                 let info = MemberInfo { addresses: self.metadata.latest_addresses(), ..info };
                 self.store_stage(Stage::Member { info, log });
             }
-            tick().await;
+            ticker.tick().await;
         }
     }
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{CHECK_INTERVAL, MetadataStore, Verifier, reconciler::tick};
+use super::{CHECK_INTERVAL, MetadataStore, Verifier, reconciler::Ticker};
 use crate::{
     consensus::StorageError,
     env::Instant,
@@ -54,11 +54,11 @@ impl PlacementController {
     }
 
     /// Runs the controller. It first syncs the metadata, which other controllers also wait for.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, ticker: &Ticker) {
         // Act only on synced metadata, because a stale placement table may lack a replica that was moved to
         // this server.
         while !self.metadata.has_synced() {
-            tick().await;
+            ticker.tick().await;
             if self.metadata.has_leader() {
                 self.metadata.sync().await;
             }
@@ -117,7 +117,7 @@ impl PlacementController {
             if mem::take(&mut has_deleted) {
                 self.replicas.forget_removed_groups();
             }
-            tick().await;
+            ticker.tick().await;
         }
     }
 }

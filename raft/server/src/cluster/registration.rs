@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::when, startup::check_clocks};
+use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::Ticker, startup::check_clocks};
 use crate::{
     group::GroupId,
     health::{Conditions, event},
@@ -35,7 +35,7 @@ impl Registrar {
     }
 
     /// Updates this server's address in the metadata whenever it is out of date.
-    pub(crate) async fn run(&self, address: &OptionalAddress, dir_id: u64) {
+    pub(crate) async fn run(&self, ticker: &Ticker, address: &OptionalAddress, dir_id: u64) {
         let mut backoff = BACKOFF.start();
         let has_moved = || {
             self.metadata
@@ -45,7 +45,10 @@ impl Registrar {
                 .is_some_and(|own| own.address != *address)
         };
         loop {
-            when(|| (self.metadata.has_synced() && has_moved() && self.metadata.has_leader()).then_some(()))
+            ticker
+                .when(|| {
+                    (self.metadata.has_synced() && has_moved() && self.metadata.has_leader()).then_some(())
+                })
                 .await;
             match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address.clone(), dir_id))).await {
                 Some(Ok(_)) => {

@@ -6,10 +6,7 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use super::{
-    GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
-    reconciler::{tick, tick_with},
-};
+use super::{GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, reconciler::Ticker};
 use crate::{
     admin::{
         AdminError, BlockedOn, RejectionCause, rejected,
@@ -196,7 +193,7 @@ impl Skipper {
 
     /// Restarts halted replicas whose command was skipped, whose promise has expired, or that must retry a
     /// batch.
-    pub(crate) async fn restart_unblocked(&self) {
+    pub(crate) async fn restart_unblocked(&self, ticker: &Ticker) {
         let mut running = TaskSet::new();
         loop {
             for (group, failure) in self.replicas.halted() {
@@ -212,18 +209,18 @@ impl Skipper {
                     running.spawn(group, self.replicas.spawn(restart));
                 }
             }
-            tick_with(&mut running).await;
+            ticker.tick_with(&mut running).await;
         }
     }
 
-    pub(crate) async fn unblock_halted(&self) {
+    pub(crate) async fn unblock_halted(&self, ticker: &Ticker) {
         loop {
             let mut backoff = BACKOFF.start();
             while !self.replicas.halted().is_empty() {
                 self.try_to_unblock().await;
                 sleep(backoff.next()).await;
             }
-            tick().await;
+            ticker.tick().await;
         }
     }
 

@@ -16,7 +16,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, membership::desired_members, reconciler::tick,
+    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, membership::desired_members, reconciler::Ticker,
 };
 use crate::{
     admin::rpc,
@@ -59,12 +59,12 @@ impl Upgrader {
         }
     }
 
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, ticker: &Ticker) {
         let mut backoff = BACKOFF.start();
         loop {
             while self.outdated_groups().is_empty() {
                 self.conditions.clear(Kind::UpgradeDelayed);
-                tick().await;
+                ticker.tick().await;
             }
             let blocked = self
                 .upgrade()
@@ -133,7 +133,7 @@ impl Upgrader {
 
     /// Keeps this server's supported versions and leader priority up to date in the metadata. A new group
     /// starts at the latest version that all its servers have reported.
-    pub(crate) async fn report_program(&self) {
+    pub(crate) async fn report_program(&self, ticker: &Ticker) {
         let priority = self.metadata.priority;
         let node = self.metadata.server;
         loop {
@@ -149,7 +149,7 @@ impl Upgrader {
                     MetadataCommand::Members(MemberChange::ReportProgram { node, versions, priority });
                 timeout(RESPONSE_TIMEOUT, self.metadata.propose(&[command])).await;
             }
-            tick().await;
+            ticker.tick().await;
         }
     }
 }

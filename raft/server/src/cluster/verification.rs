@@ -9,10 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers,
-    reconciler::{tick, tick_with},
-};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::Ticker};
 use crate::{
     NodeId,
     admin::Comparison,
@@ -119,7 +116,7 @@ impl Verifier {
 
     /// Compares new local digests with the other servers' digests. A hung digest computation delays only its
     /// own group.
-    pub(crate) async fn compare_fresh(&self) {
+    pub(crate) async fn compare_fresh(&self, ticker: &Ticker) {
         let mut fresh = BTreeSet::new();
         let mut running = TaskSet::new();
         loop {
@@ -131,14 +128,14 @@ impl Verifier {
                 }
                 must_wait
             });
-            tick_with(&mut running).await;
+            ticker.tick_with(&mut running).await;
         }
     }
 
     /// Triggers digests for groups whose state has changed, one group at a time.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, ticker: &Ticker) {
         loop {
-            tick().await;
+            ticker.tick().await;
             self.begin_if_due().await;
         }
     }

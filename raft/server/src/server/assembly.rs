@@ -205,23 +205,25 @@ impl StartingServer {
         let (running, stopped) = Completion::ticket();
         threads.reconciler = Some(running);
         thread::spawn("quorate-reconciler", move || {
-            reconciler::run(vec![
-                Box::pin(placement.run()),
-                Box::pin(registrar.run(&address, dir_id)),
-                Box::pin(reconciler::once(reporter.log_readiness())),
-                Box::pin(skipper.restart_unblocked()),
-                Box::pin(skipper.unblock_halted()),
-                Box::pin(membership.watch_joins(config.join_timeout)),
-                Box::pin(membership.run()),
-                Box::pin(upgrader.report_program()),
+            let ticker = reconciler::Ticker::default();
+            let loops: Vec<reconciler::Loop<'_>> = vec![
+                Box::pin(placement.run(&ticker)),
+                Box::pin(registrar.run(&ticker, &address, dir_id)),
+                Box::pin(reconciler::once(reporter.log_readiness(&ticker))),
+                Box::pin(skipper.restart_unblocked(&ticker)),
+                Box::pin(skipper.unblock_halted(&ticker)),
+                Box::pin(membership.watch_joins(&ticker, config.join_timeout)),
+                Box::pin(membership.run(&ticker)),
+                Box::pin(upgrader.report_program(&ticker)),
                 Box::pin(priorities.run()),
-                Box::pin(upgrader.run()),
-                Box::pin(verifier.compare_fresh()),
-                Box::pin(verifier.run()),
+                Box::pin(upgrader.run(&ticker)),
+                Box::pin(verifier.compare_fresh(&ticker)),
+                Box::pin(verifier.run(&ticker)),
                 Box::pin(rivals.run(mode.addresses())),
-                Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
+                Box::pin(lifecycle.run(&ticker, discovery.run(&ticker, &address, mode.addresses()))),
                 Box::pin(async { drop(stopped.await) }),
-            ]);
+            ];
+            reconciler::run(&ticker, loops);
             // Drop the controllers before `in_use`, which shutdown waits for, so that no application-owned
             // value outlives shutdown.
             drop((placement, reporter, skipper, membership, upgrader, verifier, lifecycle, in_use));

@@ -12,7 +12,7 @@ use slog::warn;
 
 use super::{MembershipController, catch_up::CatchUp};
 use crate::{
-    cluster::{CHECK_INTERVAL, reconciler::tick},
+    cluster::{CHECK_INTERVAL, reconciler::Ticker},
     env::Instant,
     group::GroupId,
     metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
@@ -27,7 +27,7 @@ struct Joiner {
 
 impl MembershipController {
     /// Completes learner joins, and cancels the join of any server that has not responded for `timeout`.
-    pub(crate) async fn watch_joins(&self, timeout: Duration) {
+    pub(crate) async fn watch_joins(&self, ticker: &Ticker, timeout: Duration) {
         let mut joiners = BTreeMap::new();
         loop {
             let mut joining = Vec::new();
@@ -41,7 +41,7 @@ impl MembershipController {
                     .or_insert(Joiner { last_seen: Instant::now(), catch_up: CatchUp::default() });
             }
             join_all(joiners.iter_mut().map(|(node, joiner)| self.check_join(*node, joiner, timeout))).await;
-            if joiners.is_empty() { tick().await } else { sleep(CHECK_INTERVAL).await }
+            if joiners.is_empty() { ticker.tick().await } else { sleep(CHECK_INTERVAL).await }
         }
     }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use self::task::{MembershipTask, is_metadata_converging};
 pub(super) use self::{catch_up::CatchUp, task::desired_members};
-use super::{MetadataStore, Peers, reconciler::tick_with};
+use super::{MetadataStore, Peers, reconciler::Ticker};
 use crate::{
     env::Instant,
     group::GroupId,
@@ -50,7 +50,7 @@ impl MembershipController {
     }
 
     /// Runs membership changes for the groups that this server leads, until they have their desired members.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, ticker: &Ticker) {
         let mut changes = TaskSet::new();
         // Retry schedule for failed changes.
         let mut retries = BTreeMap::<GroupId, (Instant, Backoff)>::new();
@@ -72,7 +72,7 @@ impl MembershipController {
                     changes.spawn(group, Box::pin(MembershipTask::new(self, replica).run()));
                 }
             }
-            for (group, end) in tick_with(&mut changes).await {
+            for (group, end) in ticker.tick_with(&mut changes).await {
                 let Err(reason) = end else {
                     retries.remove(&group);
                     continue;

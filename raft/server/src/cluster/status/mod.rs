@@ -14,7 +14,7 @@ use std::{
 use slog::info;
 
 use super::{
-    EventLog, MetadataStore, Peers, Verifier, Watchdog, reconciler::when, watchdog::UnhealthyServers,
+    EventLog, MetadataStore, Peers, Verifier, Watchdog, reconciler::Ticker, watchdog::UnhealthyServers,
 };
 use crate::{
     NodeId,
@@ -82,7 +82,7 @@ impl Reporter {
     }
 
     /// Logs a readiness message once the server first has its assigned role and a leader.
-    pub(crate) async fn log_readiness(&self) {
+    pub(crate) async fn log_readiness(&self, ticker: &Ticker) {
         let metadata = &self.metadata;
         let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Active;
         let ready = || {
@@ -91,9 +91,9 @@ impl Reporter {
                 || metadata.snapshot().members.get(ServerId::of(main.id)).is_some_and(is_learner);
             (has_role && main.leader.is_some()).then_some(main)
         };
-        let main = when(ready).await;
+        let main = ticker.when(ready).await;
         let commit = self.replicas.main_status().leader_commit;
-        when(|| (self.replicas.main_status().core.applied >= commit).then_some(())).await;
+        ticker.when(|| (self.replicas.main_status().core.applied >= commit).then_some(())).await;
         let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
         let others = list(others);
         let together = if others.is_empty() { others } else { format!(", together with {others}") };
