@@ -83,10 +83,17 @@ impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
     }
 }
 
-/// Has each of these numbers fail with its message, and skips it. The rows in between must survive that, and restarts.
+/// Makes each of these numbers fail with its message, and skips it. The other rows must survive the skips and restarts.
 fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
     let start = || lone_server().start(OnDisk::new(Table::<BATCHES>::open)).unwrap();
-    let (mut server, mut rows) = (start(), Vec::new());
+    // Sync the table with a clean stop. Until its first sync, every start would rebuild it from the log, which would
+    // hide a commit of the half-changed state.
+    let mut server = start();
+    server.call(Push(0)).unwrap();
+    server.stop().unwrap();
+    drop(server);
+    server = start();
+    let mut rows = vec![0];
     for (row, (number, message)) in (1..).zip(failing) {
         // With a leader and an open session, the next two commands keep their order.
         server.call(Push(0)).unwrap();
