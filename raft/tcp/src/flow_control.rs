@@ -211,4 +211,42 @@ mod tests {
         flow.on_answer(flow.sent, now + IDLE_TIME + MIN_DELAY_LIMIT);
         assert_eq!(flow.window, INITIAL_WINDOW);
     }
+
+    /// Sends `bytes` over an idle 10 Mbit/s link with a 95 ms round trip, starting with a base latency estimate
+    /// of `base`. Returns how long the resulting window would occupy the link if it were sent in one burst.
+    fn burst_after(bytes: u64, base: Duration) -> Duration {
+        let transmission_time = |bytes: u64| Duration::from_micros(bytes * 1_000_000 / 1_250_000);
+        let mut flow = FlowControl::new(64 << 10, 0);
+        flow.quickest = base;
+        let mut now = Instant::now();
+        let mut free_at = now;
+        let mut answers = VecDeque::new();
+        // Until this much has been sent, traffic in the other direction delays the acknowledgments.
+        let congested_bytes = bytes / 2;
+        while flow.arrived < bytes {
+            while flow.has_room() && flow.sent < bytes {
+                free_at = free_at.max(now) + transmission_time(flow.piece());
+                let delay = if flow.sent < congested_bytes { base } else { Duration::from_millis(95) };
+                flow.on_sent(flow.sent + flow.piece(), now);
+                answers.push_back((flow.sent, free_at + delay));
+            }
+            let (position, at) = answers.pop_front().unwrap();
+            now = now.max(at);
+            flow.on_answer(position, now);
+        }
+        transmission_time(flow.window)
+    }
+
+    /// A known limitation (`docs/guide/limits.md`). If a message ends right after the window has doubled, no
+    /// late acknowledgment shrinks the window before the next message uses it.
+    #[test]
+    fn overestimated_base_latency_allows_a_burst_longer_than_the_election_timeout() {
+        let longest_burst = |base_millis| {
+            let sizes = (100_000..=2_000_000).step_by(100_000);
+            sizes.map(|bytes| burst_after(bytes, Duration::from_millis(base_millis))).max().unwrap()
+        };
+        let election_timeout = Duration::from_millis(500);
+        assert!(longest_burst(95) < election_timeout, "{:?}", longest_burst(95));
+        assert!(longest_burst(190) > election_timeout, "{:?}", longest_burst(190));
+    }
 }
