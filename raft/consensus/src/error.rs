@@ -38,8 +38,8 @@ pub enum NewError {
     },
     /// The state machine has applied entries that are not in the log.
     #[error(
-        "the state machine has applied entry {applied}, but the log ends at {last}: it belongs to a \
-         different log, or entries were lost"
+        "the state machine has applied entry {applied}, but the log ends at {last}: either entries \
+         were lost, or the state machine belongs to a different log"
     )]
     AppliedBeyondLog {
         /// [`Config::applied`](super::Config::applied).
@@ -353,7 +353,7 @@ pub enum CampaignError {
     InstallingSnapshot,
     /// This node is the target of a leadership transfer, but its storage is full
     /// ([`RawNode::set_storage_full`](super::RawNode::set_storage_full)).
-    #[error("this node's disk is full, so it could not accept proposals as leader")]
+    #[error("this node cannot become leader because its disk is full")]
     StorageFull,
     /// A membership change is committed but not yet applied, so this node's voter set is out of date.
     #[error("a committed membership change is not applied yet; handle the next Ready first")]

@@ -105,7 +105,7 @@ impl LogState {
         }
         for (id, position) in frame.entries(offset) {
             let defect = defects.get(&position.offset()).copied();
-            // If a crash tore a copy of the group's log, fall back to the original entries.
+            // If a crash interrupted copying the group's log, fall back to the original entries.
             let original = replaced.as_ref().filter(|old| defect.is_some() && old.contains(id));
             match original.map(|old| (old.corrupt.get(&id.index), old.place(id.index))) {
                 Some((None, Some((segment, position)))) => self.push(id, segment, position, None),

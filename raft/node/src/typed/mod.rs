@@ -258,15 +258,16 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// [`Node`](crate::Node) rejects versioned state machines.
     fn begin_version(&mut self, _version: u32) {}
 
-    /// Notifies the state machine of the [epoch](crate::leadership::FencingToken::epoch). Called before the
-    /// first command, after the cluster is restored or recovered, and after `Group::begin_epoch`, at the same
-    /// log position on every replica.
+    /// Notifies the state machine of the [epoch](crate::leadership::FencingToken::epoch). Every replica calls
+    /// this at the same log position, in three cases: before the first command, after a restore or recovery,
+    /// and after `Group::begin_epoch`.
     ///
-    /// A restore rolls the state back, so its counters issue the same numbers again. The epoch still
-    /// increases, because it is at least the time of the restore in milliseconds since 1970. Store it, and
-    /// use it as a prefix for tokens and IDs that leave the cluster. This assumes that the restoring
-    /// machine's clock is ahead of the previous epoch. On a bare [`Node`](crate::Node), the epoch is
-    /// [`Options::epoch`](crate::Options::epoch).
+    /// A restore rolls the state back, so any counters in the state may repeat earlier values. To keep tokens
+    /// and IDs that leave the cluster unique, store the epoch and prefix them with it. A restore raises the
+    /// epoch to at least the current Unix time in milliseconds, so epochs keep increasing as long as the
+    /// restoring machine's clock is ahead of the previous epoch.
+    ///
+    /// On a bare [`Node`](crate::Node), the epoch is [`Options::epoch`](crate::Options::epoch).
     fn begin_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the state machine version that introduced this command. Until that version is active, servers

@@ -212,8 +212,8 @@ impl Route for GroupRoute {
         let options = ReadOptions { consistency: open.consistency, ..reader.options };
         let route = Arc::clone(&self);
         match self.destination(preference) {
-            // The local replica started after these reads were queued. Returning no outcomes retries each one
-            // individually.
+            // The local replica started after these reads were queued. Return an empty list, so that each
+            // read is retried individually.
             Ok(Destination::Local(_)) if batch.mode != Mode::Alone => on_outcomes(Vec::new()),
             Ok(Destination::Local(replica)) => {
                 let reader = Arc::clone(reader);
