@@ -154,6 +154,9 @@ pub struct ConfigOverrides {
     pub snapshot_ticks: Option<u32>,
     /// Replaces the result of `Config::write_stall_ticks`.
     pub write_stall_ticks: Option<u32>,
+    /// Whether a leader sends a snapshot to a learner with an empty log, even if it still has all entries. A
+    /// learner that does not know the state before the first entry cannot replay them.
+    pub learners_need_snapshot: bool,
 }
 
 /// An invalid configuration.
@@ -211,6 +214,7 @@ impl Config {
                 max_committed_bytes_per_ready: 16 << 20,
                 snapshot_ticks: None,
                 write_stall_ticks: None,
+                learners_need_snapshot: false,
             },
         }
     }

@@ -7,6 +7,7 @@ use crate::{
     log::OpenError,
     node::{StartError, StopReason},
     protocol::VersionSupport,
+    state::EncodingError,
     tcp::{SecretError, TcpError},
     util::{list, resource_errors::remedy},
 };
@@ -44,11 +45,30 @@ pub enum ServerError {
         /// The name of one of the directory's entries.
         entry: PathBuf,
     },
+    /// An import, a restore or a recovery into the directory was interrupted or is still running.
+    #[error(
+        "{} contains an unfinished import, restore or recovery; run it again before starting the server",
+        .0.display()
+    )]
+    DirectoryUnfinished(PathBuf),
+    /// The state passed to `start` is too large to be recorded as a new group's initial state.
+    #[error(
+        "the state passed to `start` is larger than {max_bytes} bytes; load existing data once with \
+         `quorate::Import`, and pass an empty state to `start`"
+    )]
+    InitialStateTooLarge {
+        /// The maximum size of the encoded state: 1 MiB, unless a message or entry limit is below 2 MiB.
+        max_bytes: usize,
+    },
+    /// The state passed to `start` cannot be recorded as a new group's initial state.
+    #[error("cannot encode the state passed to `start`: {0}")]
+    InitialStateNotEncoded(EncodingError),
     /// This server cannot create or join a cluster with the other servers.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// On its first start, a restored server found another cluster at one of its configured addresses. The
-    /// usual cause is restoring the same backup on several machines. The directory is unchanged.
+    /// This server has a cluster of its own that never had another member, and a different cluster responds at
+    /// one of its configured addresses. Usually, the server once ran without `join`, or the same data was
+    /// imported or restored on several machines. The directory is unchanged.
     #[error(
         "this server would start a second cluster: its configured peer {address} already belongs to \
          cluster {cluster:016x}; join that cluster with a new directory (if a separate cluster is \
@@ -202,7 +222,8 @@ pub enum ServerError {
 }
 
 quorate_consensus::debug_with_message! {
-    ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, Join, RivalCluster, TimedOut, GroupTimedOut,
+    ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, DirectoryUnfinished,
+    InitialStateTooLarge, InitialStateNotEncoded, Join, RivalCluster, TimedOut, GroupTimedOut,
     GroupRejected, GroupRemoved, TypeMismatch, WouldDeadlock, ApplicationTooOld, UnknownFormat, Removed, Directory,
     Corrupt, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
 }
@@ -267,6 +288,15 @@ pub enum JoinError {
         /// The address of the other server.
         address: String,
     },
+    /// Two initial members passed different states to `start`. No cluster was created.
+    #[error(
+        "cannot create the cluster because {address} has a different initial state; pass equal states to \
+         `start` on all initial members, or load existing data once with `quorate::Import`"
+    )]
+    InitialStatesDiffer {
+        /// The address of the other server.
+        address: String,
+    },
     /// The clocks of two initial members differ too much.
     #[error("the clocks of this machine and {address} are {apart:.0?} apart; synchronize both with NTP")]
     ClockSkew {
@@ -304,8 +334,8 @@ pub enum JoinError {
 }
 
 quorate_consensus::debug_with_message! {
-    JoinError: ListChanged, ClusterExists, DataLost, MemberDataLost, InitialMemberJoining, ClockSkew, AddressTaken,
-    Rejected, Handshake
+    JoinError: ListChanged, ClusterExists, DataLost, MemberDataLost, InitialMemberJoining, InitialStatesDiffer,
+    ClockSkew, AddressTaken, Rejected, Handshake
 }
 
 fn name_group(group: Option<&str>) -> String {

@@ -57,8 +57,8 @@
 //!   servers.
 //! - A [`Client`] accesses the cluster from another process. It has the same methods for commands and reads.
 //!
-//! An [`Admin`] reports cluster status and changes membership, and [`recovery`] handles backups. [`metrics`]
-//! exports to Prometheus, and [`logging`] configures log output. The `quorate-simulator` crate tests your
+//! An [`Import`] creates a cluster from existing data. An [`Admin`] reports cluster status and changes membership,
+//! and [`recovery`] handles backups. [`metrics`] exports to Prometheus, and [`logging`] configures log output. The `quorate-simulator` crate tests your
 //! state machine in complete clusters with simulated time, networks and disks.
 //!
 //! # Without a server
@@ -123,5 +123,5 @@ pub use self::{
         leadership::{FencingToken, LeadershipChange, LeadershipGuard},
         logging, metrics, transport,
     },
-    server::{Server, ServerBuilder},
+    server::{Import, Server, ServerBuilder},
 };

@@ -126,7 +126,15 @@ impl Raft {
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
             while progress.wants_append(last) {
-                match next_append(progress, &mut batch, &mut self.log, &self.config, now)? {
+                let needs_snapshot = progress.next == LogIndex(1)
+                    && self.config.overrides.learners_need_snapshot
+                    && !self.membership.voters.contains(to);
+                let message = if needs_snapshot {
+                    snapshot_for(progress, progress.next, &self.log, now)?
+                } else {
+                    next_append(progress, &mut batch, &mut self.log, &self.config, now)?
+                };
+                match message {
                     Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }

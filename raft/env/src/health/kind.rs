@@ -72,6 +72,7 @@ kinds! {
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";
     // Other members.
     RivalCluster: "rival_cluster", Critical, 0 s, "the rival cluster is no longer detected";
+    SeedsMisconfigured: "seeds_misconfigured", Warning, 0 s, "the `cluster` or `join` list matches the cluster again";
     MemberUnresponsive: "member_unresponsive", Warning, 0 s, "{} is no longer reported as unresponsive";
     FollowerBehind: "follower_behind", Warning, 0 s, "{} is no longer lagging behind this server";
     SnapshotUndelivered: "snapshot_undelivered", Warning, 0 s, "{} is no longer waiting for a snapshot from this node";

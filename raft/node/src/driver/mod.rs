@@ -110,14 +110,13 @@ impl Driver {
         };
         let mut applier = Applier::new(state_machine, context.options.epoch);
         applier.recover(&log, snapshot, &mut config.applied)?;
-        let superseded = if applier.applied_id.index > snapshot_index { Some(snapshot_index) } else { None };
         let seed = config.seed;
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
             storage: storage.reader(),
             copies: copies.clone(),
-            superseded,
+            is_durable: applier.is_durable,
             reads: Arc::clone(&storage_reads),
         };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;

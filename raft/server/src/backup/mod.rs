@@ -32,6 +32,7 @@ use crate::{
     data_dir::{Predecessor, RecoveryError, RestoredCluster, read_metadata},
     env::fs,
     group::GroupId,
+    metadata::ServerId,
 };
 
 /// Placeholder path for a streamed backup in error messages.
@@ -68,7 +69,7 @@ impl Backup {
     }
 
     /// Allows a [restore](Self::restore) even if groups are [missing](Manifest::missing). Missing groups
-    /// start from the application's initial state.
+    /// start from the state that the application next passes to `start`.
     pub fn accept_loss(self) -> Self {
         Self { accepts_loss: true, ..self }
     }
@@ -88,8 +89,8 @@ impl Backup {
     /// Restores this backup into a data directory for the first server of a new cluster. The directory `into`
     /// must be empty or not exist. `progress` is called with the number of state bytes read so far.
     ///
-    /// Start a [`Server`](crate::Server) on this directory, then have other servers with empty directories
-    /// [join](crate::ServerBuilder::join) it. Servers from the old cluster cannot join the new one. A server
+    /// Start a [`Server`](crate::Server) on this directory and the others on empty directories, all with
+    /// [`join`](crate::ServerBuilder::join). Servers from the old cluster cannot join the new one. A server
     /// cannot start on the directory until the whole backup has been verified. A failed or interrupted
     /// restore is safe to retry.
     ///
@@ -108,7 +109,7 @@ impl Backup {
         // Report corruption first, as the root cause of any other error. It may only be detectable at the end
         // of the backup.
         let manifest = self.finish()?;
-        let restored = restored?;
+        let (restored, predecessor) = restored?;
         let missing = manifest.list_missing();
         if !missing.is_empty() && !self.accepts_loss {
             return Err(RecoveryError::LossNotAccepted(format!(
@@ -116,7 +117,7 @@ impl Backup {
                  accept that these groups start empty:{missing}"
             )));
         }
-        restored.finish()?;
+        restored.finish(predecessor)?;
         Ok(manifest)
     }
 
@@ -126,9 +127,9 @@ impl Backup {
         &mut self,
         into: &Path,
         mut progress: impl FnMut(u64),
-    ) -> Result<RestoredCluster, RecoveryError> {
+    ) -> Result<(RestoredCluster, Predecessor), RecoveryError> {
         let (predecessor, last, metadata) = self.read_metadata()?;
-        let mut restored = RestoredCluster::begin(into, predecessor)?;
+        let mut restored = RestoredCluster::begin(into, ServerId(predecessor.free_node))?;
         restored.add_group(GroupId::METADATA, last, |output| output.write_all(&metadata))?;
         while let Some((group, last)) = self.next_group() {
             let added = restored.add_group(group, last, |output| self.copy_state(output, &mut progress));
@@ -137,7 +138,7 @@ impl Backup {
                 added?;
             }
         }
-        Ok(restored)
+        Ok((restored, predecessor))
     }
 
     /// Reads the metadata group, which comes first because the new replica IDs depend on it. Returns the
@@ -151,7 +152,8 @@ impl Backup {
         let metadata = read_metadata(&mut &state[..]).map_err(|error| self.corrupt(error))?;
         let free_node = metadata.members.free_node();
         let cluster = self.reader.contents.manifest.cluster;
-        Ok((Predecessor { cluster, ancestors: metadata.predecessors, free_node }, last, state))
+        let ancestors = metadata.predecessors;
+        Ok((Predecessor { cluster, ancestors, free_node, initial_state: None }, last, state))
     }
 
     /// Advances to the next group and returns its ID and last applied entry. Returns `None` at the end of the

@@ -55,18 +55,25 @@ impl Lifecycle {
                 has_failed = true;
                 self.replicas.fail(&reason);
             }
-            if let Stage::Member { info, log } = self.directory.identity().stage.clone() {
-                let info = MemberInfo { addresses: self.metadata.latest_addresses(), ..info };
-                self.store_stage(Stage::Member { info, log });
-            }
+            self.store_addresses();
             ticker.tick().await;
         }
     }
 
+    fn store_addresses(&mut self) {
+        let Stage::Member { info, log } = &self.directory.identity().stage else { return };
+        let addresses = self.metadata.latest_addresses();
+        if addresses == info.addresses {
+            self.conditions.clear(Kind::DirectoryUnwritable);
+            return;
+        }
+        let has_had_peers = info.has_had_peers || addresses.len() > 1;
+        let info = MemberInfo { addresses, has_had_peers, ..info.clone() };
+        self.store_stage(Stage::Member { info, log: *log });
+    }
+
     fn store_stage(&mut self, stage: Stage) {
-        let error = (self.directory.identity().stage != stage)
-            .then(|| self.directory.set_stage(stage).err())
-            .flatten();
+        let error = self.directory.set_stage(stage).err();
         let message =
             |error| format!("cannot persist a cluster change in the data directory (will retry): {error}");
         self.conditions.set(Kind::DirectoryUnwritable, error.map(message));

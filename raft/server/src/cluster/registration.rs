@@ -7,7 +7,7 @@ use slog::info;
 use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::Ticker, startup::check_clocks};
 use crate::{
     group::GroupId,
-    health::{Conditions, event},
+    health::{Conditions, Kind, event},
     metadata::{
         MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, OptionalAddress,
         ServerId,
@@ -27,11 +27,23 @@ pub(crate) struct Registrar {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
     conditions: Conditions,
+    /// Whether this server's settings would make it create a cluster by itself if its directory were empty.
+    creates_alone: bool,
 }
 
 impl Registrar {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>, conditions: &Conditions) -> Self {
-        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), conditions: conditions.clone() }
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        peers: &Arc<Peers>,
+        conditions: &Conditions,
+        creates_alone: bool,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            peers: Arc::clone(peers),
+            conditions: conditions.clone(),
+            creates_alone,
+        }
     }
 
     /// Updates this server's address in the metadata whenever it is out of date.
@@ -89,6 +101,7 @@ impl Registrar {
         if !self.metadata.sync().await {
             return Err(RejectionReason::NoLeader.into());
         }
+        self.check_growth(&new_member)?;
         self.check_registration(&new_member).await?;
         let outcome =
             self.metadata.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
@@ -100,6 +113,25 @@ impl Registrar {
             }
             [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(ErrorResponse::Removed),
             _ => Err(ErrorResponse::Unknown),
+        }
+    }
+
+    /// Fails if this server is alone, and admitting a second server could lead to two clusters.
+    fn check_growth(&self, new_member: &NewMember) -> Result<(), ErrorResponse> {
+        let members = &self.metadata.snapshot().members;
+        if members.iter().count() > 1 || members.node_of(new_member.dir_id).is_some() {
+            return Ok(());
+        }
+        if self.creates_alone {
+            return Err(ErrorResponse::Failed(format!(
+                "that server is configured to run alone, so it would create a second, empty cluster after losing \
+                 its disk; restart it with `join(\"{}\")`, which keeps its data",
+                new_member.address.get().unwrap_or_default()
+            )));
+        }
+        match self.conditions.list().into_iter().find(|condition| condition.kind == Kind::RivalCluster) {
+            Some(rival) => Err(ErrorResponse::Failed(format!("it reports that {}", rival.message))),
+            None => Ok(()),
         }
     }
 
@@ -133,6 +165,8 @@ impl Registrar {
             initial_members: self.metadata.initial_members.clone(),
             addresses,
             skipped: skipped.unwrap_or_default(),
+            initial_state: self.metadata.initial_state.clone(),
+            has_had_peers: true,
         }
     }
 }

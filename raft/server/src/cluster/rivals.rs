@@ -1,12 +1,13 @@
-//! Detects split brain between clusters: this server runs alone while its intended peers form a different
-//! cluster.
+//! Detects a second cluster where this server expects its own.
 //!
-//! This happens if a backup is restored on several machines, or if a server with an empty directory is started
-//! without `join`. Each cluster is consistent by itself, so Raft cannot notice it. There are two kinds of
-//! evidence:
+//! This happens if the same data is imported or restored on several machines, or if a server once ran without
+//! `join`. Each cluster is consistent by itself, so Raft cannot notice it. There are two kinds of evidence:
 //!
 //! - Another cluster responds at one of the configured addresses.
 //! - Servers of another cluster keep dialing this one as their member.
+//!
+//! The evidence is critical on a server that created its cluster by itself or is its only member. On any other
+//! server, the likely cause is a stale address, which must not make a whole healthy cluster unready.
 //!
 //! With a secret or TLS, only authenticated peers count. A predecessor cluster is not a rival, because this
 //! cluster replaces it.
@@ -34,16 +35,28 @@ pub(crate) struct Rival {
     pub(crate) cluster: u64,
 }
 
-/// Raises and clears the `rival_cluster` condition.
+/// Raises and clears the `rival_cluster` and `seeds_misconfigured` conditions.
 pub(crate) struct RivalDetector {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
     conditions: Conditions,
+    /// Whether this server's settings would make it create a cluster by itself if its directory were empty.
+    creates_alone: bool,
 }
 
 impl RivalDetector {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>, conditions: &Conditions) -> Self {
-        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), conditions: conditions.clone() }
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        peers: &Arc<Peers>,
+        conditions: &Conditions,
+        creates_alone: bool,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            peers: Arc::clone(peers),
+            conditions: conditions.clone(),
+            creates_alone,
+        }
     }
 
     /// Checks for rival clusters periodically. `seeds` are the addresses that were passed to `cluster` or
@@ -51,27 +64,53 @@ impl RivalDetector {
     pub(crate) async fn run(&self, seeds: &[String]) {
         let mut backoff = BACKOFF.start();
         loop {
-            let message = self.find_evidence(seeds).await.map(|evidence| {
-                format!(
-                    "this server runs a cluster of its own, but {evidence}, so clients may see different data; \
-                     keep one cluster, and restart all other servers with `join` and a new directory"
-                )
-            });
-            self.conditions.set(Kind::RivalCluster, message);
+            // During log replay, the metadata may still lack members and predecessors.
+            if self.metadata.has_synced() {
+                self.check(seeds).await;
+            }
             sleep(backoff.next()).await;
         }
     }
 
-    async fn find_evidence(&self, seeds: &[String]) -> Option<String> {
-        // Only a single-server cluster is checked, and only once the metadata is synced. During log replay,
-        // the metadata may still lack members and predecessors.
-        if !self.metadata.has_synced() || self.metadata.listed_addresses().len() > 1 {
-            return None;
-        }
+    async fn check(&self, seeds: &[String]) {
+        let members = self.metadata.listed_addresses();
+        let is_alone = members.len() == 1;
+        let is_member = |seed: &String| members.values().any(|address| address.is(seed));
+        let strangers: Vec<_> = seeds.iter().filter(|seed| !is_member(seed)).cloned().collect();
         let predecessors = &self.metadata.snapshot().predecessors;
-        if let Some(Rival { address, cluster }) = find_rival(&self.peers.pool, seeds, predecessors).await {
-            return Some(format!("its configured peer {address} belongs to cluster {cluster:016x}"));
+        let found = find_rival(&self.peers.pool, &strangers, predecessors).await;
+        let found = found.map(|Rival { address, cluster }| {
+            format!("its configured peer {address} belongs to cluster {cluster:016x}")
+        });
+
+        let mut rival = None;
+        let mut misconfigured = None;
+        if is_alone || self.metadata.initial_members.is_only(self.metadata.server) {
+            rival = found.or_else(|| self.find_claim()).map(|evidence| {
+                format!(
+                    "this server runs a cluster of its own, but {evidence}, so clients may see different data; \
+                     keep one cluster, and restart the other cluster's servers with `join` and new directories"
+                )
+            });
+        } else if let Some(evidence) = found {
+            misconfigured = Some(format!(
+                "this server stays in cluster {:016x}, although {evidence}; remove that address from `cluster` \
+                 or `join`",
+                self.metadata.initial_members.cluster()
+            ));
         }
+        if self.creates_alone && !is_alone {
+            misconfigured = Some(
+                "this server has peers but is configured to run alone, so it could create a second, empty \
+                 cluster after losing its disk; pass another server's address to `join`"
+                    .to_owned(),
+            );
+        }
+        self.conditions.set(Kind::RivalCluster, rival);
+        self.conditions.set(Kind::SeedsMisconfigured, misconfigured);
+    }
+
+    fn find_claim(&self) -> Option<String> {
         let cluster = self.peers.transport.as_ref()?.persistently_claimed_by()?;
         Some(format!("cluster {cluster:016x} keeps dialing it as a member"))
     }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     env,
     metadata::{InitialMembers, MemberInfo},
+    state::InitialState,
 };
 
 /// Contents of the `identity` file.
@@ -28,8 +29,8 @@ pub(crate) struct IdentityFile {
 pub(crate) enum Stage {
     /// The server neither belongs to a cluster nor is prepared to create one.
     New,
-    /// The server has promised to create this cluster and no other.
-    Prepared(InitialMembers),
+    /// The server has promised to create this cluster and no other, with this initial state or an equal one.
+    Prepared(InitialMembers, InitialState),
     /// The server belongs to a cluster.
     Member {
         info: MemberInfo,

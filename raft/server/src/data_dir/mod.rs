@@ -5,7 +5,7 @@
 //! identity        which server of which cluster this is
 //! skips           skipped commands, and promises to wait for a skip decision
 //! applying        each replica's applied index, and the call in progress at a crash
-//! restoring       exists until a restore or a recovery has finished this directory
+//! restoring       exists until an import, a restore or a recovery has finished this directory
 //! incarnations    the directory IDs of the other servers
 //! arriving/       snapshots that are being received
 //! states/         on-disk state machines
@@ -36,16 +36,15 @@ pub(crate) use self::{
     restored::RestoredCluster,
     skips::{GroupSkips, Skips},
 };
-use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
+use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, state::StateDirs};
 
 /// Entries that a directory may contain and still count as empty. The server leaves them alone. `mkfs`
 /// creates `lost+found` in the root of a new volume, and tools such as Git need the others to track an empty
 /// directory.
 const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
 
-/// Entries allowed in a directory without an `identity` file. A crashed startup or restore may leave them
-/// behind.
-const BEFORE_IDENTITY: [&str; 4] = ["arriving", "lock", "identity.new", restored::MARKER];
+/// Entries allowed in a directory without an `identity` file. A crashed startup may leave them behind.
+const BEFORE_IDENTITY: [&str; 3] = ["arriving", "lock", "identity.new"];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
 fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
@@ -76,6 +75,9 @@ impl DataDir {
         create(&*files, &path).map_err(failed)?;
         let names = files.list(&path).map_err(failed)?;
         let has_identity = names.contains(&PathBuf::from("identity"));
+        if !has_identity && names.contains(&PathBuf::from(restored::MARKER)) {
+            return Err(ServerError::DirectoryUnfinished(path));
+        }
         if !has_identity && names.contains(&PathBuf::from("log")) {
             let problem =
                 "contains a log but no `identity` file (the path is wrong, or the file must be restored)";
@@ -122,6 +124,11 @@ impl DataDir {
 
     pub(crate) fn shared_files(&self) -> Arc<dyn FileSystem> {
         Arc::clone(&self.files)
+    }
+
+    /// Returns the directories of the on-disk state machines.
+    pub(crate) fn states(&self) -> StateDirs {
+        StateDirs::new(self.shared_files(), self.join("states"))
     }
 
     /// Creates an unlinked file on the directory's file system.

@@ -8,6 +8,7 @@ use crate::{
     metadata::{ClusterMetadata, MetadataCommand},
     node::BoxError,
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
+    state::InitialState,
     util::codec,
 };
 
@@ -21,6 +22,8 @@ pub(crate) struct Predecessor {
     /// A node ID greater than any in the restored metadata. It may still have been used by a server that
     /// joined the old cluster after the backup.
     pub(crate) free_node: u64,
+    /// The main group's initial state. A backup does not contain it.
+    pub(crate) initial_state: Option<InitialState>,
 }
 
 /// Reads a snapshot of the metadata.
@@ -49,8 +52,8 @@ pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<M
     before.after(&ConfChange::from_data(entry.data())?).ok()
 }
 
-/// Returns a snapshot of a group that has applied nothing. Without `metadata`, the group starts from the
-/// application's initial state. If log entries follow the snapshot, `system` must be the system state on
+/// Returns a snapshot of a group that has applied nothing. Without `metadata`, the group starts from its
+/// recorded initial state. If log entries follow the snapshot, `system` must be the system state on
 /// which they were originally applied.
 pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> WriteSnapshotFn {
     let state = metadata.map(codec::encode).unwrap_or_default();
@@ -73,6 +76,7 @@ pub(crate) fn example(servers: u64, group: &str) -> (crate::metadata::InitialMem
         servers: Vec::new(),
         clock_ms: 1,
         state_type: String::new(),
+        initial_state: None,
     };
     metadata.apply(MetadataCommand::Groups(create));
     (initial, metadata)

@@ -1,5 +1,6 @@
 //! Creates a **restored cluster**, which starts from the state of an earlier cluster, its **predecessor**.
-//! Used to restore a backup, and to recover a cluster that has lost its majority.
+//! Used to restore a backup, and to recover a cluster that has lost its majority. An import creates its
+//! directory in the same way, but has no predecessor.
 //!
 //! A restored cluster starts with one server, and the others join it with empty directories. This module
 //! creates the first server's directory offline. Each group has a single replica, consisting of a snapshot
@@ -13,9 +14,9 @@
 //! **Group IDs are never reused.** The predecessor may have created groups in entries that were lost, and
 //! clients may still use them. New group IDs therefore start after a large gap, as do fencing token epochs.
 //!
-//! **A directory left incomplete by a crash cannot be used.** A server does not start on a log without an
-//! `identity` file, and that file is written last. The `restoring` file marks the directory as incomplete,
-//! which allows the next attempt to clear it.
+//! **A directory left incomplete by a crash cannot be used.** The `restoring` file is written first, and
+//! the `identity` file last. A server does not start in a directory that has only the first, and the next
+//! attempt clears such a directory.
 
 mod error;
 
@@ -31,8 +32,7 @@ pub use self::error::RecoveryError;
 use super::{IdentityFile, MetaFile, Predecessor, Stage, initial_snapshot};
 use crate::{
     consensus::{
-        Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, StorageError,
-        StorageWriter as _,
+        Entries, Entry, EntryId, EntryKind, HardState, Membership, Ready, StorageError, StorageWriter as _,
     },
     env::{file_system, fs::File, sync_directories_above},
     group::GroupId,
@@ -40,6 +40,7 @@ use crate::{
     logging,
     metadata::{ForceNewCluster, InitialMember, InitialMembers, MemberInfo, MetadataCommand, ServerId},
     sessions::{SessionCommand, SystemCommand, SystemState},
+    state::InitialState,
 };
 
 /// The empty file that marks a directory as incomplete.
@@ -48,7 +49,9 @@ pub(super) const MARKER: &str = "restoring";
 /// The directory of a restored cluster's first server, while it is being created.
 pub(crate) struct RestoredCluster {
     path: PathBuf,
-    predecessor: Predecessor,
+    /// The first server's ID.
+    node: ServerId,
+    identity: IdentityFile,
     log: DiskLog,
     groups: BTreeMap<GroupId, NewReplica>,
     _lock: Box<dyn Send + Sync>,
@@ -62,15 +65,22 @@ struct NewReplica {
 
 impl RestoredCluster {
     /// Starts creating a restored cluster in `path`, which must be missing, empty, or left over from an
-    /// unfinished attempt.
-    pub(crate) fn begin(path: &Path, predecessor: Predecessor) -> Result<Self, RecoveryError> {
+    /// unfinished attempt. `node` is the ID of its first server.
+    pub(crate) fn begin(path: &Path, node: ServerId) -> Result<Self, RecoveryError> {
         // Most of the data is in snapshots, so small segments suffice. Once started, the server creates new
         // segments with the configured size.
         let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
         let lock = claim(&*file_system(), path).map_err(RecoveryError::io("write to", path))?;
         let lock = lock.ok_or_else(|| RecoveryError::NotEmpty(path.to_owned()))?;
         let log = DiskLog::open(path.join("log"), options, logging::discard())?;
-        Ok(Self { path: path.to_owned(), predecessor, log, groups: BTreeMap::new(), _lock: lock })
+        let identity = IdentityFile::new();
+        Ok(Self { path: path.to_owned(), node, identity, log, groups: BTreeMap::new(), _lock: lock })
+    }
+
+    /// Returns the new cluster's initial members. The only one registers its address when it starts.
+    pub(crate) fn initial_members(&self) -> InitialMembers {
+        let IdentityFile { dir_id, created_ms, .. } = self.identity;
+        InitialMembers::single(self.node, InitialMember { address: String::new(), dir_id, created_ms })
     }
 
     /// Adds a group's only replica, starting from the snapshot that `write` produces.
@@ -81,7 +91,7 @@ impl RestoredCluster {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), RecoveryError> {
         // A group's first replica on a server has the server's ID.
-        let replica = NodeId(self.predecessor.free_node);
+        let replica = self.node.node_id();
         let membership = Membership::of_voters([replica]);
         let mut storage = self.log.group(group, replica, membership.clone())?;
         let snapshot = storage.save_snapshot(last, &membership, write)?;
@@ -115,17 +125,17 @@ impl RestoredCluster {
 
     /// Copies an on-disk state machine from the directory `from`.
     pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RecoveryError> {
-        let to = self.path.join("states").join(format!("{}-{}", group.0, self.predecessor.free_node));
+        let to = self.path.join("states").join(format!("{}-{}", group.0, self.node.0));
         copy(&*file_system(), from, &to).map_err(RecoveryError::io("write to", &to))
     }
 
     /// Appends to each group the command that converts its state for the new cluster, then writes the
     /// `identity` file. Groups that were not added are removed, except for the main group, which restarts
     /// from its initial state.
-    pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
-        let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
-        let Predecessor { cluster: predecessor, free_node, .. } = self.predecessor;
-        let node = ServerId(free_node);
+    pub(crate) fn finish(mut self, predecessor: Predecessor) -> Result<MemberInfo, RecoveryError> {
+        let IdentityFile { dir_id, created_ms: clock_ms, .. } = self.identity;
+        let Predecessor { cluster: predecessor, ancestors, initial_state, .. } = predecessor;
+        let node = self.node;
         if !self.groups.contains_key(&GroupId::MAIN) {
             let empty = initial_snapshot(SystemState::new(0, 1), None);
             self.add_group(GroupId::MAIN, EntryId::new(1, 1), empty)?;
@@ -136,14 +146,25 @@ impl RestoredCluster {
         let force =
             MetadataCommand::ForceNewCluster(ForceNewCluster { predecessor, node, dir_id, clock_ms, groups });
         let begin_epoch = SystemCommand::BeginEpoch(clock_ms).encode_plain();
-        for (group, mut replica) in self.groups {
-            let command = if group == GroupId::METADATA { force.encode() } else { begin_epoch.clone() };
+        for (group, replica) in &mut self.groups {
+            let command = if *group == GroupId::METADATA { force.encode() } else { begin_epoch.clone() };
             let id = EntryId { index: replica.last.index.next(), ..replica.last };
             replica.append(vec![Entry::command(id, command)])?;
         }
-        let member = InitialMember { address: String::new(), dir_id, created_ms: clock_ms };
-        let info = MemberInfo::of_initial_member(InitialMembers::single(node, member), dir_id);
-        let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
+        self.identity.restored_from = ancestors;
+        self.identity.restored_from.insert(predecessor);
+        self.write_identity(initial_state)
+    }
+
+    /// Completes a directory whose groups were created for this cluster, and so need no conversion.
+    pub(crate) fn finish_import(self) -> Result<(), RecoveryError> {
+        self.write_identity(None).map(drop)
+    }
+
+    /// Makes the directory usable.
+    fn write_identity(mut self, initial_state: Option<InitialState>) -> Result<MemberInfo, RecoveryError> {
+        let info = MemberInfo::of_initial_member(self.initial_members(), self.identity.dir_id, initial_state);
+        self.identity.stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
         let files = &*file_system();
         let failed = RecoveryError::io("write to", &self.path);
         // On-disk state machines must be durable before the `identity` file makes the directory usable.
@@ -151,10 +172,7 @@ impl RestoredCluster {
         if files.list(&self.path).map_err(&failed)?.contains(&PathBuf::from("states")) {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
-        let mut restored_from = self.predecessor.ancestors;
-        restored_from.insert(predecessor);
-        let identity = IdentityFile { dir_id, created_ms: clock_ms, stage, restored_from };
-        MetaFile::new(file_system(), self.path.join("identity")).write(&identity).map_err(&failed)?;
+        MetaFile::new(file_system(), self.path.join("identity")).write(&self.identity).map_err(&failed)?;
         files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         sync_directories_above(files, &self.path)
             .map_err(|(path, cause)| RecoveryError::io("write to", &path)(cause))?;

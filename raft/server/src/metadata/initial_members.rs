@@ -6,7 +6,7 @@ use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
 
 use super::{OptionalAddress, ServerId};
-use crate::{consensus::Membership, util::codec};
+use crate::{consensus::Membership, state::InitialState, util::codec};
 
 /// One of the servers that bootstrap a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -82,6 +82,11 @@ impl InitialMembers {
         self.nodes().find(|(_, member)| member.dir_id == dir_id).map(|(node, _)| node)
     }
 
+    /// Returns whether `server` created the cluster by itself.
+    pub(crate) fn is_only(&self, server: ServerId) -> bool {
+        self.members.len() == 1 && server == self.first_node()
+    }
+
     /// Returns the member at this address.
     pub(crate) fn at(&self, address: &str) -> Option<&InitialMember> {
         self.members.iter().find(|member| member.address == address)
@@ -98,14 +103,30 @@ pub(crate) struct MemberInfo {
     /// Main group commands that were skipped before this server joined. Needed because its main replica
     /// starts before the metadata arrives.
     pub(crate) skipped: BTreeSet<u64>,
+    /// The main group's initial state. `None` until the first start of a directory that was imported or
+    /// restored from a backup.
+    pub(crate) initial_state: Option<InitialState>,
+    /// Whether the cluster has ever had a server other than this one.
+    pub(crate) has_had_peers: bool,
 }
 
 impl MemberInfo {
     /// Returns the startup information for the initial member with this directory ID.
-    pub(crate) fn of_initial_member(initial_members: InitialMembers, dir_id: u64) -> Self {
+    pub(crate) fn of_initial_member(
+        initial_members: InitialMembers,
+        dir_id: u64,
+        initial_state: Option<InitialState>,
+    ) -> Self {
         let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.as_str().into()));
         let node = initial_members.node_of(dir_id).unwrap_or_default();
-        Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
+        Self {
+            node,
+            addresses: addresses.collect(),
+            has_had_peers: !initial_members.is_only(node),
+            initial_members,
+            skipped: BTreeSet::new(),
+            initial_state,
+        }
     }
 
     pub(crate) fn cluster(&self) -> u64 {

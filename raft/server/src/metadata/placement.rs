@@ -28,6 +28,7 @@ use super::{ServerId, cluster::ForceNewCluster};
 use crate::{
     consensus::NodeId,
     group::{GroupId, replica_on},
+    state::InitialState,
 };
 
 /// All groups of a cluster except the metadata group.
@@ -67,7 +68,13 @@ struct StoredTable {
 pub(crate) enum GroupChange {
     /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses
     /// them. The group starts at the latest version of `state_type` that all its servers have reported.
-    Create { name: String, servers: Vec<ServerId>, clock_ms: u64, state_type: String },
+    Create {
+        name: String,
+        servers: Vec<ServerId>,
+        clock_ms: u64,
+        state_type: String,
+        initial_state: Option<InitialState>,
+    },
     /// Removes the group with this ID.
     Remove(GroupId),
     /// Moves a replica from `old` to `new`.
@@ -206,8 +213,9 @@ impl PlacementTable {
         version_on: impl Fn(ServerId, &str) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
         match change {
-            GroupChange::Create { name, servers: on, clock_ms, state_type } => {
-                self.create(name, &on, clock_ms, servers, |server| version_on(server, &state_type))
+            GroupChange::Create { name, servers: on, clock_ms, state_type, initial_state } => {
+                let version_on = |server| version_on(server, &state_type);
+                self.create(name, &on, clock_ms, initial_state, servers, version_on)
             }
             GroupChange::Remove(group) if group != GroupId::MAIN && self.take(group).is_some() => {
                 (GroupReply::Done, Some(group))
@@ -243,6 +251,7 @@ impl PlacementTable {
         name: String,
         on: &[ServerId],
         clock_ms: u64,
+        initial_state: Option<InitialState>,
         servers: &PlacementTargets,
         version_on: impl Fn(ServerId) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
@@ -259,6 +268,7 @@ impl PlacementTable {
             placement.add_learner(*server);
         }
         placement.begin();
+        placement.initial_state = initial_state;
         placement.version =
             placement.replicas().map(ServerId::of).map(version_on).min().flatten().unwrap_or(1);
         self.last = last;

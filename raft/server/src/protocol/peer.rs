@@ -10,6 +10,7 @@ use crate::{
     group::GroupId,
     log::internals::LogSummary,
     metadata::{InitialMember, InitialMembers, NewMember, OptionalAddress, ServerId},
+    state::InitialState,
 };
 
 /// A request that requires the server role. The reply types are in `admin/rpc.rs`.
@@ -91,11 +92,16 @@ pub(crate) struct ReplicaSummary {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum BootstrapState {
     /// The server proposes a cluster with the servers at `addresses`, including itself.
-    Proposed { member: InitialMember, addresses: BTreeSet<String>, has_given_up: bool },
+    Proposed {
+        member: InitialMember,
+        addresses: BTreeSet<String>,
+        initial_state: InitialState,
+        has_given_up: bool,
+    },
     /// The server has promised to create this cluster and no other.
-    Prepared { members: InitialMembers, has_given_up: bool },
-    /// This cluster exists, and the server belongs to it.
-    Created(InitialMembers),
+    Prepared { members: InitialMembers, initial_state: InitialState, has_given_up: bool },
+    /// This cluster exists with this initial state, and the server belongs to it.
+    Created(InitialMembers, Option<InitialState>),
     /// The server is waiting to join an existing cluster.
     Joining,
 }

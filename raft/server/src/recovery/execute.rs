@@ -17,7 +17,7 @@ use crate::{
     env::file_system,
     group::GroupId,
     log::{DiskReader, internals::OfflineLog, internals::ReaderRepair as _},
-    metadata::ClusterMetadata,
+    metadata::{ClusterMetadata, ServerId},
     sessions::SystemState,
 };
 
@@ -31,7 +31,7 @@ impl RecoveryPlan {
     ///
     /// Calls `on_progress` with the number of completed groups and the total number of groups.
     ///
-    /// Start the first server with the directory `into`, and the others with empty directories and
+    /// Start the first server with the directory `into`, and the others with empty directories, all with
     /// [`join`](crate::ServerBuilder::join).
     ///
     /// # Errors
@@ -55,14 +55,15 @@ impl RecoveryPlan {
         let GroupPlan { last, end, .. } = &self.groups[0];
         let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
         let ancestors = self.metadata.predecessors.clone();
-        let predecessor = Predecessor { cluster: self.server.cluster, ancestors, free_node };
-        let mut successor = RestoredCluster::begin(into.as_ref(), predecessor)?;
+        let initial_state = self.server.initial_state.clone();
+        let predecessor = Predecessor { cluster: self.server.cluster, ancestors, free_node, initial_state };
+        let mut successor = RestoredCluster::begin(into.as_ref(), ServerId(free_node))?;
         for (done, plan) in self.groups.iter().enumerate() {
             on_progress(done, self.groups.len());
             self.copy(plan, &survivors, &mut successor)?;
         }
         on_progress(self.groups.len(), self.groups.len());
-        successor.finish()?;
+        successor.finish(predecessor)?;
         Ok(())
     }
 

@@ -21,8 +21,9 @@ use crate::{
         internals::ReaderRepair as _,
         internals::{LogSummary, OfflineLog},
     },
-    metadata::{ClusterMetadata, InitialMembers},
+    metadata::{ClusterMetadata, InitialMembers, MemberInfo},
     node::internals::checkpoint_index,
+    state::InitialState,
     util::resource_errors::is_corruption,
 };
 
@@ -53,6 +54,8 @@ pub(super) struct ServerIdentity {
     pub(super) node: NodeId,
     pub(super) dir_id: u64,
     pub(super) initial_members: InitialMembers,
+    /// The main group's initial state.
+    pub(super) initial_state: Option<InitialState>,
 }
 
 /// The data of one group in a server's directory.
@@ -82,7 +85,7 @@ pub(super) struct GroupDataReport {
 pub(super) struct UsableSnapshot {
     /// The last entry that the snapshot covers.
     pub(super) last: EntryId,
-    /// Whether this is the application's initial state. It counts as the state after entry 1, because a
+    /// Whether this is the group's initial state. It counts as the state after entry 1, because a
     /// group's first leader starts with a no-op entry.
     pub(super) is_initial: bool,
     /// `None` if the log no longer records the membership.
@@ -154,8 +157,8 @@ impl DataDirReport {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
                 let cluster = info.initial_members.cluster();
                 let node = info.node.node_id();
-                let initial_members = info.initial_members;
-                (Some(ServerIdentity { cluster, node, dir_id, initial_members }), log, None)
+                let MemberInfo { initial_members, initial_state, .. } = info;
+                (Some(ServerIdentity { cluster, node, dir_id, initial_members, initial_state }), log, None)
             }
             Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
             Ok(None) => {

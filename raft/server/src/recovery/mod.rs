@@ -43,7 +43,7 @@
 //! # }
 //! ```
 //!
-//! After that, start a server with the directory `data/new`, and the others with
+//! After that, start a server with the directory `data/new`, and the others with empty directories, all with
 //! [`join`](crate::ServerBuilder::join).
 //!
 //! ## Which data is used

@@ -118,8 +118,8 @@ impl RecoveryPlan {
 
     /// Returns the plan for each group, starting with the metadata group.
     ///
-    /// Unrecoverable groups are not included. If the application starts a group with the same name, it starts
-    /// out empty, as does a lost main group.
+    /// Unrecoverable groups are not included. If the application starts a group with the same name, that creates a
+    /// new group. A lost main group returns to its initial state.
     #[must_use]
     pub fn groups(&self) -> &[GroupPlan] {
         &self.groups

@@ -76,7 +76,13 @@ fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataD
     let initial_members = example(3, "orders").0;
     DataDirReport {
         directory: PathBuf::from(node.to_string()),
-        server: Some(ServerIdentity { cluster: 7, node: NodeId(node), dir_id: node, initial_members }),
+        server: Some(ServerIdentity {
+            initial_state: None,
+            cluster: 7,
+            node: NodeId(node),
+            dir_id: node,
+            initial_members,
+        }),
         log: Some(node),
         groups: [GroupId::METADATA, GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
         corruption: None,
@@ -221,12 +227,14 @@ fn survivors_that_have_committed_different_entries_are_not_merged() {
 /// The metadata entry that decided the skip may be lost.
 #[test]
 fn skip_recorded_only_in_a_survivors_file_is_kept() {
-    let (directory, predecessor) =
-        (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, ancestors: [].into(), free_node: 4 });
-    let mut survivor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
+    let (directory, predecessor) = (
+        tempfile::tempdir().unwrap(),
+        Predecessor { cluster: 7, ancestors: [].into(), free_node: 4, initial_state: None },
+    );
+    let mut survivor = RestoredCluster::begin(directory.path(), crate::metadata::ServerId(4)).unwrap();
     let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));
     survivor.add_group(GroupId::METADATA, EntryId::new(1, 1), metadata).unwrap();
-    survivor.finish().unwrap();
+    survivor.finish(predecessor).unwrap();
     let skips = Skips::open(file_system(), directory.path().join("skips")).unwrap();
     skips.learn(GroupId::MAIN, 1, &[2].into());
     skips.promise(GroupId::MAIN, 3, 1).unwrap();

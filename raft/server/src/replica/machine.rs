@@ -34,7 +34,7 @@ use crate::{
         FormatError, Reply, SessionCommand, SessionRejection, SessionResponse, SessionTable, SessionUsage,
         SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
-    state::{Commit, DatabaseError, UserState},
+    state::{Commit, DatabaseError, InitialState, UserState},
     util::{codec, list},
 };
 
@@ -64,6 +64,8 @@ pub(super) struct GroupState {
     pub(super) user: Box<dyn UserState>,
     pub(super) state_type: StateType,
     pub(super) system: SystemState,
+    /// The state before the first entry, if one is recorded.
+    pub(super) initial: Option<InitialState>,
     pub(super) guard: ApplyGuard,
     pub(super) conditions: Conditions,
     pub(super) versions: Arc<Versions>,
@@ -248,9 +250,12 @@ impl ReplicaMachine {
         self.commit().map(drop)
     }
 
-    /// If a group starts at a version above 1, migrates it at its first entry, so that no read sees
-    /// version 1.
+    /// Loads the initial state at the group's first entry. If the group starts at a version above 1, also
+    /// migrates it, so that no read sees version 1.
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
+        if first.index == LogIndex(1) {
+            self.state.load_initial()?;
+        }
         if self.state.system.migrated < self.state.system.version {
             self.state.notify_and_migrate()?;
             // Record the first entry as applied. A recovered log starts with a snapshot of the initial state
@@ -377,6 +382,43 @@ impl GroupState {
         Ok(())
     }
 
+    /// Replaces an in-memory state with the recorded initial state, or checks a new database against it.
+    fn load_initial(&mut self) -> Result<(), DatabaseError> {
+        match self.initial.clone() {
+            None => Ok(()),
+            Some(InitialState::InMemory(bytes)) => self.restore_user(&mut &bytes[..]).map_err(|error| {
+                format!("cannot load the group's initial state: {error}; run a build that can decode earlier states").into()
+            }),
+            Some(recorded @ InitialState::OnDisk { .. }) => self.check_new_database(&recorded),
+        }
+    }
+
+    fn check_new_database(&mut self, recorded: &InitialState) -> Result<(), DatabaseError> {
+        if self.user.database().is_none() {
+            return Err("the group was created with an on-disk state machine; start it with that one".into());
+        }
+        let digest = (self.state_type.digest)(&*self.user.view()?)?;
+        if recorded.matches_on_disk(&InitialState::on_disk(self.state_type.version, digest.as_ref())) {
+            return Ok(());
+        }
+        Err("the new database differs from the group's initial state; run a build whose `open` creates the \
+             same data as when the group was created"
+            .into())
+    }
+
+    /// Restores the application's state, and reports any fields that its type drops.
+    fn restore_user(&mut self, state: &mut dyn Read) -> Result<(), DatabaseError> {
+        let dropped = self.user.restore(state)?;
+        let message = format!(
+            "this replica dropped the data in {} from a snapshot because the application's state has \
+             no such field; unless this is intended, stop the server before its next snapshot and run \
+             a build that has the field",
+            list(dropped.iter().map(|name| format!("`{name}`")))
+        );
+        self.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
+        Ok(())
+    }
+
     fn begin_digest(&mut self, index: LogIndex) {
         self.is_digest_due = false;
         self.digests.begin(self.group, index, &*self.user, self.state_type);
@@ -416,15 +458,10 @@ impl StateMachine for ReplicaMachine {
         let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut snapshot)?;
         // Check the version before decoding the state, because an older application may not know its type.
         self.state.versions.require(self.state.group, system.version)?;
-        if !snapshot.fill_buf()?.is_empty() {
-            let dropped = self.state.user.restore(&mut snapshot)?;
-            let message = format!(
-                "this replica dropped the data in {} from a snapshot because the application's state has \
-                 no such field; unless this is intended, stop the server before its next snapshot and run \
-                 a build that has the field",
-                list(dropped.iter().map(|name| format!("`{name}`")))
-            );
-            self.state.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
+        if snapshot.fill_buf()?.is_empty() {
+            self.state.load_initial()?;
+        } else {
+            self.state.restore_user(&mut snapshot)?;
         }
         self.sessions.restore(sessions);
         self.state.system = system;
@@ -452,6 +489,11 @@ impl StateMachine for ReplicaMachine {
     }
 
     fn recover(&mut self) -> Result<Option<EntryId>, DatabaseError> {
+        if let (None, Some(InitialState::InMemory(bytes))) = (&self.journal, &self.state.initial) {
+            // Keep local reads from seeing the argument of `start` while the first entry is outstanding. An error
+            // matters only if that entry is applied: a snapshot may replace a state that can no longer be decoded.
+            let _loaded = self.state.user.restore(&mut &bytes[..]);
+        }
         self.replay()?;
         Ok(self.journal.is_some().then_some(self.applied))
     }

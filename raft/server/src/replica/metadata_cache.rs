@@ -29,7 +29,7 @@ use crate::{
     node::{BoxError, Outcome, Rejection, UnknownCommand},
     protocol::ErrorResponse,
     sessions::{Reply, SystemState},
-    state::{DatabaseError, UserState},
+    state::{DatabaseError, InitialState, UserState},
     tcp::TcpTransport,
     util::codec,
 };
@@ -64,6 +64,8 @@ pub(crate) struct ReplicaSpec {
     pub(crate) initial_members: Membership,
     /// The group's initial epoch and version.
     pub(super) system: SystemState,
+    /// `None` for the metadata group, and for a group that began with a snapshot.
+    pub(super) initial_state: Option<InitialState>,
     /// Whether the replica campaigns immediately if the group is new.
     pub(super) campaigns_first: bool,
 }
@@ -75,6 +77,8 @@ pub(crate) struct MetadataCache {
     /// This server's leader priority. The metadata may still hold an older value.
     pub(crate) priority: u32,
     pub(crate) initial_members: InitialMembers,
+    /// The main group's initial state.
+    pub(crate) initial_state: Option<InitialState>,
     metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
@@ -131,6 +135,7 @@ impl MetadataCache {
             server: info.node,
             priority,
             initial_members: info.initial_members.clone(),
+            initial_state: info.initial_state.clone(),
             metadata: Mutex::new(Arc::new(ClusterMetadata::new(&info.initial_members))),
             changed: Mutex::default(),
             has_synced: AtomicBool::new(false),
@@ -171,6 +176,7 @@ impl MetadataCache {
                 node: self.server.node_id(),
                 initial_members,
                 system,
+                initial_state: if group == GroupId::MAIN { self.initial_state.clone() } else { None },
                 campaigns_first: false,
             });
         }
@@ -181,7 +187,8 @@ impl MetadataCache {
         let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
         let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);
         let system = SystemState::new(placement.epoch, placement.version);
-        Some(ReplicaSpec { node, initial_members, system, campaigns_first })
+        let initial_state = placement.initial_state.clone();
+        Some(ReplicaSpec { node, initial_members, system, initial_state, campaigns_first })
     }
 
     /// Returns the error response for a request to a group that has no local replica.
@@ -386,7 +393,7 @@ mod tests {
         let member =
             |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
         let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
-        let mut info = MemberInfo::of_initial_member(initial, 1);
+        let mut info = MemberInfo::of_initial_member(initial, 1, None);
         info.addresses.insert(ServerId(2), stored.into());
         let peers = Arc::new(Addresses::default());
         (MetadataCache::new(&info, &"a:1".into(), 0, Some(Arc::clone(&peers) as _)), peers)

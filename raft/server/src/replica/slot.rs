@@ -99,7 +99,8 @@ pub(super) struct RunningReplica {
 type OpenState = dyn Fn(StateDir) -> Result<Box<dyn UserState>, DatabaseError> + Send;
 
 impl ReplicaSlot {
-    /// Returns an empty slot whose replicas start from the state `initial`.
+    /// Returns an empty slot. `initial` is the argument of `start`. An in-memory replica replaces it with the
+    /// group's recorded initial state or a snapshot.
     pub(crate) fn new<S: State>(group: GroupId, name: &str, config: Arc<GroupConfig>, initial: S) -> Self {
         Self::of(group, name, StateType::of::<S>(), config, Box::new(move |dir| initial.clone().open_in(dir)))
     }

@@ -229,7 +229,8 @@ impl Dispatcher {
     async fn serve_peer(&self, request: PeerRequest) -> Response {
         match request {
             PeerRequest::Bootstrap { .. } => {
-                let state = BootstrapState::Created(self.metadata.initial_members.clone());
+                let members = self.metadata.initial_members.clone();
+                let state = BootstrapState::Created(members, self.metadata.initial_state.clone());
                 rpc::Bootstrap::encode(Ok((state, env::unix_millis())))
             }
             PeerRequest::Join { new_member, clock_ms } => {

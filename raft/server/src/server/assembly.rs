@@ -106,7 +106,7 @@ impl Drop for Threads {
 }
 
 impl StartingServer {
-    /// Starts the server. `state` is the initial state of the main group.
+    /// Starts the server. `state` is the argument of `start`.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let conditions = Conditions::new(self.settings.logger.clone());
         let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, Arc::new(self.main_config()), state));
@@ -163,7 +163,8 @@ impl StartingServer {
         }
         let main = LocalGroup::new(slot, &pool);
         let threads = Arc::new(Mutex::new(threads));
-        Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, threads })
+        let logger = conditions.logger().clone();
+        Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, logger, threads })
     }
 
     /// Builds all controllers, and starts their threads and loops.
@@ -183,7 +184,9 @@ impl StartingServer {
             Arc::new(Watchdog::new(metadata, replicas, peers, &verifier, conditions, dropped_lines));
         let reporter =
             Arc::new(Reporter::new(metadata, replicas, peers, &watchdog, &verifier, named, events));
-        let dispatcher = build_dispatcher(metadata, replicas, peers, &verifier, &reporter, conditions);
+        let creates_alone = mode.creates_alone(&address);
+        let dispatcher =
+            build_dispatcher(metadata, replicas, peers, &verifier, &reporter, conditions, creates_alone);
 
         let observer = Arc::clone(&reporter);
         watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
@@ -196,7 +199,7 @@ impl StartingServer {
         let membership = MembershipController::new(metadata, replicas, peers, named);
         let upgrader = Upgrader::new(metadata, replicas, peers, named);
         let discovery = Discovery::new(metadata, peers);
-        let rivals = RivalDetector::new(metadata, peers, conditions);
+        let rivals = RivalDetector::new(metadata, peers, conditions, creates_alone);
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;
@@ -356,10 +359,11 @@ fn build_dispatcher(
     verifier: &Arc<Verifier>,
     reporter: &Arc<Reporter>,
     conditions: &Conditions,
+    creates_alone: bool,
 ) -> Arc<Dispatcher> {
     let named = &with_server_id(conditions, metadata);
     let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
-    let registrar = Arc::new(Registrar::new(metadata, peers, named));
+    let registrar = Arc::new(Registrar::new(metadata, peers, named, creates_alone));
     let rebuilder = Rebuilder::new(metadata, replicas, peers, verifier, conditions);
     let dispatcher = Arc::new(Dispatcher {
         metadata: Arc::clone(metadata),

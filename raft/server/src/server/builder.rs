@@ -16,6 +16,7 @@ use crate::{
     error::ServerError,
     log::DiskOptions,
     logging::{self, default_logger},
+    metadata::OptionalAddress,
     node::Options,
     state::State,
     tcp::{Secret, SecretError, TcpOptions},
@@ -128,6 +129,15 @@ pub(super) enum BootstrapMode {
 }
 
 impl BootstrapMode {
+    /// Returns whether the server at `own` would create a cluster by itself if its directory were empty.
+    pub(super) fn creates_alone(&self, own: &OptionalAddress) -> bool {
+        match self {
+            Self::Alone => true,
+            Self::Create(addresses) => matches!(&addresses[..], [only] if own.is(only)),
+            Self::Join(_) => false,
+        }
+    }
+
     /// Returns the server addresses configured by the application.
     pub(super) fn addresses(&self) -> &[String] {
         match self {
@@ -227,7 +237,7 @@ impl<R: State> ServerBuilder<R> {
     /// are running.
     ///
     /// If neither `cluster` nor [`join`](Self::join) is called, a new server creates a single-server cluster.
-    /// You can add other servers later.
+    /// To add other servers later, restart it with `join`.
     ///
     /// A server that already belongs to a cluster uses these addresses only to find members that have moved
     /// (`docs/guide/membership.md`). The list never adds or removes a member.
@@ -240,8 +250,9 @@ impl<R: State> ServerBuilder<R> {
     /// members, at least one of which must be running. A DNS name with several IP addresses expands to all of
     /// them, and may include this server.
     ///
-    /// A server that already belongs to a cluster uses these addresses only to find members that have moved
-    /// (`docs/guide/membership.md`).
+    /// A server that already belongs to a cluster uses these addresses to find members that have moved, and
+    /// reports an address at which another cluster responds (`docs/guide/membership.md`). It never leaves its
+    /// cluster. All servers can use the same list, provided that one of them already has a cluster.
     pub fn join(mut self, member: impl Into<String>) -> Self {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
@@ -319,8 +330,11 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Starts the server. `state` is the initial state, which must be the same on all servers. A server that
-    /// has run before resumes from its persisted state.
+    /// Starts the server. `state` is the initial state of a new cluster, and is ignored once the cluster exists.
+    ///
+    /// The servers that create a cluster must pass equal states, of at most 1 MiB when encoded. Otherwise they
+    /// fail to start. For larger data, use an [`Import`](crate::Import). The state is stored like a snapshot, so
+    /// a `#[serde(skip)]` field has its default value from the first run on.
     ///
     /// Returns once the server belongs to a cluster, which may not have a leader yet.
     ///
@@ -336,7 +350,7 @@ impl<R: State> ServerBuilder<R> {
     fn assemble(self, state: R) -> Result<Server<R>, ServerError> {
         #[cfg(feature = "dashboard")]
         let browsers = self.settings.listen_for_browsers()?;
-        let starting = self.settings.enter_cluster()?;
+        let starting = self.settings.enter_cluster(&state)?;
         #[cfg(feature = "dashboard")]
         let logger = starting.settings.logger.clone();
         let server = starting.start(state)?;

@@ -24,6 +24,7 @@ use crate::{
         ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
     },
     sessions::{SessionId, SessionRejection, SessionResponse, SystemCommand},
+    state::InitialState,
     util::codec::{decode, encode},
 };
 
@@ -51,6 +52,10 @@ fn initial_members() -> InitialMembers {
     InitialMembers::new([member(1), member(2)]).unwrap()
 }
 
+fn in_memory() -> InitialState {
+    InitialState::InMemory("state".into())
+}
+
 fn new_member() -> NewMember {
     NewMember { address: address(4).into(), dir_id: 1004, takes_over: true, is_learner: true }
 }
@@ -61,6 +66,8 @@ fn member_info() -> MemberInfo {
         initial_members: initial_members(),
         addresses: [(ServerId(1), address(1).into()), (ServerId(4), address(4).into())].into(),
         skipped: [300].into(),
+        initial_state: Some(in_memory()),
+        has_had_peers: true,
     }
 }
 
@@ -138,10 +145,15 @@ fn peer_requests() -> Vec<PeerRequest> {
         BootstrapState::Proposed {
             member: member(1),
             addresses: [address(1), address(2)].into(),
+            initial_state: in_memory(),
             has_given_up: false,
         },
-        BootstrapState::Prepared { members: initial_members(), has_given_up: true },
-        BootstrapState::Created(initial_members()),
+        BootstrapState::Prepared {
+            members: initial_members(),
+            initial_state: InitialState::OnDisk { version: 2, digest: Some(53) },
+            has_given_up: true,
+        },
+        BootstrapState::Created(initial_members(), Some(in_memory())),
         BootstrapState::Joining,
     ];
     requests.extend(states.map(|state| PeerRequest::Bootstrap {
@@ -251,7 +263,7 @@ fn responses() -> Vec<Response> {
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
         Response::AddressTaken(ServerId(4)),
-        Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
+        Response::of(&(BootstrapState::Created(initial_members(), Some(in_memory())), CLOCK_MS)),
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
@@ -283,8 +295,13 @@ fn replica_summary() -> ReplicaSummary {
 
 fn identities() -> Vec<IdentityFile> {
     let member = |log| Stage::Member { info: member_info(), log };
-    let stages =
-        [Stage::New, Stage::Prepared(initial_members()), member(None), member(Some(7)), Stage::Removed];
+    let stages = [
+        Stage::New,
+        Stage::Prepared(initial_members(), in_memory()),
+        member(None),
+        member(Some(7)),
+        Stage::Removed,
+    ];
     stages
         .map(|stage| IdentityFile {
             dir_id: 1004,
@@ -301,6 +318,7 @@ fn create(name: &str) -> GroupChange {
         servers: vec![ServerId(1), ServerId(2)],
         clock_ms: CLOCK_MS,
         state_type: "Shop".to_owned(),
+        initial_state: Some(in_memory()),
     }
 }
 

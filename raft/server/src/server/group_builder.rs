@@ -2,25 +2,30 @@
 
 use std::{any::type_name, fmt, sync::Arc, time::Duration};
 
-use super::Server;
+use slog::Logger;
+
+use super::{Server, start_argument};
 use crate::{
     admin::AdminError,
     client::{ConnectionPool, LocalGroup},
     cluster::MetadataStore,
     env::{self, thread_role::ThreadRole},
     error::ServerError,
-    group::{GroupId, MAIN_NAME, METADATA_NAME},
+    group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{GroupChange, MetadataCommand},
     node::StopReason,
     replica::{CloseReason, GroupConfig, ReplicaSlot, Replicas},
-    state::State,
+    state::{InitialState, StartArgument, State},
 };
 
 /// The maximum length of a group's name in bytes.
 const NAME_MAX: usize = 200;
 
-/// Maximum number of groups created in one batch. A full batch is about the size of one large command.
-const CREATE_MAX: usize = 1_000;
+/// Maximum size of the commands that create one batch of groups, which is about that of one large command.
+const BATCH_BYTES_MAX: usize = 2 << 20;
+
+/// Upper bound on the size of the command that creates a group, without its initial state.
+const CREATE_BYTES: usize = 1 << 10;
 
 /// Configures and starts groups on this server. [`Server::group`] returns one.
 #[must_use = "call `start` to run the group"]
@@ -31,6 +36,7 @@ pub struct GroupBuilder {
     names: Vec<String>,
     on: Vec<String>,
     timeout: Duration,
+    logger: Logger,
     config: GroupConfig,
 }
 
@@ -49,6 +55,7 @@ impl GroupBuilder {
             names: vec![name],
             on: Vec::new(),
             timeout: Duration::MAX,
+            logger: server.logger.clone(),
             config: server.replicas.config().for_named_group(),
         }
     }
@@ -94,8 +101,9 @@ impl GroupBuilder {
         self
     }
 
-    /// Starts the group, creating it if no server has done so yet. `state` is the initial state, which must
-    /// be the same on all servers. An existing group keeps its current state.
+    /// Starts the group, creating it if no server has done so yet. `state` is the initial state if this call
+    /// creates the group, and is ignored otherwise: all servers adopt the creator's. It can take up to 1 MiB when
+    /// encoded. For larger data, use an [`Import`](crate::Import).
     ///
     /// **Call this on every server in the cluster**, including those that have no replica of the group.
     /// Replicas can move between servers, and a server runs a replica only if the application has started the
@@ -132,74 +140,88 @@ impl GroupBuilder {
         // Validate the configuration first. Otherwise, the group would be created and would then wait for a
         // replica that cannot start.
         self.replicas.check_config(&self.config)?;
-        let groups = self.find_or_create(type_name::<R>())?;
+        let states: Vec<R> = self.names.iter().map(|name| state(name)).collect();
+        let arguments: Vec<&dyn StartArgument> = states.iter().map(|state| state as _).collect();
+        let groups = self.find_or_create(type_name::<R>(), &arguments)?;
         let config = Arc::new(self.config);
-        let open = |(name, group): (&String, GroupId)| {
-            let slot =
-                self.replicas.register(ReplicaSlot::new(group, name, Arc::clone(&config), state(name)))?;
+        let open = |((name, group), state): ((&String, GroupId), R)| {
+            let slot = self.replicas.register(ReplicaSlot::new(group, name, Arc::clone(&config), state))?;
             match slot.ended() {
                 None => Ok(LocalGroup::new(slot, &self.pool)),
                 Some(CloseReason::GroupRemoved) => Err(ServerError::GroupRemoved { group: name.clone() }),
                 Some(CloseReason::Stopped) => Err(ServerError::Stopped(StopReason::Requested)),
             }
         };
-        self.names.iter().zip(groups).map(open).collect()
+        self.names.iter().zip(groups).zip(states).map(open).collect()
     }
 
-    /// Returns the group IDs, creating any groups that do not exist.
-    fn find_or_create(&self, state_type: &str) -> Result<Vec<GroupId>, ServerError> {
-        let names = &self.names;
-        for name in names {
+    /// Returns the group IDs, creating any groups that do not exist. `arguments` has a state for each name.
+    fn find_or_create(
+        &self,
+        state_type: &str,
+        arguments: &[&dyn StartArgument],
+    ) -> Result<Vec<GroupId>, ServerError> {
+        for name in &self.names {
             check_name(name)?;
         }
-        let group = names[0].clone();
-        self.create_missing(state_type).map_err(|error| match (error, self.replicas.stop_reason()) {
+        // Sync first, because stale metadata may still list a group whose removal another server has already
+        // confirmed.
+        self.metadata.sync_within(self.timeout).map_err(|error| self.creation_error(error))?;
+        let max_entry_bytes = self.replicas.config().raft.max_entry_bytes;
+        let mut missing = Vec::new();
+        for (name, argument) in self.names.iter().zip(arguments) {
+            if self.metadata.group_named(name).is_none() {
+                missing
+                    .push((name, start_argument::record(*argument, &self.replicas.states, max_entry_bytes)?));
+            }
+        }
+        // A follower must be able to forward a batch in one message.
+        let largest = missing.iter().map(|(_, initial)| initial.size()).max().unwrap_or_default();
+        let batch_size = BATCH_BYTES_MAX.min(max_entry_bytes) / (CREATE_BYTES + largest);
+        for batch in missing.chunks(batch_size.max(1)) {
+            self.create(batch, state_type).map_err(|error| self.creation_error(error))?;
+        }
+        self.names.iter().zip(arguments).map(|(name, argument)| self.find(name, *argument)).collect()
+    }
+
+    fn create(&self, groups: &[(&String, InitialState)], state_type: &str) -> Result<(), AdminError> {
+        let servers =
+            self.on.iter().map(|server| self.metadata.server_named(server)).collect::<Result<Vec<_>, _>>()?;
+        let command = |(name, initial_state): &(&String, InitialState)| {
+            MetadataCommand::Groups(GroupChange::Create {
+                name: (*name).clone(),
+                servers: servers.clone(),
+                clock_ms: env::unix_millis(),
+                state_type: state_type.to_owned(),
+                initial_state: Some(initial_state.clone()),
+            })
+        };
+        self.metadata.commit(&groups.iter().map(command).collect::<Vec<_>>(), self.timeout)?;
+        Ok(())
+    }
+
+    /// Returns the ID of an existing group, and reports if that group ignores `argument`.
+    fn find(&self, name: &str, argument: &dyn StartArgument) -> Result<GroupId, ServerError> {
+        let groups = &self.metadata.snapshot().groups;
+        let group = groups.find(name).ok_or_else(|| ServerError::GroupRemoved { group: name.to_owned() })?;
+        if let Some(recorded) = groups.group(group).and_then(|placement| placement.initial_state.as_ref()) {
+            let what = describe_group(name);
+            start_argument::report_if_ignored(argument, recorded, &self.replicas.states, &what, &self.logger);
+        }
+        Ok(group)
+    }
+
+    fn creation_error(&self, error: AdminError) -> ServerError {
+        let group = self.names[0].clone();
+        match (error, self.replicas.stop_reason()) {
             (AdminError::Rejected { message: reason, .. }, _) => ServerError::GroupRejected { group, reason },
             (_, Some(reason)) => ServerError::Stopped(reason),
             (_, None) => ServerError::GroupTimedOut { group },
-        })?;
-        names
-            .iter()
-            .map(|name| {
-                self.metadata
-                    .group_named(name)
-                    .ok_or_else(|| ServerError::GroupRemoved { group: name.clone() })
-            })
-            .collect()
-    }
-
-    fn create_missing(&self, state_type: &str) -> Result<(), AdminError> {
-        // Sync first, because stale metadata may still list a group whose removal another server has already
-        // confirmed.
-        self.metadata.sync_within(self.timeout)?;
-        let missing: Vec<_> =
-            self.names.iter().filter(|name| self.metadata.group_named(name).is_none()).collect();
-        // A follower must be able to forward a batch in one message.
-        for names in missing.chunks((self.replicas.config().raft.max_entry_bytes / 1024).clamp(1, CREATE_MAX))
-        {
-            let servers = self
-                .on
-                .iter()
-                .map(|server| self.metadata.server_named(server))
-                .collect::<Result<Vec<_>, _>>()?;
-            let create = |name: &&String| {
-                let name = (*name).clone();
-                let servers = servers.clone();
-                let clock_ms = env::unix_millis();
-                MetadataCommand::Groups(GroupChange::Create {
-                    name,
-                    servers,
-                    clock_ms,
-                    state_type: state_type.to_owned(),
-                })
-            };
-            self.metadata.commit(&names.iter().map(create).collect::<Vec<_>>(), self.timeout)?;
         }
-        Ok(())
     }
 }
 
-fn check_name(name: &str) -> Result<(), ServerError> {
+pub(super) fn check_name(name: &str) -> Result<(), ServerError> {
     let reason = match name.len() {
         _ if ["", MAIN_NAME, METADATA_NAME].contains(&name) => {
             format!(

@@ -24,15 +24,10 @@
 //! - Never copy a data directory to start a second server. If two processes run with the same data, the other
 //!   servers detect this and ignore both.
 //!
-//! The following two mistakes create a second, empty cluster alongside the old one. If the new cluster has a
-//! single server, it raises the `rival_cluster` condition while the old servers dial it. A larger new cluster
-//! does not notice the mistake:
-//!
-//! - Wiping several servers' directories, then starting them with a `cluster` list that contains none of the
-//!   servers that still have their data.
-//! - Wiping a server's directory, then starting it with neither `cluster` nor `join`, or with a list that
-//!   contains only itself. Once you have added servers to a single-server cluster, always start the original
-//!   server with `join` (`docs/guide/membership.md`).
+//! A server that is started with neither `cluster` nor `join`, or with a list that contains only itself, creates a
+//! cluster whenever its directory is empty. If it had peers and lost its disk, it would start a second, empty
+//! cluster. It therefore lets no other server join until it is restarted with `join`
+//! (`docs/guide/membership.md`).
 
 mod assembly;
 mod builder;
@@ -41,12 +36,16 @@ mod dashboard;
 #[cfg(test)]
 pub(crate) mod format_tests;
 mod group_builder;
+mod import;
 mod repair;
+mod start_argument;
 mod startup;
 #[cfg(feature = "test-cluster")]
 mod test_cluster;
 
 use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
+
+use slog::Logger;
 
 use self::assembly::Threads;
 #[cfg(feature = "test-cluster")]
@@ -54,6 +53,7 @@ pub use self::test_cluster::TestCluster;
 pub use self::{
     builder::{ServerBuilder, ServerConfig},
     group_builder::GroupBuilder,
+    import::Import,
 };
 use crate::{
     admin::{Admin, GroupStatus, LocalServer, ServerStatus},
@@ -89,6 +89,7 @@ pub struct Server<R> {
     reporter: Arc<Reporter>,
     dispatcher: Arc<dyn LocalServer>,
     metrics: Metrics,
+    logger: Logger,
     threads: Arc<Mutex<Threads>>,
 }
 
@@ -312,6 +313,7 @@ impl<R> Clone for Server<R> {
             reporter: Arc::clone(&self.reporter),
             dispatcher: Arc::clone(&self.dispatcher),
             metrics: self.metrics.clone(),
+            logger: self.logger.clone(),
             threads: Arc::clone(&self.threads),
         }
     }

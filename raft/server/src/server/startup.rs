@@ -12,6 +12,7 @@ use slog::{info, warn};
 use super::{
     assembly::{StartingServer, listen_error, resolve_listen_address},
     builder::{BootstrapMode, Settings},
+    start_argument,
 };
 use crate::{
     client::{ClusterPin, ConnectionPool},
@@ -22,6 +23,7 @@ use crate::{
     health::Conditions,
     metadata::{MemberInfo, NewMember, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
+    state::{InitialState, StartArgument},
     task::block_on,
     tcp::{TcpTransport, internals::TransportExt as _},
     util::{invalid_address, is_address},
@@ -34,7 +36,10 @@ const NO_ADDRESS: &str = "the server has no address for its peers to connect to;
 
 impl Settings {
     /// Runs startup up to the point where the server belongs to a cluster.
-    pub(super) fn enter_cluster(mut self) -> Result<StartingServer, ServerError> {
+    pub(super) fn enter_cluster(
+        mut self,
+        argument: &dyn StartArgument,
+    ) -> Result<StartingServer, ServerError> {
         self.validate_addresses()?;
         let mut address = self.own_address()?;
         let events = EventLog::default();
@@ -48,7 +53,16 @@ impl Settings {
         if let Some(warning) = self.loopback_warning() {
             warn!(self.logger, "{warning}");
         }
-        let info = self.own_info(&mut directory, &mut address)?;
+        let info = self.own_info(&mut directory, &mut address, argument)?;
+        if let Some(recorded) = &info.initial_state {
+            start_argument::report_if_ignored(
+                argument,
+                recorded,
+                &directory.states(),
+                "the cluster",
+                &self.logger,
+            );
+        }
         Ok(StartingServer { settings: self, directory, info, address, events })
     }
 
@@ -57,22 +71,28 @@ impl Settings {
         &mut self,
         directory: &mut DataDir,
         address: &mut OptionalAddress,
+        argument: &dyn StartArgument,
     ) -> Result<MemberInfo, ServerError> {
         match directory.identity().stage.clone() {
             Stage::Member { info, .. } if address.get().is_none() && info.addresses.len() > 1 => {
                 wrong("listen", NO_ADDRESS)
             }
-            Stage::Member { info, .. } => {
-                // A restored server has no stored address before its first start. On that start, check that
-                // the configured peers do not already run another cluster.
-                if info.addresses.values().all(|address| address.get().is_none()) {
+            Stage::Member { mut info, log } => {
+                // A cluster that has had other members may just have a stale address in its list, which must
+                // not keep it down. The running server reports that address.
+                if !info.has_had_peers {
                     self.check_for_rival(&info, directory)?;
+                }
+                // An imported or restored main group returns to this state if all its data is lost.
+                if info.initial_state.is_none() {
+                    info.initial_state = Some(self.record(argument, directory)?);
+                    directory.set_stage(Stage::Member { info: info.clone(), log })?;
                 }
                 Ok(info)
             }
             Stage::Removed => Err(ServerError::Removed),
-            Stage::New | Stage::Prepared(_) => {
-                let info = self.create_or_join(directory, address)?;
+            Stage::New | Stage::Prepared(..) => {
+                let info = self.create_or_join(directory, address, argument)?;
                 let node = info.node;
                 let servers = info.addresses.len();
                 if info.initial_members.node_of(directory.identity().dir_id).is_some() {
@@ -191,11 +211,13 @@ impl Settings {
         }
     }
 
-    fn create_or_join(
-        &mut self,
-        directory: &mut DataDir,
-        address: &mut OptionalAddress,
-    ) -> Result<MemberInfo, ServerError> {
+    /// Returns the record of `argument` as the main group's initial state.
+    fn record(&self, argument: &dyn StartArgument, directory: &DataDir) -> Result<InitialState, ServerError> {
+        start_argument::record(argument, &directory.states(), self.config.tcp.max_message_bytes)
+    }
+
+    /// Fails if a new server has a role that needs an existing cluster, but no address of one.
+    fn check_role(&self) -> Result<(), ServerError> {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
                 "join",
@@ -209,6 +231,21 @@ impl Settings {
                 "a learner cannot create a cluster; pass an existing member's address to `join`",
             );
         }
+        Ok(())
+    }
+
+    fn create_or_join(
+        &mut self,
+        directory: &mut DataDir,
+        address: &mut OptionalAddress,
+        argument: &dyn StartArgument,
+    ) -> Result<MemberInfo, ServerError> {
+        self.check_role()?;
+        // Another cluster can dial this server only at an address that is not chosen anew at each start.
+        let has_fixed_port = self.listen.as_ref().is_some_and(|listen| !listen.ends_with(":0"));
+        // This must exceed the maximum backoff between a node's attempts to reconnect to its peers.
+        let listen_time =
+            if has_fixed_port { self.config.tcp.overrides.max_backoff.mul_f64(1.25) } else { Duration::ZERO };
         let service = Arc::new(Mutex::new(JoinService::default()));
         let shared = Arc::clone(&service);
         let port = self.listen_with(move |request| shared.lock().respond(request))?;
@@ -241,21 +278,21 @@ impl Settings {
             logger,
             directory,
             own,
+            argument,
             known,
             service,
             port,
             loopback_warning: self.loopback_warning(),
             last_error: None,
         };
-        match &self.mode {
-            BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone().into()]), Duration::ZERO),
-            BootstrapMode::Create(addresses) if !is_learner => {
-                // This must exceed the maximum backoff between a node's attempts to reconnect to its peers.
-                let listen_time = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
-                join.bootstrap(&initial_addresses(addresses, &String::from(address.clone()))?, listen_time)
-            }
-            BootstrapMode::Create(members) | BootstrapMode::Join(members) => join.join(members),
-        }
+        let own_address = String::from(address.clone());
+        let addresses = match &self.mode {
+            BootstrapMode::Alone => BTreeSet::from([own_address]),
+            BootstrapMode::Create(addresses) if !is_learner => initial_addresses(addresses, &own_address)?,
+            BootstrapMode::Create(members) | BootstrapMode::Join(members) => return join.join(members),
+        };
+        let initial_state = self.record(argument, join.directory)?;
+        join.bootstrap(&addresses, initial_state, listen_time)
     }
 }
 

@@ -4,7 +4,7 @@ use std::{fmt, io, path::PathBuf, time::Duration};
 
 use tempfile::TempDir;
 
-use super::{Server, ServerBuilder, ServerError};
+use super::{Server, ServerBuilder, ServerError, start_argument};
 use crate::{
     client::{CallError, Client},
     consensus::Term,
@@ -87,7 +87,7 @@ impl<S: State> TestCluster<S> {
         for (index, address) in addresses.into_iter().enumerate() {
             members.push(Member { address, directory: data.path().join(index.to_string()), server: None });
         }
-        create_directories(&members)?;
+        create_directories(&members, &initial_state)?;
         let mut cluster = Self { members, initial_state, configure: Box::new(configure), _data: data };
         for index in 0..size {
             cluster.restart(index)?;
@@ -234,7 +234,7 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
 
 /// Creates the data directories as the bootstrap protocol would leave them. This skips the protocol's wait
 /// for signs of an earlier cluster, which fresh temporary directories do not need.
-fn create_directories<S>(members: &[Member<S>]) -> Result<(), ServerError> {
+fn create_directories<S: State>(members: &[Member<S>], state: &S) -> Result<(), ServerError> {
     let mut directories = Vec::new();
     let mut initial = Vec::new();
     for member in members {
@@ -248,8 +248,10 @@ fn create_directories<S>(members: &[Member<S>]) -> Result<(), ServerError> {
         let reason = "the size of a test cluster must be greater than 0".to_owned();
         return Err(ServerError::InvalidSetting { setting: "start", reason });
     };
+    let initial_state = start_argument::record(state, &directories[0].states(), usize::MAX)?;
     for mut directory in directories {
-        let info = MemberInfo::of_initial_member(initial.clone(), directory.identity().dir_id);
+        let dir_id = directory.identity().dir_id;
+        let info = MemberInfo::of_initial_member(initial.clone(), dir_id, Some(initial_state.clone()));
         directory.set_stage(Stage::Member { info, log: None })?;
     }
     Ok(())

@@ -13,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Commit, DatabaseError, Digest, EncodingError, Replicated, decode, decode_command, encode_to_vec,
-    encode_within, state_dir::StateDir,
+    encode_within, initial::StartArgument, state_dir::StateDir,
 };
 use crate::{
     consensus::WriteSnapshotFn,
@@ -68,7 +68,7 @@ pub trait State: Erase<<Self as State>::View> + Clone + Send + 'static {
 }
 
 /// The part of [`State`] that only the library calls.
-pub trait Erase<View> {
+pub trait Erase<View>: StartArgument {
     /// Opens the state machine for a replica. Only on-disk state machines use `dir`.
     fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError>;
 

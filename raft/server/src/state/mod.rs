@@ -5,6 +5,7 @@
 //! handle a large state.
 
 pub(crate) mod erased;
+mod initial;
 mod on_disk;
 mod state_dir;
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub use self::{
 };
 pub(crate) use self::{
     erased::UserState,
+    initial::{InitialState, StartArgument},
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};

@@ -321,13 +321,16 @@ type Open<D> = dyn Fn(&Path) -> Result<D, DatabaseError> + Send + Sync;
 
 impl<D: OnDiskStateMachine> OnDisk<D> {
     /// Creates an `OnDisk` from a function that opens the state machine in a given directory. If the
-    /// directory is empty, `open` creates the initial state, which must be the same on all servers.
+    /// directory is empty, `open` creates the initial state. The servers that create a group must create equal
+    /// states, which they check if the state machine has a [`digest`](OnDiskStateMachine::digest). Replicas that
+    /// are added later get a snapshot instead. To start from an existing database, use an
+    /// [`Import`](crate::Import).
     ///
     /// Each replica has its own directory inside the server's data directory. It must contain all of the
     /// state machine's files and nothing else. The library deletes its contents when the replica leaves this
-    /// server or receives a snapshot from another server. To [verify a
-    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), the library opens a second instance in another directory
-    /// while the first is in use.
+    /// server or receives a snapshot from another server. To create a group and to [verify a
+    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), the library opens another instance in a temporary
+    /// directory, possibly while the first is in use.
     ///
     /// If `open` fails on a running server because the process is out of file descriptors, it is retried
     /// later.
@@ -403,14 +406,14 @@ struct OnDiskAdapter<D> {
 
 impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     fn open(open: OnDisk<D>, dir: StateDir) -> Result<Self, DatabaseError> {
-        dir.enter()?;
+        let is_complete = dir.enter()?;
         let state = Some(open.open(&dir.path)?);
         Ok(Self {
             open,
             dir,
             state,
             journal: Journal::default(),
-            is_unfinished: false,
+            is_unfinished: !is_complete,
             has_own_commit: false,
             may_reject: false,
         })
@@ -453,7 +456,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         let (journal, records) = Journal::read(self.state()?)?;
         self.journal = journal;
-        if records.is_empty() {
+        if records.is_empty() && !self.is_unfinished {
             // The directory may contain a partially restored snapshot.
             self.replace(|open, dir| open.open(&dir.path))?;
         }

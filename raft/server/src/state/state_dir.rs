@@ -4,6 +4,7 @@
 //! states/7-4294967298/              the state of group 7's replica 4294967298, in an application-defined format
 //! states/7-4294967298.unfinished    exists while the state in that directory is incomplete (until its first sync)
 //! states/7-4294967298-temporary-0/  a copy that is restored to verify a backup
+//! states/0-0-temporary-1/           the initial state of a group that is being created
 //! ```
 
 use std::{
@@ -25,7 +26,7 @@ use crate::{
 
 /// The parent of all state machine directories on a server.
 #[derive(Clone)]
-pub(crate) struct StateDirs {
+pub struct StateDirs {
     pub(super) files: Arc<dyn FileSystem>,
     path: PathBuf,
 }
@@ -61,6 +62,11 @@ impl StateDirs {
         StateDir { states: self.clone(), group, path, unfinished }
     }
 
+    /// Creates a temporary directory for a group that does not exist yet.
+    pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
+        self.dir(GroupId::METADATA, NodeId(0)).temporary_directory()
+    }
+
     /// Removes all of a group's state machine directories except `kept`.
     pub(crate) fn remove(&self, group: GroupId, kept: Option<&Path>) -> io::Result<()> {
         let names = match self.files.list(&self.path) {
@@ -84,9 +90,9 @@ impl StateDirs {
 }
 
 impl StateDir {
-    /// Creates the directory if it does not exist, and empties it if its state is not marked as
-    /// [complete](Self::finish).
-    pub(super) fn enter(&self) -> io::Result<()> {
+    /// Creates the directory if it does not exist. Returns whether it holds a state that is marked as
+    /// [complete](Self::finish). Otherwise, the directory is [emptied](Self::empty).
+    pub(super) fn enter(&self) -> io::Result<bool> {
         let Self { states: StateDirs { files, path }, group, .. } = self;
         files.create_directories(&self.path)?;
         // The log relies on the state in the directory, so the directory must survive a power failure.
@@ -94,7 +100,12 @@ impl StateDir {
         // A replica that returns to this server is a new node, and must not reuse an earlier replica's state.
         self.states.remove(*group, Some(&self.path))?;
         let name = self.unfinished.strip_prefix(path).unwrap_or(&self.unfinished);
-        if files.list(path)?.iter().any(|found| found == name) { self.empty() } else { Ok(()) }
+        let is_unfinished = files.list(path)?.iter().any(|found| found == name);
+        if is_unfinished || files.list(&self.path)?.is_empty() {
+            self.empty()?;
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// Empties the directory and marks its state as incomplete until [`finish`](Self::finish) is called. If
@@ -121,14 +132,16 @@ impl StateDir {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.states.path))
     }
 
-    /// Creates a temporary directory. If the process exits without removing it, [`enter`](Self::enter) cleans
-    /// it up.
+    /// Creates an empty temporary directory. If the process exits without removing it,
+    /// [`enter`](Self::enter) cleans it up.
     pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
         // Several backups may be written at the same time.
         static CREATED: PerProcess<AtomicU64> = PerProcess::new();
         let mut path = self.path.clone().into_os_string();
         path.push(format!("-temporary-{}", CREATED.get().fetch_add(1, Ordering::Relaxed)));
         let directory = TemporaryDirectory { files: Arc::clone(&self.states.files), path: path.into() };
+        // An earlier process may have left a directory with this name.
+        let _absent = directory.files.remove_directory(&directory.path);
         directory.files.create_directories(&directory.path)?;
         Ok(directory)
     }

@@ -79,7 +79,7 @@ macro_rules! settings {
             pub fn config(&self, id: NodeId, seed: u64) -> Config {
                 let position = usize::try_from(id.0.saturating_sub(1)).unwrap_or(usize::MAX);
                 let priority = self.priorities.get(position).copied().unwrap_or_default();
-                let overrides = ConfigOverrides { $($core: self.$core.into(),)* };
+                let overrides = ConfigOverrides { learners_need_snapshot: false, $($core: self.$core.into(),)* };
                 // The runtime sets this when it starts.
                 Config { id, seed, election_priority: priority, overrides, applied: LogIndex::ZERO, $($config: self.$config,)* }
             }

@@ -10,7 +10,6 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::{
-    applier::checkpoint::checkpoint_index,
     consensus::{Entries, LogIndex, RaftState, Snapshot, Storage, StorageError, Term},
     env::sync::Mutex,
     error::{Component, StopReason},
@@ -74,10 +73,10 @@ impl StreamedSnapshots {
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,
-    /// The stored snapshot's index, if the on-disk state machine was ahead of it at startup. Such a snapshot
-    /// is never sent: after disaster recovery, the log may lack entries that the state machine has applied,
-    /// so a follower replaying the log would diverge.
-    pub(crate) superseded: Option<LogIndex>,
+    /// Whether the state machine is on disk. Its stored snapshot is never sent, even if that is not a marker: after
+    /// disaster recovery, the log may lack entries that the state machine has applied, so a follower replaying the
+    /// log would diverge.
+    pub(crate) is_durable: bool,
     pub(crate) reads: Arc<StorageReads>,
 }
 
@@ -91,20 +90,6 @@ pub(crate) struct StorageReads {
 }
 
 impl<S: Storage> StreamingStorage<S> {
-    /// Returns the stored snapshot, and whether it is a checkpoint marker.
-    fn stored_snapshot(&self) -> Result<(Option<Snapshot>, bool), StorageError> {
-        let Some(stored) = self.storage.snapshot()? else { return Ok((None, false)) };
-        match checkpoint_index(&stored) {
-            Ok(checkpoint) => Ok((Some(stored), checkpoint.is_some())),
-            Err(error) => {
-                // Ask again: if the failed read detected corruption, the storage reports it on this next
-                // call.
-                self.storage.snapshot()?;
-                Err(error.into())
-            }
-        }
-    }
-
     /// Runs `read` and records any fatal error.
     fn checked<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let result = Component::Storage.call(read);
@@ -152,11 +137,9 @@ impl<S: Storage> Storage for StreamingStorage<S> {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let replaced = match Component::Storage.call(|| self.stored_snapshot()) {
-            Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
-                stored.last.index
-            }
-            Ok((stored, _)) => return Ok(stored),
+        let replaced = match Component::Storage.call(|| self.storage.snapshot()) {
+            Ok(stored) if self.is_durable => stored.map_or(LogIndex::ZERO, |stored| stored.last.index),
+            Ok(stored) => return Ok(stored),
             Err(StorageError::Corrupt(last)) => last,
             Err(error) => return Err(error),
         };

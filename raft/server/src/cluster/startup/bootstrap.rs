@@ -17,6 +17,10 @@
 //! directory was wiped has a new directory ID. The other servers are already prepared, so they no longer
 //! propose, and they tell the wiped server to join instead.
 //!
+//! **All members start from the same state.** A server accepts a proposal only if its initial state equals the
+//! server's own ([`Bootstrap::state_to_compare`]), and persists its own state when it prepares. Equal states can
+//! have different encodings, so all members adopt the one that the first member has persisted.
+//!
 //! **Servers can crash at any time.** A prepared server resumes with the same members after a restart. If the
 //! cluster was created in the meantime, it learns this from any member.
 //!
@@ -35,6 +39,7 @@ use crate::{
     error::JoinError,
     metadata::{InitialMember, InitialMembers},
     protocol::BootstrapState,
+    state::InitialState,
     util::list,
 };
 
@@ -73,9 +78,10 @@ enum Conflict {
 }
 
 /// One server's view of the cluster bootstrap.
-#[derive(Default)]
 pub(super) struct Bootstrap {
     own: InitialMember,
+    /// This server's initial state, until it learns the one that the first member has persisted.
+    initial_state: InitialState,
     addresses: BTreeSet<String>,
     /// Servers that have proposed this cluster, including this one, keyed by address.
     proposed: BTreeMap<String, InitialMember>,
@@ -97,10 +103,12 @@ pub(super) struct Bootstrap {
 
 impl Bootstrap {
     /// Starts or resumes the bootstrap. `addresses` lists all servers, including `own`. `prepared` is the
-    /// member set that this server prepared for before a restart.
+    /// member set that this server prepared for before a restart, in which case `initial_state` must be the one
+    /// that it persisted.
     pub(super) fn new(
         own: InitialMember,
         addresses: BTreeSet<String>,
+        initial_state: InitialState,
         prepared: Option<InitialMembers>,
     ) -> Result<Self, JoinError> {
         let is_same = |members: &InitialMembers| members.addresses().eq(&addresses);
@@ -108,17 +116,54 @@ impl Bootstrap {
             return Err(JoinError::ListChanged { earlier: members.addresses().cloned().collect() });
         }
         let proposed = BTreeMap::from([(own.address.clone(), own.clone())]);
-        Ok(Self { own, addresses, proposed, prepared, ..Self::default() })
+        Ok(Self {
+            own,
+            initial_state,
+            addresses,
+            proposed,
+            offered: None,
+            prepared,
+            prepared_too: BTreeSet::new(),
+            conflicting: BTreeSet::new(),
+            given_up_on: None,
+            given_up_too: BTreeSet::new(),
+            is_created: false,
+            foreign: None,
+        })
+    }
+
+    /// Returns the initial state to persist with [`Step::Prepare`], and to start from with [`Step::Begin`].
+    pub(super) const fn initial_state(&self) -> &InitialState {
+        &self.initial_state
+    }
+
+    /// Returns a peer's initial state, if that peer may create the cluster with this server. The caller must not
+    /// [`receive`](Self::receive) the peer's `state` unless the initial state equals this server's.
+    pub(super) fn state_to_compare<'a>(&self, state: &'a BootstrapState) -> Option<&'a InitialState> {
+        match state {
+            BootstrapState::Proposed { member, addresses, initial_state, .. } => {
+                let is_wiped = self.prepared.as_ref().is_some_and(|it| it.node_of(member.dir_id).is_none());
+                (*addresses == self.addresses && !is_wiped).then_some(initial_state)
+            }
+            BootstrapState::Prepared { members, initial_state, .. } => {
+                members.node_of(self.own.dir_id).map(|_| initial_state)
+            }
+            BootstrapState::Created(..) | BootstrapState::Joining => None,
+        }
     }
 
     /// Returns the state to report to peers.
     pub(super) fn state(&self) -> BootstrapState {
         let has_given_up = self.has_given_up();
+        let initial_state = self.initial_state.clone();
         match &self.prepared {
-            Some(members) => BootstrapState::Prepared { members: members.clone(), has_given_up },
+            Some(members) => {
+                BootstrapState::Prepared { members: members.clone(), initial_state, has_given_up }
+            }
             None => BootstrapState::Proposed {
                 member: self.own.clone(),
                 addresses: self.addresses.clone(),
+                initial_state,
                 has_given_up,
             },
         }
@@ -161,14 +206,20 @@ impl Bootstrap {
             BootstrapState::Proposed { member, addresses, .. } => {
                 self.on_proposed(address, member, &addresses)
             }
-            BootstrapState::Prepared { members, .. } => {
+            BootstrapState::Prepared { members, initial_state, .. } => {
+                let is_first = members.addresses().next().is_some_and(|first| first == address);
                 if !self.on_prepared(address, members) {
                     self.record_conflict(address, Conflict::Emptied);
+                } else if is_first {
+                    self.initial_state = initial_state;
                 }
                 Ok(())
             }
-            BootstrapState::Created(members) => {
+            BootstrapState::Created(members, initial_state) => {
                 let is_ours = self.on_prepared(address, members);
+                if is_ours && let Some(initial_state) = initial_state {
+                    self.initial_state = initial_state;
+                }
                 self.is_created |= is_ours;
                 self.foreign = (!is_ours).then(|| address.to_owned()).or(self.foreign.take());
                 Ok(())

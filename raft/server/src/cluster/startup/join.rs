@@ -16,6 +16,7 @@ use crate::{
     health::{Conditions, Kind, raise},
     metadata::{InitialMember, MemberInfo, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
+    state::{InitialState, StartArgument},
     task::block_on,
     tcp::{TcpTransport, internals::TransportExt as _},
     util::{
@@ -70,6 +71,8 @@ pub(crate) struct Join<'a> {
     pub(crate) directory: &'a mut DataDir,
     /// The registration that this server sends if it joins.
     pub(crate) own: NewMember,
+    /// The state that the application passed to `start`.
+    pub(crate) argument: &'a dyn StartArgument,
     /// The latest state machine version that the application supports.
     pub(crate) known: u32,
     pub(crate) service: Arc<Mutex<JoinService>>,
@@ -99,37 +102,42 @@ impl Drop for Join<'_> {
 }
 
 impl Join<'_> {
-    /// Bootstraps a cluster with the servers at `addresses`, including this one. Unless it is alone, the
-    /// server first waits `listen_time` for connections from an existing cluster.
+    /// Bootstraps a cluster with the servers at `addresses`, including this one. The server first
+    /// waits `listen_time` for connections from an existing cluster.
     pub(crate) fn bootstrap(
         &mut self,
         addresses: &BTreeSet<String>,
+        initial_state: InitialState,
         listen_time: Duration,
     ) -> Result<MemberInfo, ServerError> {
         let identity = self.directory.identity().clone();
-        let prepared = match identity.stage {
-            Stage::Prepared(members) => Some(members),
-            Stage::New | Stage::Member { .. } | Stage::Removed => None,
+        let (prepared, initial_state) = match identity.stage {
+            Stage::Prepared(members, persisted) => (Some(members), persisted),
+            Stage::New | Stage::Member { .. } | Stage::Removed => (None, initial_state),
         };
         let own = InitialMember {
             address: self.own.address.clone().into(),
             dir_id: identity.dir_id,
             created_ms: identity.created_ms,
         };
-        let mut bootstrap = Bootstrap::new(own, addresses.clone(), prepared)?;
+        let mut bootstrap = Bootstrap::new(own, addresses.clone(), initial_state, prepared)?;
         let mut wait = self.begin_wait();
         loop {
             self.service.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
-                Step::Begin(members) => return Ok(MemberInfo::of_initial_member(members, identity.dir_id)),
+                Step::Begin(members) => {
+                    let initial_state = Some(bootstrap.initial_state().clone());
+                    return Ok(MemberInfo::of_initial_member(members, identity.dir_id, initial_state));
+                }
                 Step::Join(_) if self.own.takes_over => {
                     return self.join(&bootstrap.others().cloned().collect::<Vec<_>>());
                 }
                 Step::Join(address) => {
                     return Err(JoinError::ClusterExists { address }.into());
                 }
-                Step::Prepare(members) if addresses.len() == 1 || wait.since.elapsed() >= listen_time => {
-                    self.directory.set_stage(Stage::Prepared(members.clone()))?;
+                Step::Prepare(members) if wait.since.elapsed() >= listen_time => {
+                    let initial_state = bootstrap.initial_state().clone();
+                    self.directory.set_stage(Stage::Prepared(members.clone(), initial_state))?;
                     bootstrap.prepare(members);
                     wait.backoff.reset();
                 }
@@ -171,9 +179,16 @@ impl Join<'_> {
             }
         }
         received.append(&mut self.service.lock().received);
+        let mut differing = None;
         for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
             if let Err(apart) = check_clocks(clock_ms) {
                 return Err(JoinError::ClockSkew { address, apart }.into());
+            }
+            if let Some(theirs) = bootstrap.state_to_compare(&state)
+                && !self.argument.is_same_initial_state(bootstrap.initial_state(), theirs)
+            {
+                differing = Some(address);
+                continue;
             }
             // No server can tell whose list is right, so all wait until an operator corrects one.
             if let Err(mismatch) = bootstrap.receive(&address, state) {
@@ -183,7 +198,13 @@ impl Join<'_> {
                 self.last_error = Some(mismatch.to_string());
             }
         }
-        Ok(())
+        // A difference does not matter if another response has shown that the cluster already exists.
+        match differing {
+            Some(address) if bootstrap.step() == Step::Ask => {
+                Err(JoinError::InitialStatesDiffer { address }.into())
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Fails if an existing cluster has dialed this server as one of its members. The server has then lost

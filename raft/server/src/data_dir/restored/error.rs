@@ -1,4 +1,4 @@
-//! Errors from backup, restore and recovery.
+//! Errors from import, backup, restore and recovery.
 
 use std::{
     io,
@@ -12,8 +12,8 @@ use crate::{
     log::OpenError,
 };
 
-/// An error from taking, reading or restoring a backup, or from recovering a cluster. The message suggests a
-/// remedy.
+/// An error from taking, reading or restoring a backup, from importing data, or from recovering a cluster.
+/// The message suggests a remedy.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -33,6 +33,14 @@ pub enum RecoveryError {
     /// The new cluster would lose data, and `accept_loss` was not called. The string describes the loss.
     #[error("{0}")]
     LossNotAccepted(String),
+    /// The state of a group cannot be [imported](crate::Import).
+    #[error("cannot import the state of group {group}: {reason}")]
+    ImportFailed {
+        /// The name of the group.
+        group: String,
+        /// The error from opening, encoding or writing the state.
+        reason: String,
+    },
     /// Another process is writing a backup to this file.
     #[error(
         "another backup is being written to {}; wait for it to finish",
@@ -57,7 +65,7 @@ pub enum RecoveryError {
         .0.display()
     )]
     NoMember(PathBuf),
-    /// The server's identity cannot be read.
+    /// The server's identity cannot be read, or an imported group has an invalid name.
     #[error(transparent)]
     Server(#[from] ServerError),
     /// These two directories belong to different clusters.
@@ -111,7 +119,7 @@ pub enum RecoveryError {
 }
 
 quorate_consensus::debug_with_message! {
-    RecoveryError: Io, NotEmpty, LossNotAccepted, BackupInUse, BackupFailed, BackupIncomplete, BackupCorrupt,
+    RecoveryError: Io, NotEmpty, LossNotAccepted, ImportFailed, BackupInUse, BackupFailed, BackupIncomplete, BackupCorrupt,
     NoMember, Server, OtherCluster, SameServer, Diverged, MetadataLost, InUse, Changed, Log, Storage
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
+    consensus::{ChangeStep, ConfChange, LogIndex, NodeId, Proposal, Storage as _, Term},
     data_dir::example,
     log::LocalFileSystem,
     node::extension::Timestamp,
@@ -23,9 +23,9 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new");
     let cluster = example(3, "orders").1;
-    let predecessor =
-        Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: cluster.members.free_node() };
-    let begin = || RestoredCluster::begin(&path, predecessor.clone());
+    let free_node = cluster.members.free_node();
+    let predecessor = Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node, initial_state: None };
+    let begin = || RestoredCluster::begin(&path, ServerId(free_node));
     let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
     assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
     successor
@@ -35,7 +35,7 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
     let ids = [EntryId::new(3, 41), EntryId::new(5, 42)];
     let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
     successor.add_entries(GROUP, &entries, &BTreeSet::new()).unwrap();
-    let info = successor.finish().unwrap();
+    let info = successor.finish(predecessor).unwrap();
     assert_eq!(info.node.node_id(), NodeId(4), "the predecessor had three servers");
     assert_ne!(info.initial_members.cluster(), 7);
 
@@ -54,9 +54,8 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
 
 #[test]
 fn skipped_command_keeps_session_and_timestamp() {
-    let (directory, predecessor) =
-        (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
-    let mut successor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut successor = RestoredCluster::begin(directory.path(), ServerId(4)).unwrap();
     successor.add_group(GROUP, EntryId::new(1, 1), |_| Ok(())).unwrap();
     let entry = |index, command| {
         let session = SessionId { index: LogIndex(1), nonce: 7 };
@@ -75,9 +74,8 @@ fn skipped_command_keeps_session_and_timestamp() {
 #[test]
 fn only_unfinished_restore_is_cleared() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, predecessor) =
-        (directory.path(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
-    let begin = || RestoredCluster::begin(path, predecessor.clone()).map(drop);
+    let path = directory.path();
+    let begin = || RestoredCluster::begin(path, ServerId(4)).map(drop);
     begin().unwrap();
     for name in ["log/old", "backup"] {
         std::fs::write(path.join(name), "").unwrap();

@@ -9,6 +9,7 @@ use crate::{
     consensus::{Membership, NodeId},
     group::{MAIN_NAME, describe_group, replica_on},
     metadata::ServerId,
+    state::InitialState,
     util::list,
 };
 
@@ -20,6 +21,9 @@ pub(crate) struct Placement {
     pub(crate) epoch: u64,
     /// The group's initial [state machine version](crate::Replicated::VERSION).
     pub(crate) version: u32,
+    /// `None` for an imported group, which begins with a snapshot, and for the main group, whose replicas
+    /// start before the metadata is available.
+    pub(crate) initial_state: Option<InitialState>,
     /// The desired replica count, if the application chose the servers. Otherwise, it depends on the cluster
     /// size.
     replica_count: Option<u32>,

@@ -22,6 +22,7 @@ fn voters(ids: impl IntoIterator<Item = u64>) -> PlacementTargets {
 
 fn create(name: &str, on: &[u64]) -> GroupChange {
     GroupChange::Create {
+        initial_state: None,
         name: name.to_owned(),
         servers: on.iter().copied().map(ServerId).collect(),
         clock_ms: 1_000,

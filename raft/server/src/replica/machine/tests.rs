@@ -43,6 +43,7 @@ impl Host {
                 .unwrap(),
             state_type: StateType::of::<S>(),
             system: SystemState::new(53, 1),
+            initial: None,
             guard: ApplyGuard::new(&self.failures, group, "orders", LogIndex::ZERO),
             conditions: Conditions::new(logging::discard()),
             versions: Arc::default(),

@@ -58,7 +58,7 @@ pub(crate) struct Replicas {
     runtime: RwLock<Option<Runtime>>,
     /// `None` for a standalone server that does not listen for peers.
     transport: Option<TcpTransport>,
-    states: StateDirs,
+    pub(crate) states: StateDirs,
     /// Thread pool for background reads.
     read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
@@ -97,7 +97,7 @@ impl Replicas {
             main,
             runtime: RwLock::new(Some(runtime)),
             transport,
-            states: StateDirs::new(directory.shared_files(), directory.join("states")),
+            states: directory.states(),
             read_threads: read_threads(),
             threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
             conditions: conditions.clone(),

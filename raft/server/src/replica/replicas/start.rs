@@ -17,6 +17,7 @@ use crate::{
         metadata_cache::ReplicaSpec,
         slot::RunningReplica,
     },
+    state::InitialState,
     transport::Transport,
 };
 
@@ -86,6 +87,7 @@ impl Replicas {
             user,
             state_type,
             system: spec.system,
+            initial: spec.initial_state.clone(),
             guard: ApplyGuard::new(&self.failures, group, name, last),
             conditions: conditions.clone(),
             versions: Arc::clone(&self.versions),
@@ -103,6 +105,9 @@ impl Replicas {
         // A server proposes through its own replica. Without this, calls and operations on a follower would
         // never succeed.
         raft.forward_proposals = true;
+        // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
+        raft.overrides.learners_need_snapshot =
+            matches!(spec.initial_state, Some(InitialState::OnDisk { .. }));
         // The main group's status doubles as the server's, so that group must detect unresponsive members
         // immediately. It therefore never quiesces.
         let is_main = group == GroupId::MAIN;

@@ -14,8 +14,12 @@ fn addresses(count: usize) -> BTreeSet<String> {
     (0..count).map(|number| format!("s{number}")).collect()
 }
 
+fn empty() -> InitialState {
+    InitialState::InMemory("".into())
+}
+
 fn bootstrap(count: usize, number: usize) -> Bootstrap {
-    Bootstrap::new(member(number, 10 + number as u64), addresses(count), None).unwrap()
+    Bootstrap::new(member(number, 10 + number as u64), addresses(count), empty(), None).unwrap()
 }
 
 #[test]
@@ -42,7 +46,12 @@ fn cluster_id_is_stable_across_versions_and_member_order() {
 #[test]
 fn inconsistent_initial_members_get_errors_with_advice() {
     let mut one = bootstrap(3, 0);
-    let proposed = |member, addresses| BootstrapState::Proposed { member, addresses, has_given_up: false };
+    let proposed = |member, addresses| BootstrapState::Proposed {
+        member,
+        addresses,
+        initial_state: empty(),
+        has_given_up: false,
+    };
     let told = |error: Result<(), ListMismatch>| error.unwrap_err().to_string();
     let differ = told(one.receive("s1", proposed(member(1, 11), addresses(4))));
     assert!(differ.contains("has a different server list"), "{differ}");
@@ -51,7 +60,7 @@ fn inconsistent_initial_members_get_errors_with_advice() {
     // The others created a cluster with this server's previous directory ID.
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut late = bootstrap(3, 0);
-    late.receive("s1", BootstrapState::Created(earlier)).unwrap();
+    late.receive("s1", BootstrapState::Created(earlier, Some(empty()))).unwrap();
     assert_eq!(late.step(), Step::Join("s1".to_owned()));
     one.receive("s1", BootstrapState::Joining).unwrap();
     one.receive("s2", BootstrapState::Joining).unwrap();
@@ -62,21 +71,29 @@ fn inconsistent_initial_members_get_errors_with_advice() {
 fn emptied_member_waits_until_peers_know_whether_the_cluster_exists() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut emptied = bootstrap(3, 0);
-    let prepared_state = |has_given_up| BootstrapState::Prepared { members: earlier.clone(), has_given_up };
+    let prepared_state = |has_given_up| BootstrapState::Prepared {
+        members: earlier.clone(),
+        initial_state: empty(),
+        has_given_up,
+    };
     emptied.receive("s1", prepared_state(true)).unwrap();
     assert!(emptied.failure().is_none() && emptied.step() == Step::Ask);
     assert_eq!(emptied.pending().count(), 2, "the others may have created the cluster");
-    emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
+    emptied.receive("s2", BootstrapState::Created(earlier.clone(), Some(empty()))).unwrap();
     assert_eq!(emptied.step(), Step::Join("s2".to_owned()));
 
     // A prepared server learns that the cluster exists without help from the wiped server.
-    let mut prepared = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
+    let mut prepared = Bootstrap::new(member(1, 11), addresses(3), empty(), Some(earlier.clone())).unwrap();
     prepared.receive("s2", prepared_state(false)).unwrap();
-    let proposed =
-        BootstrapState::Proposed { member: member(0, 10), addresses: addresses(3), has_given_up: true };
+    let proposed = BootstrapState::Proposed {
+        member: member(0, 10),
+        addresses: addresses(3),
+        initial_state: empty(),
+        has_given_up: true,
+    };
     prepared.receive("s0", proposed).unwrap();
     assert!(prepared.has_given_up() && prepared.failure().is_none() && prepared.pending().count() == 2);
-    prepared.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
+    prepared.receive("s2", BootstrapState::Created(earlier.clone(), Some(empty()))).unwrap();
     assert!(prepared.failure().is_none() && prepared.step() == Step::Begin(earlier));
 }
 
@@ -84,8 +101,8 @@ fn emptied_member_waits_until_peers_know_whether_the_cluster_exists() {
 struct Simulated {
     number: usize,
     dir_id: u64,
-    prepared: Option<InitialMembers>,
-    begun: Option<InitialMembers>,
+    prepared: Option<(InitialMembers, InitialState)>,
+    begun: Option<(InitialMembers, InitialState)>,
     /// `None` while the server is down, or after it has failed with an error.
     process: Option<Bootstrap>,
     is_rejected: bool,
@@ -94,14 +111,17 @@ struct Simulated {
 impl Simulated {
     fn state(&self) -> Option<BootstrapState> {
         match &self.begun {
-            Some(members) => Some(BootstrapState::Created(members.clone())),
+            Some((members, state)) => Some(BootstrapState::Created(members.clone(), Some(state.clone()))),
             None => self.process.as_ref().map(Bootstrap::state),
         }
     }
 
-    fn start(&mut self, count: usize) {
+    /// Starts a process. Like a `HashMap`, its initial state has a different encoding each time.
+    fn start(&mut self, count: usize, random: &mut Pcg64) {
         let own = member(self.number, self.dir_id);
-        self.process = Bootstrap::new(own, addresses(count), self.prepared.clone()).ok();
+        let argument = InitialState::InMemory(random.random::<u64>().to_string().into());
+        let (prepared, persisted) = self.prepared.clone().unzip();
+        self.process = Bootstrap::new(own, addresses(count), persisted.unwrap_or(argument), prepared).ok();
     }
 
     /// Executes the next step. The process may randomly crash partway through.
@@ -111,14 +131,14 @@ impl Simulated {
             Step::Ask => {}
             Step::Join(_) => (self.process, self.is_rejected) = (None, true),
             Step::Prepare(members) => {
-                self.prepared = Some(members.clone());
+                self.prepared = Some((members.clone(), process.initial_state().clone()));
                 if random.random_bool(0.1) {
                     self.process = None;
                 } else {
                     process.prepare(members);
                 }
             }
-            Step::Begin(members) => self.begun = Some(members),
+            Step::Begin(members) => self.begun = Some((members, process.initial_state().clone())),
         }
     }
 }
@@ -151,7 +171,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
         } else if !is_undisturbed && random.random_bool(0.05) {
             server.process = None;
         } else if server.process.is_none() && server.begun.is_none() && !server.is_rejected {
-            server.start(count);
+            server.start(count, &mut random);
         }
         let asked = random.random_range(0..count);
         if asked != number
@@ -173,7 +193,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
 }
 
 #[test]
-fn all_servers_bootstrap_the_same_cluster_despite_crashes() {
+fn all_servers_bootstrap_the_same_cluster_and_state_despite_crashes() {
     for seed in 0..500 {
         let servers = simulate(seed, 0.0);
         let first = servers[0].begun.as_ref();
@@ -187,7 +207,7 @@ fn no_two_clusters_share_a_directory_even_if_directories_are_emptied() {
     let mut created_in_part = 0;
     for seed in 0..5_000 {
         let servers = simulate(seed, 0.02);
-        let begun: Vec<_> = servers.iter().filter_map(|server| server.begun.as_ref()).collect();
+        let begun: Vec<_> = servers.iter().filter_map(|server| Some(&server.begun.as_ref()?.0)).collect();
         for (one, other) in begun.iter().flat_map(|one| begun.iter().map(move |other| (one, other))) {
             let shares = one.nodes().any(|(_, member)| other.node_of(member.dir_id).is_some());
             assert!(one == other || !shares, "seed {seed}: two clusters share a directory");
@@ -201,13 +221,21 @@ fn no_two_clusters_share_a_directory_even_if_directories_are_emptied() {
 fn bootstrap_fails_only_if_no_server_can_create_the_cluster() {
     let members = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let prepared = |number| {
-        Bootstrap::new(member(number, 10 + number as u64), addresses(3), Some(members.clone())).unwrap()
+        Bootstrap::new(member(number, 10 + number as u64), addresses(3), empty(), Some(members.clone()))
+            .unwrap()
     };
     for has_heard_of_lost_store in [false, true] {
         let mut servers = [bootstrap(3, 0), prepared(1), prepared(2)];
         if has_heard_of_lost_store {
             servers[2]
-                .receive("s0", BootstrapState::Prepared { members: members.clone(), has_given_up: false })
+                .receive(
+                    "s0",
+                    BootstrapState::Prepared {
+                        members: members.clone(),
+                        initial_state: empty(),
+                        has_given_up: false,
+                    },
+                )
                 .unwrap();
         }
         // Only two servers talk at a time.
