@@ -100,7 +100,9 @@ pub use self::{
 #[doc(hidden)]
 pub mod internals {
     pub use crate::typed::{
-        encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
+        encoding::{
+            decode_new_command, decode_query, encode_new_command, encode_to_vec, encode_within, read_state,
+        },
         state_machine::write_state,
         verify::write_and_verify,
     };

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
+    depth::Depth,
     deserializer::{Deserializer, EMPTY_VALUES},
     digest::fingerprint,
     error::{Error, reason},
@@ -85,12 +86,25 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
 ) -> Result<Vec<u8>, EncodingError> {
+    encode_verified::<T>(value, max_bytes, Depth::new())
+}
+
+/// Like [`encode_to_vec`], with the nesting limit that [`decode_new_command`] enforces.
+pub fn encode_new_command<T: Serialize + DeserializeOwned>(command: &T) -> Result<Vec<u8>, EncodingError> {
+    encode_verified::<T>(command, usize::MAX, Depth::NEW_COMMAND)
+}
+
+fn encode_verified<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+    max_bytes: usize,
+    depth: Depth,
+) -> Result<Vec<u8>, EncodingError> {
     let mut bytes = Vec::with_capacity(128);
     serialize::<T>(value.borrow(), &mut bytes, Overflow::Grow { max_bytes })?;
     let original = fingerprint::<T>(value.borrow())?;
     // Drop an owned value before decoding, so that a large reply is in memory twice rather than three times.
     drop(value);
-    let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
+    let decoded = decode_within::<T>(&bytes, depth).map_err(not_preserved)?;
     if fingerprint(&decoded)? != original {
         return Err(EncodingError::RoundTripMismatch(OTHER_VALUE.into()));
     }
@@ -103,7 +117,11 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
 /// Returns an [`EncodingError`] if the bytes do not encode a value of this type, or if there are trailing
 /// bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    Ok(Deserializer::new(Input::Slice(bytes))?.read_all()?)
+    decode_within(bytes, Depth::new())
+}
+
+fn decode_within<T: DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<T, EncodingError> {
+    Ok(Deserializer::new(Input::Slice(bytes))?.with_depth(depth).read_all()?)
 }
 
 /// Decodes a command. Unlike [`decode`], this rejects unknown fields: a server that ignored them would apply
@@ -112,18 +130,27 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 /// # Errors
 /// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_known(bytes, usize::MAX)
+    decode_known(bytes, usize::MAX, Depth::new())
 }
 
-/// Like [`decode_command`], but for a command that is not in the log yet, and with a limit on the work that
-/// its sender can cause. Commands in the log must never be subject to such a limit, because a server that
-/// cannot decode one has to stop.
+/// Like [`decode_command`], but for a command that is not in the log yet, with a lower nesting limit and a
+/// limit on the work that its sender can cause. Commands in the log must never be subject to these limits,
+/// because a server that cannot decode one has to stop.
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_known(bytes, PROBED_BYTES_MAX)
+    decode_known(bytes, PROBED_BYTES_MAX, Depth::NEW_COMMAND)
 }
 
-fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) -> Result<T, EncodingError> {
-    let mut deserializer = Deserializer::new(Input::Slice(bytes))?;
+/// Like [`decode_new_command`], but with the default nesting limit, because no state stores a query.
+pub fn decode_query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_known(bytes, PROBED_BYTES_MAX, Depth::new())
+}
+
+fn decode_known<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    budget: usize,
+    depth: Depth,
+) -> Result<T, EncodingError> {
+    let mut deserializer = Deserializer::new(Input::Slice(bytes))?.with_depth(depth);
     let command = deserializer.read_all()?;
     if deserializer.may_have_ignored {
         unknown_fields::require_known(bytes, &command, budget, &[])?;

@@ -77,9 +77,10 @@
 //! **A value is either preserved or rejected, never changed.** The library decodes each value right after
 //! encoding it, and compares the result with the original. It rejects a value if:
 //!
-//! - it is nested more than 128 levels deep. Each struct, tuple, list, map and data-carrying variant counts
-//!   as one level, and a variant with named or multiple fields as two. The limit keeps a command from
-//!   overflowing a server's stack;
+//! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
+//!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
+//!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
+//!   stack. A bare [`Node`](crate::Node) rejects a command of more than 100 levels as unknown;
 //! - it cannot be decoded, such as an empty list with `skip_serializing_if` but without `default`, or a
 //!   128-bit integer inside `tag`, `untagged` or `flatten`, where serde does not support it;
 //! - it would decode to a different value, such as an untagged enum variant that an earlier variant also

@@ -184,7 +184,7 @@ impl<S: State> Group<S> {
             Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match state::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
+        match state::encode_new_command::<S::Command>(command.borrow()) {
             Ok(command) => self.write(command, decode),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }

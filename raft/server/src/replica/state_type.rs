@@ -76,7 +76,7 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
 }
 
 fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> ReadResult {
-    let (Some(state), Ok(query)) = (state.downcast_ref(), state::decode_new_command(query)) else {
+    let (Some(state), Ok(query)) = (state.downcast_ref(), state::decode_query(query)) else {
         return ReadResult::UnknownQuery;
     };
     match S::query(state, query).map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {

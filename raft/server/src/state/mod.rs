@@ -20,7 +20,9 @@ pub(crate) use self::{
     initial::{InitialState, StartArgument},
     state_dir::{StateDir, StateDirs},
 };
-pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};
+pub(crate) use crate::node::internals::{
+    decode_new_command, decode_query, encode_new_command, encode_to_vec, encode_within, write_and_verify,
+};
 pub use crate::node::{
     SyncFn,
     typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, encode},

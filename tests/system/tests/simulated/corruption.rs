@@ -176,10 +176,10 @@ fn committed_entries_that_the_leader_lacks_are_reported_and_kept() {
     });
 }
 
-/// Stores values, a few levels deeper than they are in a command.
+/// Stores values 30 levels deeper than they are in a command, which is more than the limits leave room for.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Documents {
-    shelves: Vec<Vec<Vec<Value>>>,
+    shelves: Vec<Value>,
 }
 
 impl Replicated for Documents {
@@ -190,7 +190,7 @@ impl Replicated for Documents {
 
     fn apply(&mut self, document: Value) -> usize {
         assert!(!document.is_null(), "an empty document");
-        self.shelves.push(vec![vec![document]]);
+        self.shelves.push((0..28).fold(document, |inner, _| json!([inner])));
         self.shelves.len()
     }
 
@@ -225,7 +225,7 @@ fn state_that_cannot_be_saved_affects_only_its_own_group() {
         let [address] = addresses();
         let (server, group) = start_with_documents(&address);
         group.call(json!("a".repeat(6_000))).unwrap();
-        group.call((0..126).fold(json!(1), |inner, _| json!([inner]))).unwrap();
+        group.call((0..100).fold(json!(1), |inner, _| json!([inner]))).unwrap();
         write_beside_documents(&server, &address, "nested");
         let failures = group.status().unwrap().counters.snapshots_failed;
         assert!(failures <= 40, "{failures} attempts are more than one for each segment");

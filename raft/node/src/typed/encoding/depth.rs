@@ -22,6 +22,10 @@ impl Depth {
     /// No effective limit, for values whose depth was already checked. No stack can hold this many levels.
     pub(super) const UNLIMITED: Self = Self([u16::MAX; 2]);
 
+    /// The limits for a command that is not in the log yet. They leave room for the containers in which a
+    /// state stores the command's data, because a state that is too deep cannot be snapshotted.
+    pub(super) const NEW_COMMAND: Self = Self([100, 200]);
+
     /// The container limit matches `serde_json`'s. The wrapper limit allows one `Option` and one newtype per
     /// container.
     pub(super) const fn new() -> Self {

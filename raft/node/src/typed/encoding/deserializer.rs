@@ -70,6 +70,11 @@ impl<'de> Deserializer<'de> {
         Ok(deserializer)
     }
 
+    /// Replaces the default nesting limits.
+    pub(super) fn with_depth(self, depth: Depth) -> Self {
+        Self { depth, ..self }
+    }
+
     /// Decodes a value that must span the rest of the input.
     pub(super) fn read_all<T: de::Deserialize<'de>>(&mut self) -> Result<T, Error> {
         let value = T::deserialize(&mut *self)?;

@@ -29,7 +29,10 @@ pub enum EncodingError {
     #[error("the command has too many fields that this version encodes differently; send smaller commands")]
     TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
-    #[error("the value is nested more than 128 levels deep; flatten it into a list or map")]
+    #[error(
+        "the value is nested too deeply (the limit is 100 levels for a command, otherwise 128); flatten it \
+         into a list or map"
+    )]
     TooDeep,
     /// The value's `Serialize` implementation failed with this message.
     #[error("the value's `Serialize` implementation failed: {0}")]

@@ -203,14 +203,19 @@ fn command_that_is_nested_too_deeply_is_rejected() {
         let [inner, outer] = [0, 1].map(|depth| quorate::state::encode(&nested(depth)).unwrap());
         let level = &outer[1..=outer.len() - inner.len()];
         let command = [&inner[..1], &level.repeat(100_000 / level.len()), &inner[1..]].concat();
-        assert_eq!(client.call(nested(63)), Ok(Reply::Done));
-        let mut connection = costly::connect(ADDRESS);
-        connection.send_load(GroupId::MAIN, Load::Command, &command.into(), 1).unwrap();
-        let (_, verdict) = connection.receive().unwrap();
-        assert!(format!("{verdict:?}").contains("does not recognize this command"), "{verdict:?}");
+        // Each batch adds two levels to the deposit's two.
+        assert_eq!(client.call(nested(49)), Ok(Reply::Done));
+        for command in [command.into(), quorate::state::encode(&nested(50)).unwrap()] {
+            let mut connection = costly::connect(ADDRESS);
+            connection.send_load(GroupId::MAIN, Load::Command, &command, 1).unwrap();
+            let (_, verdict) = connection.receive().unwrap();
+            assert!(format!("{verdict:?}").contains("does not recognize this command"), "{verdict:?}");
+        }
 
-        let error = client.call(nested(1_000)).unwrap_err();
-        assert!(error.to_string().contains("nested") && !error.may_have_taken_effect(), "{error}");
+        for depth in [50, 1_000] {
+            let error = client.call(nested(depth)).unwrap_err();
+            assert!(error.to_string().contains("nested") && !error.may_have_taken_effect(), "{error}");
+        }
         assert_eq!(accounts(&server), [(7, 1)]);
     });
 }

@@ -2,10 +2,11 @@
 
 use quorate::{
     Consistency, Replicated,
-    state::{EncodingError, Typed, encode},
+    state::{EncodingError, Typed, decode_command, encode},
 };
 use quorate_simulator::os::channel::unbounded;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::*;
 
@@ -85,6 +86,43 @@ fn query_that_panics_does_not_stop_the_node() {
         let query = all[0].handle().query_at(Box::new(|_| panic!("it was told to")), Consistency::Local);
         assert_eq!(outcome(query), Outcome::Applied(()));
         assert_eq!(read(&all[0], Consistency::Local).counts["a"], 1);
+    });
+}
+
+/// Stores each document 28 levels below the root of the state.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Documents(Value);
+
+fn nest(value: Value, levels: usize) -> Value {
+    (0..levels).fold(value, |value, _| Value::Array(vec![value]))
+}
+
+impl Replicated for Documents {
+    type Command = Value;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, document: Value) {
+        self.0 = nest(document, 28);
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn deepest_command_leaves_room_for_wrapping_in_the_state() {
+    simulate(|| {
+        let nodes = Nodes::new(1);
+        let node = launch::<Documents>(&nodes, N1);
+        elect(&node);
+        assert_eq!(call(&node, &nest(Value::Null, 100)), Outcome::Applied(()));
+        let too_deep = nest(Value::Null, 101);
+        let rejected = call(&node, &too_deep);
+        assert!(matches!(rejected, Outcome::Rejected(it) if it.reason == RejectionReason::UnknownCommand));
+        encode(&read(&node, Consistency::Linearizable)).unwrap();
+        // The lower limit does not apply to a command that is already in a log.
+        assert_eq!(decode_command(&encode(&too_deep).unwrap()), Ok(too_deep));
     });
 }
 
