@@ -383,8 +383,8 @@ impl GroupAdmin {
     /// Removes a named group from all servers **and deletes its state**. A server that is down deletes its
     /// replica when it restarts.
     ///
-    /// The operation does not wait for other servers to stop their replicas. Until they do, they may still
-    /// acknowledge commands, which are deleted with the group.
+    /// When the operation completes, every server that responds within two seconds has stopped its replica,
+    /// and calls fail with [`CallError::GroupRemoved`](crate::client::CallError::GroupRemoved).
     pub fn remove(&self) -> Operation {
         self.begin([], |group, []| AdminCommand::RemoveGroup(group))
     }

@@ -58,6 +58,9 @@ pub(crate) enum PeerRequest {
     State { group: GroupId, at_least: u64, is_chosen: bool },
     /// Returns the [`ReplicaProgress`] for each of these groups.
     Progress(Vec<GroupId>),
+    /// Announces that the group's removal is committed. The server responds once it has applied the removal
+    /// and stopped its replica, or has given up waiting for that.
+    StopRemoved(GroupId),
 }
 
 /// A replica's progress. All fields have default values if the replica is not running.

@@ -141,7 +141,8 @@ impl ReplicaSlot {
         // During shutdown, keep serving clients until leadership is transferred. If the clients moved to
         // followers now, the followers would only forward the commands back to this server.
         let SlotState::Stopping(replica) = &status.state else { return None };
-        if status.closed.is_some() && replica.leads() { Some(Arc::clone(replica)) } else { None }
+        let is_shutdown = matches!(status.closed, Some(CloseReason::Stopped));
+        if is_shutdown && replica.leads() { Some(Arc::clone(replica)) } else { None }
     }
 
     /// Returns whether a replica is placed on this server, even if it is not running.

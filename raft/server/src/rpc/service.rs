@@ -241,6 +241,10 @@ impl Dispatcher {
             }
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),
+            PeerRequest::StopRemoved(group) => {
+                self.operations.stop_removed(group).await;
+                Response::Done
+            }
             // This may block, but only the disk thread and operation threads reach this arm.
             PeerRequest::PromiseSkip { group, index, round } => {
                 rpc::PromiseSkip::encode(self.skipper.promise_skip(group, index, round))

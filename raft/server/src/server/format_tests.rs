@@ -120,6 +120,7 @@ fn requests() -> Vec<Request> {
     }));
     requests.extend(operations().into_iter().map(|command| AdminRequest::Execute { id: 7, command }.into()));
     requests.push(PeerRequest::Progress(vec![GROUP]).into());
+    requests.push(PeerRequest::StopRemoved(GROUP).into());
     requests
 }
 

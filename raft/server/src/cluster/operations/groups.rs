@@ -12,13 +12,16 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, RejectionCause, Unhealthy, VoterHealth, rejected},
-    cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members, upgrade::check_version},
+    cluster::{
+        OPERATION_TIMEOUT, PROBE_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members,
+        upgrade::check_version,
+    },
     consensus::{NodeId, TransferError},
     group::GroupId,
     metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
     node::{Outcome, RejectionReason},
     protocol::{ErrorResponse, PeerRequest, Response},
-    task::block_on,
+    task::{block_on, join_all, timeout},
 };
 
 /// How long leader balancing waits for leaderless groups and for replicas that are still starting.
@@ -34,11 +37,27 @@ impl Operations {
             );
         }
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
-        // Stop the local replica now, because it must not serve any request after this method returns. Other
-        // servers stop theirs when they apply the change. Ignore errors: a hung state machine is reported as
-        // a condition.
-        let _hung = self.replicas.reconcile(group);
+        // Ask every server, because those without a replica also have handles to the group. A server that
+        // does not respond in time stops its replica when it applies the removal.
+        let servers = self.metadata.listed_addresses().into_keys();
+        let stop = |server| self.peers.send(server, PeerRequest::StopRemoved(group), PROBE_TIMEOUT);
+        let _responses = block_on(join_all(servers.map(stop)));
         Ok(())
+    }
+
+    /// Waits briefly until this server has applied a group's removal and stopped its replica.
+    pub(crate) async fn stop_removed(&self, group: GroupId) {
+        let was_removed = || self.metadata.snapshot().groups.was_removed(group);
+        let stop = async {
+            if !was_removed() {
+                self.metadata.sync().await;
+            }
+            if was_removed() {
+                // A hung state machine no longer gets requests, and is reported as a condition.
+                let _hung = self.replicas.spawn(move |replicas| replicas.reconcile(group)).await;
+            }
+        };
+        timeout(PROBE_TIMEOUT, stop).await;
     }
 
     /// Moves a replica to another server, and waits until the group no longer needs the old one.
