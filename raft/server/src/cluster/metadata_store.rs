@@ -164,7 +164,7 @@ impl MetadataStore {
     }
 
     /// Formats a server's ID and address for operator-facing messages.
-    fn describe_server(&self, server: ServerId) -> String {
+    pub(super) fn describe_server(&self, server: ServerId) -> String {
         match self.address_of(server) {
             Some(address) => format!("{server} at {address}"),
             None => server.to_string(),

@@ -35,6 +35,7 @@ use crate::{
     metadata::{MemberState, ServerId},
     node::{NodeStatus, internals::Call, internals::HandleExt as _},
     replica::{GroupConfig, Replica, Replicas},
+    util::list,
 };
 
 /// Interval between watchdog checks.
@@ -60,6 +61,7 @@ const KINDS: &[Kind] = &[
     Kind::GroupNotStarted,
     Kind::FollowerBehind,
     Kind::RemovalDelayed,
+    Kind::WaitingForServers,
 ];
 
 /// Watchdog state carried between checks.
@@ -183,6 +185,7 @@ impl Watchdog {
         check.fsync_latency();
         check.replicas(&mut timers.replicas);
         check.leader_link(&mut timers.leader_link);
+        check.first_majority();
         check.background_reads(&mut timers.background_reads);
         check.followers();
         check.groups();
@@ -271,6 +274,30 @@ impl Check<'_> {
             );
             self.add(MAIN_NAME, Kind::LeaderUnreachable, message);
         }
+    }
+
+    /// Checks that a server that has had no leader since it started can reach a majority. Its operator may
+    /// have tried to remove the other servers by changing its settings.
+    fn first_majority(&mut self) {
+        let Watchdog { metadata, peers, conditions, .. } = self.watchdog;
+        let Some(transport) = &peers.transport else { return };
+        if metadata.has_synced() || metadata.has_leader() {
+            return;
+        }
+        let voters: BTreeSet<_> = metadata.status().core.membership.voters.nodes().collect();
+        let connected = transport.connected_peers();
+        let is_missing = |node: &&NodeId| **node != metadata.server.node_id() && !connected.contains(node);
+        let missing: Vec<_> = voters.iter().filter(is_missing).collect();
+        if missing.is_empty() || 2 * missing.len() < voters.len() {
+            return;
+        }
+        let missing = list(missing.into_iter().map(|node| metadata.describe_server(ServerId::of(*node))));
+        let message = format!(
+            "this server has no majority without {missing}; start them (a shorter `cluster` list removes no \
+             server, and `quorate remove` needs a majority), or run `quorate recover` if they are \
+             permanently lost"
+        );
+        self.found.push((conditions.clone(), Kind::WaitingForServers, message));
     }
 
     /// Checks that background reads complete. They do not block a replica, so a hung read would otherwise go
