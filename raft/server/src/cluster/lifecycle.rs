@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{MetadataStore, reconciler::Ticker};
+use super::{MetadataStore, Peers, reconciler::Ticker};
 use crate::{
     data_dir::{DataDir, Stage},
     health::{Conditions, Kind},
@@ -16,6 +16,7 @@ use crate::{
 pub(crate) struct Lifecycle {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
     conditions: Conditions,
     directory: DataDir,
 }
@@ -24,12 +25,14 @@ impl Lifecycle {
     pub(crate) fn new(
         metadata: &Arc<MetadataStore>,
         replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
         conditions: &Conditions,
         directory: DataDir,
     ) -> Self {
         Self {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
             conditions: conditions.clone(),
             directory,
         }
@@ -40,7 +43,14 @@ impl Lifecycle {
     pub(crate) async fn run(&mut self, ticker: &Ticker, removed: impl Future<Output = ()>) {
         until(removed, self.update_directory(ticker)).await;
         self.store_stage(Stage::Removed);
-        self.replicas.fail(&StopReason::Removed);
+        self.stop_server(&StopReason::Removed);
+    }
+
+    /// Stops all replicas, and ends the requests that are waiting for other servers. The port stays open, so
+    /// that operators can ask why the server has stopped.
+    fn stop_server(&self, reason: &StopReason) {
+        self.replicas.fail(reason);
+        self.peers.pool.close();
     }
 
     /// Persists peer addresses whenever they change, and stops the server if its replica of the metadata
@@ -50,10 +60,10 @@ impl Lifecycle {
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {
             if let Some(reason) = self.replicas.stop_reason()
                 && !has_failed
-                && !self.replicas.is_stopping()
+                && !matches!(reason, StopReason::Requested)
             {
                 has_failed = true;
-                self.replicas.fail(&reason);
+                self.stop_server(&reason);
             }
             self.store_addresses();
             ticker.tick().await;

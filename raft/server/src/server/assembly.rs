@@ -68,11 +68,23 @@ pub(super) struct Threads {
     released: Option<Latch>,
     repairs: Workers,
     watchdog: Workers,
+    /// The result of the shutdown, once it is complete.
+    stopped: Option<Result<(), StopReason>>,
 }
 
 impl Threads {
-    /// Stops all components in the required order.
+    /// Shuts the server down. Later calls return the same result.
     pub(super) fn stop(&mut self) -> Result<(), StopReason> {
+        if let Some(stopped) = &self.stopped {
+            return stopped.clone();
+        }
+        let stopped = self.stop_components();
+        self.stopped = Some(stopped.clone());
+        stopped
+    }
+
+    /// Stops all components in the required order.
+    fn stop_components(&mut self) -> Result<(), StopReason> {
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
 
@@ -203,7 +215,7 @@ impl StartingServer {
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;
-        let mut lifecycle = Lifecycle::new(metadata, replicas, conditions, directory);
+        let mut lifecycle = Lifecycle::new(metadata, replicas, peers, conditions, directory);
         let in_use = replicas.use_directory();
         let (running, stopped) = Completion::ticket();
         threads.reconciler = Some(running);
@@ -281,6 +293,7 @@ impl StartingServer {
             released: Some(released),
             repairs: Workers::default(),
             watchdog: Workers::default(),
+            stopped: None,
         })
     }
 

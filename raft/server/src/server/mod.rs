@@ -215,8 +215,9 @@ impl<R: State> Server<R> {
         self.replicas.stop_reason().inspect(|_| logging::flush())
     }
 
-    /// Blocks until the server stops, and returns the reason. An application that only runs a server usually
-    /// calls [`run_until_signal`](Self::run_until_signal) instead.
+    /// Blocks until the server has stopped and its shutdown is complete, and returns the reason. The process
+    /// may then exit. An application that only runs a server usually calls
+    /// [`run_until_signal`](Self::run_until_signal) instead.
     ///
     /// A server stops when the application [stops](Self::stop) it, or on a fatal error such as a disk
     /// failure. In the latter case, the application should exit with an error so that a supervisor such as
@@ -228,7 +229,12 @@ impl<R: State> Server<R> {
     pub fn wait(&self) -> StopReason {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         self.metadata.status_changes().for_each(drop);
-        self.stop_reason().unwrap_or(StopReason::Requested)
+        // Wait for the thread that is stopping the server, or shut down a server that stopped on its own.
+        let stopped = self.stop();
+        match self.stop_reason() {
+            None | Some(StopReason::Requested) => stopped.err().unwrap_or(StopReason::Requested),
+            Some(reason) => reason,
+        }
     }
 
     /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this
@@ -254,32 +260,36 @@ impl<R: State> Server<R> {
             cancel();
         };
         let watcher = thread::spawn("quorate-signals", watch).map_err(ServerError::Thread)?;
-        if !signals.wait() {
-            // A simulated process gets no signals.
-            self.wait();
+        if signals.wait() {
+            // `wait` reports the result.
+            let _stopped = self.stop();
         }
-        let stopped = self.stop();
+        let reason = self.wait();
         let _panicked = watcher.join();
-        match stopped.err().or_else(|| self.stop_reason()) {
-            None | Some(StopReason::Requested) => Ok(()),
-            Some(reason) => Err(ServerError::Stopped(reason)),
-        }
+        if matches!(reason, StopReason::Requested) { Ok(()) } else { Err(ServerError::Stopped(reason)) }
     }
 
     /// Shuts the server down gracefully and waits for it to finish. The server first transfers leadership of
     /// all groups that it leads, and responds to the requests that it has accepted. It rejects new requests,
     /// which a [`Client`](crate::Client) then retries on another server.
     ///
-    /// This may be called while another thread is blocked in [`wait`](Self::wait).
+    /// This may be called while another thread is blocked in [`wait`](Self::wait). In a read closure or state
+    /// machine method, it only starts the shutdown, which cannot complete until that call returns.
     ///
     /// # Errors
     /// [`StopReason`] if the server had already stopped on its own, or if the disk or a state machine
     /// [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
-        // On a main loop or applier thread, only try the lock. Another thread that is stopping the server
-        // holds it while waiting for this thread, so blocking would deadlock.
-        let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };
-        threads.map_or(Ok(()), |mut threads| threads.stop())
+        if !ThreadRole::is_any() {
+            return self.threads.lock().stop();
+        }
+        // Shutdown waits for this main loop or applier thread, so it must run on another one.
+        let threads = Arc::clone(&self.threads);
+        if thread::spawn("quorate-stop", move || drop(threads.lock().stop())).is_err() {
+            // The next call of `wait` or `stop`, or the drop of the server, completes the shutdown.
+            self.replicas.fail(&StopReason::Requested);
+        }
+        Ok(())
     }
 }
 

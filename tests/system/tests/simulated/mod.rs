@@ -31,6 +31,7 @@ mod crashes;
 mod data_dirs;
 mod digests;
 mod dns;
+mod ending;
 mod failures;
 mod fencing_tokens;
 mod groups;

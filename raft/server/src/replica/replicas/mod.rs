@@ -5,7 +5,15 @@
 
 mod start;
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use slog::{Logger, error};
 
@@ -54,6 +62,8 @@ pub(crate) struct Replicas {
     /// The groups that the application has started, plus the main and metadata groups.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
+    /// Set once the server stops, for any reason. Slots that are added later are closed at once.
+    is_closed: AtomicBool,
     /// `None` once the server has stopped, so that remaining handles do not keep the directory locked.
     runtime: RwLock<Option<Runtime>>,
     /// `None` for a standalone server that does not listen for peers.
@@ -95,6 +105,7 @@ impl Replicas {
             failures: Arc::new(Failures::open(directory, conditions.logger())?),
             slots: RwLock::new([own, Arc::clone(&main)].map(|slot| (slot.group, slot)).into()),
             main,
+            is_closed: AtomicBool::new(false),
             runtime: RwLock::new(Some(runtime)),
             transport,
             states: directory.states(),
@@ -184,9 +195,9 @@ impl Replicas {
         Some(Arc::clone(&self.runtime.read().as_ref()?.in_use))
     }
 
-    /// Returns whether the server has started shutting down its replicas.
+    /// Returns whether the server has started stopping its replicas, on request or on its own.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.runtime.read().is_none()
+        self.is_closed.load(Ordering::SeqCst) || self.runtime.read().is_none()
     }
 
     pub(crate) fn slot(&self, group: GroupId) -> Option<Arc<ReplicaSlot>> {
@@ -233,13 +244,21 @@ impl Replicas {
         main.or_else(|| self.slot(GroupId::METADATA)?.latest()?.node.stop_reason())
     }
 
-    /// Stops the metadata and main replicas. Their nodes log the reason.
+    /// Stops all replicas without waiting for them. The metadata and main nodes log the reason.
     pub(crate) fn fail(&self, reason: &StopReason) {
         self.main().node.fail(reason.clone());
         if let Some(metadata) = self.get(GroupId::METADATA) {
             metadata.node.fail(reason.clone());
         }
-        self.main.close(CloseReason::Stopped);
+        self.close_all();
+    }
+
+    /// Tells all replicas to stop, and makes all groups reject requests, which ends their waiters.
+    fn close_all(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        for slot in self.slots() {
+            slot.close(CloseReason::Stopped);
+        }
     }
 
     /// Returns a group's routing information for clients.
@@ -286,6 +305,9 @@ impl Replicas {
                 running: slot.state_type.name,
                 requested: state_type.name,
             });
+        }
+        if self.is_stopping() {
+            slot.close(CloseReason::Stopped);
         }
         // An earlier start may still be in progress, but the handles need not wait for it.
         let is_new = Arc::ptr_eq(&slot, &new);
@@ -398,10 +420,8 @@ impl Replicas {
         let runtime = self.runtime.write().take();
         // Dropping the runtime may close the log, which must not happen under the lock.
         drop(runtime);
+        self.close_all();
         let slots = self.slots();
-        for slot in &slots {
-            slot.close(CloseReason::Stopped);
-        }
         let mut failed = Ok(());
         let mut hung = Ok(());
         // Once one group exceeds the stop timeout, do not wait for the others: they have had just as long.
