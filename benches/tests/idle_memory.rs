@@ -135,7 +135,9 @@ fn start_servers(directory: &Path) -> [Server<Empty>; REPLICAS] {
         // With the default tick, so many elections at once would time out again and again on a busy machine.
         builder.logger(logging::discard()).configure(|config| config.node.tick = Duration::from_millis(200))
     };
-    let first = open("1").start(Empty).unwrap();
+    // A server accepts others only if it is configured with `join`.
+    let address = open("1").start(Empty).unwrap().address().unwrap();
+    let first = open("1").join(address).start(Empty).unwrap();
     let [second, third] =
         ["2", "3"].map(|name| open(name).join(first.server_status().address.unwrap()).start(Empty).unwrap());
     // Otherwise the result would vary with the moment at which the joins end.

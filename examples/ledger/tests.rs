@@ -61,13 +61,14 @@ fn ledger_survives_restarts() {
 #[test]
 fn joining_server_receives_snapshot() {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [one, two] = directories.each_ref().map(|directory| builder(directory.path()).listen("127.0.0.1:0"));
-    let initial_member = start(one).unwrap();
+    let open = |index: usize| builder(directories[index].path()).listen("127.0.0.1:0");
+    let first_address = start(open(0)).unwrap().address().unwrap();
+    // A server accepts others only if it would not create a new cluster after losing its directory.
+    let initial_member = start(open(0).join(first_address)).unwrap();
     for _ in 1..=100 {
         post(&initial_member, 1);
     }
-    let address = initial_member.addresses()[0].1.clone().unwrap();
-    let joined = start(two.join(address)).unwrap();
+    let joined = start(open(1).join(initial_member.address().unwrap())).unwrap();
     assert_eq!(post(&joined, 0), 100);
     assert_eq!(joined.query(Query::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);

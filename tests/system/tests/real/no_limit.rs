@@ -16,7 +16,8 @@ fn without_limits(builder: ServerBuilder<Words>) -> ServerBuilder<Words> {
 fn all_apis_accept_infinite_timeouts() {
     let (data, [first, second]) = (tempfile::tempdir().unwrap(), real_addresses());
     let open = |name, address| without_limits(server_in(&data.path().join(name), address));
-    let one = open("one", &first).start(Words::default()).unwrap().with_timeout(MAX);
+    drop(open("one", &first).start(Words::default()).unwrap());
+    let one = open("one", &first).join(&second).start(Words::default()).unwrap().with_timeout(MAX);
     assert_eq!((one.call(add("a")), one.call(add("a"))), (Ok(1), Ok(2)));
     assert_eq!(one.call_async(add("a")).wait(MAX), Ok(3));
     assert_eq!((one.read(|_| 1), one.read_async(|_| 1).wait(MAX)), (Ok(1), Ok(1)));

@@ -61,7 +61,7 @@ fn new_cluster_continues_from_a_backup() {
         assert_contains(&open().restore(&into, |_| {}).unwrap_err(), "is not empty");
 
         // The old cluster still runs, and the two do not mix.
-        let restored = [server(&new[0]), server(&new[1]).join(&new[0])].map(start_one);
+        let restored = [&new[0], &new[1]].map(|address| server(address).join(&new[0])).map(start_one);
         assert_counts(&restored[1], &[("main", 3)]);
         for server in &restored {
             assert_counts(&start_on(server, "orders"), &[("order", 3)]);

@@ -68,7 +68,7 @@ fn corrupt_server_is_repaired_by_a_peer_that_has_moved() {
         simulate(|| {
             let [old, learner, new] = addresses::<3>();
             let start_learner = || server(&learner).join(&old).learner().start(Words::default()).unwrap();
-            let voter = server(&old).start(Words::default()).unwrap();
+            let voter = growable(&old).start(Words::default()).unwrap();
             let corrupt = start_learner();
             for number in 0..5 {
                 corrupt.call(add(&long(number))).unwrap();
@@ -90,8 +90,8 @@ fn running_replica_gets_past_a_corrupt_entry_that_others_compacted() {
     simulate(|| {
         let addresses = addresses::<4>();
         let start = |at: usize| {
-            let builder = server(&addresses[at]);
-            let builder = if at == 0 { builder } else { builder.join(&addresses[0]) };
+            let builder =
+                if at == 0 { growable(&addresses[0]) } else { server(&addresses[at]).join(&addresses[0]) };
             let builder = compacting(builder, if at == 1 { usize::MAX } else { 4_000 }).configure(|config| {
                 config.raft.max_applying_bytes = 1_000;
                 config.raft.overrides.max_committed_bytes_per_ready = 1_000;

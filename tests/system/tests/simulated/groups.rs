@@ -176,7 +176,7 @@ fn server_removal_moves_replicas_first() {
 fn groups_of_a_single_server_spread_to_the_servers_that_join() {
     simulate(|| {
         let [address, others @ ..] = addresses::<3>();
-        let first = start_one(server(&address));
+        let first = start_one(growable(&address));
         let orders = start_on(&first, "orders");
         assert_eq!(orders.call(add("a")).unwrap(), 1);
         let joined = others.map(|other| {
@@ -195,7 +195,7 @@ fn groups_of_a_single_server_spread_to_the_servers_that_join() {
 fn missing_group_does_not_block_next_join() {
     simulate(|| {
         let addresses = addresses::<3>();
-        let first = start_one(server(&addresses[0]));
+        let first = start_one(growable(&addresses[0]));
         let orders = start_on(&first, "orders");
         assert_eq!(orders.call(add("a")).unwrap(), 1);
         let join = |at: usize| start_one(server(&addresses[at]).join(&addresses[0]));

@@ -312,7 +312,7 @@ fn stop_when(server: &Server<Words>, group: &LocalGroup<Words>, is_awaited: fn(&
 fn stop_lets_a_group_finish_growing_from_one_voter() {
     simulate(|| {
         let [first, others @ ..] = [1, 2, 3].map(machine);
-        let first = start_on_machine::<Words>(&first, |builder| builder).join().unwrap().unwrap();
+        let first = start_on_machine::<Words>(&first, |_| growable(ON_MACHINES[0])).join().unwrap().unwrap();
         let orders = first.run(|server| start_on(server, "orders"));
         assert_eq!(first.run(|server| start_on(server, "orders").call(add("word"))), Ok(1));
         let others = others.map(|machine| {
@@ -351,7 +351,9 @@ fn joiner_that_is_removed_while_its_leader_probes_it_gets_no_vote() {
         simulate(move || {
             let log = Log::default();
             let logger = log.logger();
-            let first = start_on_machine::<Words>(&machine(1), move |builder| builder.logger(logger.clone()));
+            let first = start_on_machine::<Words>(&machine(1), move |_| {
+                growable(ON_MACHINES[0]).logger(logger.clone())
+            });
             let first = first.join().unwrap().unwrap();
             first.run(|server| server.call(add("held"))).unwrap();
             let hold = Hold::new("held");

@@ -37,6 +37,8 @@ mod fencing_tokens;
 mod groups;
 mod guest;
 mod health;
+mod import;
+mod initial_state;
 mod known_limitations;
 mod large_data;
 mod leader_failure;

@@ -39,7 +39,7 @@ fn one_survivor_starts_a_new_cluster_that_the_others_join() {
         assert!(contents(&directory(&addresses[2])) == before, "the survivor's data are as they were");
         assert_contains(&plan.execute("/new", |_, _| ()).unwrap_err(), "is not empty");
 
-        let first = start_one(server_in("/new".as_ref(), &addresses[2]));
+        let first = start_one(server_in("/new".as_ref(), &addresses[2]).join(&addresses[0]));
         assert_eq!(
             (first.query(count("main")), start_on(&first, "words").query(count("group"))),
             (Ok(2), Ok(3))
@@ -61,7 +61,8 @@ fn server_from_old_cluster_is_rejected() {
     simulate(|| {
         let ((addresses, plan), log, old_log) = (stopped_cluster(), Log::default(), Log::default());
         plan.execute("/new", |_, _| ()).unwrap();
-        let first = start_one(server_in("/new".as_ref(), &addresses[2]).logger(log.logger()));
+        let first =
+            start_one(server_in("/new".as_ref(), &addresses[2]).join(&addresses[1]).logger(log.logger()));
         let joined = start_one(server_in("/joined".as_ref(), &addresses[1]).join(&addresses[2]));
         let _groups = [&first, &joined].map(|server| start_on(server, "words"));
         wait_until("both are members", || voter_count(&first) == 2);

@@ -84,8 +84,12 @@ fn wiped_server_detects_its_old_cluster() {
             let [first, second, third] = start(builders).map(Result::unwrap);
             drop(first);
             lose_directory(&directory(&addresses[0]));
-            // A start that happens to be dialed fails.
-            let alone = eventually("it starts", || builder(&addresses[0]).start(Words::default()).ok());
+            assert_contains(&start_error(builder(&addresses[0])), "seems to have lost its data");
+
+            // The server creates a cluster only if no old member can reach it at that time.
+            drop((second, third));
+            let alone = start_one(builder(&addresses[0]));
+            let [second, third] = [1, 2].map(|at| start_one(builder(&addresses[at]).cluster(&addresses)));
             wait_until("it notices", || reports_rival(&alone));
             assert_no_rival(&second);
 
@@ -147,5 +151,98 @@ fn cluster_with_different_secret_is_not_a_rival() {
         let builder = || server(&addresses[0]).secret(Secret::from_bytes("fedcba9876543210").unwrap());
         drop(start_one(builder()));
         assert_no_rival(&start_one(builder().cluster(&addresses)));
+    });
+}
+
+fn reports_seeds(server: &Server<Words>) -> bool {
+    server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::SeedsMisconfigured)
+}
+
+#[test]
+fn server_that_runs_alone_grows_only_with_settings_that_survive_a_lost_disk() {
+    for lists_itself in [false, true] {
+        simulate(|| {
+            let [a, b, c] = addresses();
+            let alone = if lists_itself { server(&a).cluster([&a]) } else { server(&a) };
+            let first = start_one(alone);
+            first.call(add("a")).unwrap();
+            let error = start_error(server(&b).join(&a));
+            assert_contains(&error, &format!("restart it with `join(\"{b}\")`"));
+            assert_eq!(first.addresses().len(), 1);
+
+            drop(first);
+            let first = start_one(server(&a).join(&b));
+            let _others = [&b, &c].map(|address| start_one(server(address).join(&a)));
+            wait_until("all vote", || voter_count(&first) == 3);
+            drop(first);
+            lose_directory(&directory(&a));
+            assert_contains(&start_error(server(&a).join(&b)), "`take_over`");
+            assert_eq!(client::<Words>(&[a, b, c]).query(count("a")), Ok(1));
+        });
+    }
+}
+
+#[test]
+fn member_that_is_configured_to_run_alone_is_warned() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [first, second, _third] = cluster(&addresses);
+        drop(first);
+        let first = start_one(server(&addresses[0]));
+        wait_until("it warns", || reports_seeds(&first));
+        assert!(!reports_seeds(&second));
+        assert_no_rival(&first);
+    });
+}
+
+#[test]
+fn server_that_once_ran_alone_does_not_ignore_join() {
+    simulate(|| {
+        let [a, b] = addresses();
+        let _first = start_one(growable(&a));
+        start_one(server(&b)).call(add("tried")).unwrap();
+        for builder in [server(&b).join(&a), server(&b).cluster([&a, &b])] {
+            assert_contains(&start_error(builder), &format!("{a} already belongs to cluster"));
+        }
+    });
+}
+
+#[test]
+fn server_with_a_rival_does_not_grow_and_growth_does_not_hide_a_rival() {
+    simulate(|| {
+        let [a, b, c] = addresses();
+        drop(start_one(server(&a)));
+        drop(start_one(server(&b)));
+        let second = start_one(server(&b).join(&a));
+        let first = start_one(server(&a));
+        wait_until("it notices", || reports_rival(&second));
+        assert_contains(&start_error(server(&c).join(&b)), &format!("{a} belongs to cluster"));
+
+        drop(first);
+        wait_until("the condition clears", || !reports_rival(&second));
+        let _third = start_one(server(&c).join(&b));
+        wait_until("both vote", || voter_count(&second) == 2);
+        let _first = start_one(server(&a));
+        wait_until("it notices again", || reports_rival(&second));
+    });
+}
+
+#[test]
+fn stray_seed_is_reported_and_does_not_block_a_restart() {
+    simulate(|| {
+        let [a, b, stray] = addresses();
+        let _stray = start_one(server(&stray));
+        let [first, second] = cluster(&[a.clone(), b.clone()]);
+        drop(first);
+        let first = start_one(server(&a).join(&stray));
+        assert_eq!(first.call(add("a")), Ok(1));
+        wait_until("it warns", || reports_seeds(&first));
+        assert_no_rival(&first);
+
+        // The same holds for the last member of a cluster.
+        first.admin().remove(&b).wait(TIMEOUT).unwrap();
+        sleep(SECOND);
+        drop((first, second));
+        assert_eq!(start_one(server(&a).join(&stray)).call(add("a")), Ok(2));
     });
 }

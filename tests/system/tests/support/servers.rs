@@ -12,7 +12,7 @@ use quorate::{
 };
 use quorate_simulator::os::{Machine, Process, Task};
 
-use super::{MILLISECOND, ON_MACHINES, Words, directory, eventually, log, machine, spawn, timeout};
+use super::{MILLISECOND, ON_MACHINES, Words, directory, eventually, files, log, machine, spawn, timeout};
 
 pub(crate) fn secret() -> Secret {
     Secret::from_bytes("0123456789abcdef").unwrap()
@@ -32,6 +32,14 @@ pub(crate) fn server_in<S: State>(directory: &Path, address: &str) -> ServerBuil
         // The log fills each new segment with zeros, and the default size would take most of the time.
         config.disk.segment_bytes = 64 << 10;
     })
+}
+
+/// Creates a single-server cluster at `address` if there is none. Returns a builder that lets other servers join it.
+pub(crate) fn growable<S: State + Default>(address: &str) -> ServerBuilder<S> {
+    if !files::exists(&directory(address)) {
+        drop(server(address).start(S::default()).unwrap());
+    }
+    server(address).join(address)
 }
 
 /// Starts these servers at the same time, each with its state.

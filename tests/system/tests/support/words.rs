@@ -12,6 +12,7 @@ use super::{MILLISECOND, sleep, timeout};
 /// Counts how often each word was added.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Words {
+    #[serde(default)]
     pub(crate) counts: BTreeMap<String, u64>,
 }
 

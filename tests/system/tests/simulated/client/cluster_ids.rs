@@ -136,7 +136,8 @@ fn client_follows_successors_but_not_their_siblings() {
 fn client_that_has_seen_the_successor_leaves_the_predecessor() {
     simulate(|| {
         let [old_address, learner_address, new_address] = addresses();
-        let old = alone("/old", &old_address);
+        drop(alone("/old", &old_address));
+        let old = start_one(server_in("/old".as_ref(), &old_address).join(&learner_address));
         restore(&old, &["/new"]);
         // The client's commands go to the leader, whose address it learns. A sequential read tries the given addresses.
         let learner = server(&learner_address).join(&old_address).learner().start(Words::default()).unwrap();

@@ -1,13 +1,10 @@
 //! A state machine whose commands and queries have a caller-specified cost.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
+use std::cell::Cell;
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, Replicated,
+    GroupId, Import, Replicated,
     internals::{Load, RawClient},
     server::ServerConfig,
     tcp::TcpOptions,
@@ -16,12 +13,15 @@ use serde::{Deserialize, Serialize};
 
 use super::*;
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Costly {
     pub(super) commands: usize,
     ballast: Bytes,
-    #[serde(skip)]
-    runs: Arc<AtomicUsize>,
+}
+
+thread_local! {
+    /// The number of costly commands and queries that have begun on any server in this thread's simulation.
+    static RUNS: Cell<usize> = const { Cell::new(0) };
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl Replicated for Costly {
     }
 
     fn query(&self, cost: Cost) -> Receipt {
-        self.runs.fetch_add((!matches!(cost, Cost::Free)).into(), Ordering::Relaxed);
+        RUNS.set(RUNS.get() + usize::from(!matches!(cost, Cost::Free)));
         let mut padding = Bytes::new();
         match cost {
             Cost::Free => {}
@@ -61,19 +61,33 @@ impl Replicated for Costly {
     }
 }
 
+impl Default for Costly {
+    fn default() -> Self {
+        Self::with_size(0)
+    }
+}
+
 impl Costly {
+    /// Returns a state of this size, and resets the count of [`runs`](Self::runs).
     pub(super) fn with_size(bytes: usize) -> Self {
-        Self { ballast: vec![0; bytes].into(), ..Self::default() }
+        RUNS.set(0);
+        Self { commands: 0, ballast: vec![0; bytes].into() }
     }
 
-    /// Returns how many commands and queries that are not free have begun on this state and its clones.
+    /// Returns how many commands and queries that are not free have begun on any server.
     pub(super) fn runs(&self) -> usize {
-        self.runs.load(Ordering::Relaxed)
+        RUNS.get()
     }
 
     /// Starts a server at [`ADDRESS`], and a modest client that has sent one command.
     pub(super) fn serve(&self, change: impl FnOnce(&mut ServerConfig)) -> (Server<Self>, Client<Self>) {
-        let server = server(ADDRESS).configure(change).start(self.clone()).unwrap();
+        let builder = server(ADDRESS).configure(change);
+        let server = if self.ballast.is_empty() {
+            builder.start(self.clone()).unwrap()
+        } else {
+            Import::new(directory(ADDRESS)).create(self.clone()).unwrap();
+            builder.start(Self::default()).unwrap()
+        };
         let modest = client::<Self>(&[ADDRESS]);
         modest.call(Cost::Free).unwrap();
         (server, modest)

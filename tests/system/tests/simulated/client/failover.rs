@@ -41,7 +41,8 @@ fn calls_apply_exactly_once_during_rolling_restart() {
 fn idle_client_discovers_new_servers() {
     simulate(|| {
         let addresses = addresses::<3>();
-        let ([first], client) = (cluster(&[addresses[0].clone()]), client::<Words>(&addresses[..1]));
+        let first = start_one(growable(&addresses[0]));
+        let client = client::<Words>(&addresses[..1]);
         assert_eq!(client.call(add("a")), Ok(1));
         let _others =
             [1, 2].map(|at| server(&addresses[at]).join(&addresses[0]).start(Words::default()).unwrap());

@@ -17,7 +17,7 @@ fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Serv
 }
 
 fn group(server: &Server<List>, name: &str) -> LocalGroup<List> {
-    server.group(name).start(BUGGY).unwrap()
+    server.group(name).start(List::default()).unwrap()
 }
 
 #[test]

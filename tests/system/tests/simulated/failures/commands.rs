@@ -42,7 +42,7 @@ fn skip_applies_to_fixed_application_and_new_server() {
 #[test]
 fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
     simulate_with_panics(|| {
-        let server = lone_server().start(BUGGY).unwrap();
+        let server = lone_server().start(List::default()).unwrap();
         assert_eq!(server.call(Push(1)), Ok(1));
         // These are in the log before the first failure is known, or they are refused.
         let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Push(number)));
@@ -72,7 +72,7 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
 fn other_groups_keep_working_across_restart() {
     simulate_with_panics(|| {
         let groups = |servers: &[Server<List>; 3], name| {
-            servers.each_ref().map(|server| server.group(name).start(BUGGY).unwrap())
+            servers.each_ref().map(|server| server.group(name).start(List::default()).unwrap())
         };
         let (site, servers) = Site::new([BUGGY; 3]);
         let (named, _healthy) = (groups(&servers, "named"), groups(&servers, "healthy"));
@@ -145,7 +145,7 @@ fn interrupted_skip_does_not_block_fixed_application() {
 fn replica_rechecks_after_persisting_skip_promise() {
     simulate(|| {
         let ([address], sync) = (addresses(), SECOND / 10);
-        let server = server(&address).start(FIXED).unwrap();
+        let server = FIXED.start::<List>(server(&address));
         server.call(Push(1)).unwrap();
         sleep(SECOND);
         let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
@@ -166,7 +166,7 @@ fn replica_rechecks_after_persisting_skip_promise() {
 #[test]
 fn leadership_resumes_after_skip() {
     simulate_with_panics(|| {
-        let server = lone_server().start(BUGGY).unwrap();
+        let server = lone_server().start(List::default()).unwrap();
         let (clone, mut leadership) = (server.clone(), server.leadership());
         let watcher = os::spawn("watcher", move || clone.wait());
         let mut next_token = || {
@@ -189,16 +189,16 @@ fn leadership_resumes_after_skip() {
 fn new_fixed_server_does_not_apply_skipped_command() {
     let test = || {
         let (site, servers) = Site::new([BUGGY; 3]);
-        let start_group = |server: &Server<List>, state| {
+        let start_group = |server: &Server<List>| {
             let group = server.group("list").configure(|config| config.node.compact_after_bytes = usize::MAX);
-            group.start(state).unwrap()
+            group.start(List::default()).unwrap()
         };
-        let groups = servers.each_ref().map(|server| start_group(server, BUGGY));
+        let groups = servers.each_ref().map(start_group);
         site.skip("main", poison(&servers[0])).wait(TIMEOUT).unwrap();
         site.skip("list", poison(&groups[0])).wait(TIMEOUT).unwrap();
 
-        let fourth = site.builder(3).learner().start(FIXED).unwrap();
-        let group = start_group(&fourth, FIXED);
+        let fourth = FIXED.start(site.builder(3).learner());
+        let group = start_group(&fourth);
         wait_until("it has a replica of the group", || group.status().is_some());
         assert_eq!([numbers(&fourth), numbers(&group)], [[1, 2], [1, 2]]);
     };

@@ -10,8 +10,6 @@ struct Alarm<const VERSION: u32> {
     is_set: bool,
     has_rung: bool,
     migrations: u32,
-    #[serde(skip)]
-    is_fixed: bool,
 }
 
 impl<const VERSION: u32> Replicated for Alarm<VERSION> {
@@ -27,7 +25,7 @@ impl<const VERSION: u32> Replicated for Alarm<VERSION> {
 
     fn advance_time(&mut self, _passed: Duration) {
         self.has_rung |= self.is_set;
-        assert!(!self.is_set || self.is_fixed, "the alarm is broken");
+        assert!(!self.is_set || is_fixed(), "the alarm is broken");
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
@@ -37,14 +35,14 @@ impl<const VERSION: u32> Replicated for Alarm<VERSION> {
 
     fn begin_version(&mut self, _version: u32) {
         self.migrations += 1;
-        assert!(self.is_fixed, "the migration is broken");
+        assert!(is_fixed(), "the migration is broken");
     }
 
     fn query(&self, (): ()) {}
 }
 
 fn start<const VERSION: u32>(is_fixed: bool) -> Server<Alarm<VERSION>> {
-    lone_server().start(Alarm { is_fixed, ..Alarm::default() }).unwrap()
+    Program { is_fixed }.start(lone_server())
 }
 
 #[test]
@@ -78,7 +76,7 @@ fn failed_migration_requires_fix_instead_of_skip() {
 #[test]
 fn undecodable_command_requires_upgrade() {
     simulate_with_panics(|| {
-        let server = lone_server().start(BUGGY).unwrap();
+        let server = lone_server().start(List::default()).unwrap();
         server.call(Push(1)).unwrap();
         drop(server);
         let older = lone_server().start(Words::default()).unwrap();
@@ -95,6 +93,6 @@ fn undecodable_command_requires_upgrade() {
         // The command was acknowledged, although no state that is running contains it.
         assert_rejected(skip(&older, failure.index), "in a previous run");
         drop(older);
-        assert_eq!(numbers(&lone_server().start(BUGGY).unwrap()), [1]);
+        assert_eq!(numbers(&lone_server().start(List::default()).unwrap()), [1]);
     });
 }

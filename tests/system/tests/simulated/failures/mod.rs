@@ -5,7 +5,7 @@ mod commands;
 mod methods;
 mod on_disk;
 
-use std::path::Path;
+use std::{cell::RefCell, path::Path};
 
 use quorate::{
     LocalGroup, LogIndex, Replicated, Server, ServerBuilder,
@@ -14,6 +14,7 @@ use quorate::{
     node::{Failure, RejectionReason, UnknownReason},
     state::State,
 };
+use quorate_simulator::os::{Process, Task};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::Command::Push;
@@ -26,9 +27,6 @@ pub(super) const POISON: u64 = 666;
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct List {
     numbers: Vec<u64>,
-    /// Stands for a program in which the bug is fixed. A snapshot does not contain it.
-    #[serde(skip)]
-    is_fixed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,24 +43,60 @@ impl Replicated for List {
     fn apply(&mut self, Push(number): Command) -> usize {
         // The state is half changed at the panic.
         self.numbers.push(number);
-        assert!(number != POISON || self.is_fixed, "an unlucky number");
+        assert!(number != POISON || is_fixed(), "an unlucky number");
         self.numbers.len()
     }
 
     fn query(&self, (): ()) {}
 }
 
-pub(super) const BUGGY: List = List { numbers: Vec::new(), is_fixed: false };
-pub(super) const FIXED: List = List { numbers: Vec::new(), is_fixed: true };
+/// A build of the application.
+#[derive(Clone, Copy)]
+pub(super) struct Program {
+    is_fixed: bool,
+}
+
+pub(super) const BUGGY: Program = Program { is_fixed: false };
+pub(super) const FIXED: Program = Program { is_fixed: true };
+
+thread_local! {
+    /// The processes in this thread's simulation that run the fixed program.
+    static FIXED_PROCESSES: RefCell<Vec<Process>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns whether the calling process runs the program in which the bug is fixed.
+fn is_fixed() -> bool {
+    FIXED_PROCESSES.with_borrow(|fixed| fixed.contains(&Process::current()))
+}
+
+impl Program {
+    /// Starts a server in a new process that runs this program.
+    fn spawn<S: State + Default>(self, builder: ServerBuilder<S>) -> Task<Server<S>> {
+        let process = Process::current().machine().start_process("server");
+        process.allow_panics();
+        FIXED_PROCESSES.with_borrow_mut(|fixed| {
+            // An earlier simulation may have had a process with the same ID.
+            fixed.retain(|other| *other != process);
+            if self.is_fixed {
+                fixed.push(process.clone());
+            }
+        });
+        process.spawn("start", || builder.start(S::default()).unwrap().with_timeout(timeout()))
+    }
+
+    pub(super) fn start<S: State + Default>(self, builder: ServerBuilder<S>) -> Server<S> {
+        self.spawn(builder).join().unwrap()
+    }
+}
 
 /// The addresses of three servers, and of a fourth that may join.
 struct Site([String; 4]);
 
 impl Site {
-    /// Starts the first three servers with these states.
-    fn new(states: [List; 3]) -> (Self, [Server<List>; 3]) {
+    /// Starts the first three servers with these programs.
+    fn new(programs: [Program; 3]) -> (Self, [Server<List>; 3]) {
         let site = Self(addresses());
-        let servers = site.start_all(states);
+        let servers = site.start_all(programs);
         (site, servers)
     }
 
@@ -72,14 +106,12 @@ impl Site {
         if at < 3 { builder.cluster(&self.0[..3]) } else { builder.join(&self.0[0]) }
     }
 
-    fn start(&self, at: usize, state: List) -> Server<List> {
-        self.builder(at).start(state).unwrap()
+    fn start(&self, at: usize, program: Program) -> Server<List> {
+        program.start(self.builder(at))
     }
 
-    fn start_all(&self, states: [List; 3]) -> [Server<List>; 3] {
-        let [one, two, three] = states;
-        start_with([(0, one), (1, two), (2, three)].map(|(at, state)| (self.builder(at), state)))
-            .map(Result::unwrap)
+    fn start_all(&self, programs: [Program; 3]) -> [Server<List>; 3] {
+        [0, 1, 2].map(|at| programs[at].spawn(self.builder(at))).map(|start| start.join().unwrap())
     }
 
     fn skip(&self, group: &str, index: LogIndex) -> Operation {

@@ -182,7 +182,7 @@ fn server_is_not_healthy_before_it_has_applied_its_log() {
 fn follower_that_cannot_send_to_its_leader_is_not_ready() {
     simulate(|| {
         let ([address], machine) = (addresses(), machine(2));
-        let _leader = server(&address).start(Words::default()).unwrap();
+        let _leader = growable(&address).start(Words::default()).unwrap();
         let follower = start_on_machine(&machine, |it| it.join(address).learner()).join().unwrap().unwrap();
         let has_failures = |kinds: &[_]| follower.run(readiness_failures) == kinds;
         wait_until("it is ready", || has_failures(&[]));

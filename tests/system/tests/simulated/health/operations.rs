@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::admin::{AdminError, Operation};
 
 use super::*;
-use crate::simulated::failures::{BUGGY, FIXED, POISON, Push};
+use crate::simulated::failures::{BUGGY, FIXED, List, POISON, Push};
 
 #[track_caller]
 fn await_obstacle(operation: &mut Operation, words: &str) {
@@ -23,10 +23,10 @@ fn await_obstacle(operation: &mut Operation, words: &str) {
 fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
     simulate_with_panics(|| {
         let [first, second] = addresses();
-        let healthy = server(&first).start(FIXED).unwrap();
-        let broken = server(&second).join(&first).start(BUGGY).unwrap();
-        let orders = healthy.group("orders").start(FIXED).unwrap();
-        let _failing = broken.group("orders").start(BUGGY).unwrap();
+        let healthy = FIXED.start(growable::<List>(&first));
+        let broken = BUGGY.start::<List>(server(&second).join(&first));
+        let orders = healthy.group("orders").start(List::default()).unwrap();
+        let _failing = broken.group("orders").start(List::default()).unwrap();
         let admin = admin(&[&first]);
         admin.promote(&second).wait(TIMEOUT).unwrap();
         let failed = "n2 says: cannot apply the log";
@@ -50,14 +50,14 @@ fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
 fn failed_server_does_not_replace_healthy_one() {
     simulate_with_panics(|| {
         let [first, second] = addresses();
-        let healthy = server(&first).start(FIXED).unwrap();
-        let orders = healthy.group("orders").start(FIXED).unwrap();
+        let healthy = FIXED.start(growable::<List>(&first));
+        let orders = healthy.group("orders").start(List::default()).unwrap();
         // The join cannot end before the group is started.
-        let new = server(&second).join(&first).start(FIXED).unwrap();
+        let new = BUGGY.start::<List>(server(&second).join(&first));
         let mut replace = healthy.admin().replace("n1", "n2");
         await_obstacle(&mut replace, "n2 says: the group orders must have a replica");
         orders.call(Push(POISON)).unwrap();
-        let _failing = new.group("orders").start(BUGGY).unwrap();
+        let _failing = new.group("orders").start(List::default()).unwrap();
         await_obstacle(&mut replace, "n2 says: cannot apply the log");
         healthy.admin().remove("n2").wait(TIMEOUT).unwrap();
         assert_rejected(replace, "n2 was removed from the cluster");
@@ -71,7 +71,7 @@ fn promotion_of_a_stalled_learner_waits_or_is_rejected() {
     simulate(|| {
         let ([first], second, machine) = (addresses(), ON_MACHINES[1], machine(2));
         let (voter, admin) =
-            (server(&first).start(Words::default()).unwrap(), admin(&[first.as_str(), second]));
+            (growable(&first).start(Words::default()).unwrap(), admin(&[first.as_str(), second]));
         let learner = start_on_machine(&machine, |it| it.join(first).learner()).join().unwrap().unwrap();
         wait_for_read_replica(&voter, second);
         // The promotion cannot end before the learner has started this group too.

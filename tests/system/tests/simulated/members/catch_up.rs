@@ -132,7 +132,7 @@ fn replacement_crash_during_replica_move_preserves_quorum() {
 fn promotion_waits_for_a_read_replica_that_is_far_behind() {
     simulate(|| {
         let addresses = addresses::<2>();
-        let first = start_one(server(&addresses[0]));
+        let first = start_one(growable(&addresses[0]));
         for _ in 0..300 {
             first.call(add(SLOW)).unwrap();
         }

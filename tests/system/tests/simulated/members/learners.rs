@@ -1,7 +1,7 @@
 //! Tests read replicas (permanent learners), including promotion and demotion.
 
 use quorate::{
-    Consistency, LocalGroup, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
+    Client, Consistency, LocalGroup, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
     server::ServerError,
 };
 
@@ -11,7 +11,7 @@ use crate::support::*;
 fn read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
     simulate(|| {
         let [first, second] = addresses();
-        let voter = start_one(server(&first));
+        let voter = start_one(growable(&first));
         let (admin, earlier) = (voter.admin(), start_on(&voter, "earlier"));
         let replica = start_one(server(&second).join(&first).learner());
         let groups =
@@ -53,15 +53,23 @@ fn read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
 fn client_with_follower_reads_is_served_by_its_first_address() {
     simulate(|| {
         let [first, second] = addresses();
-        // The states differ only so that a reply tells which server has given it.
-        let named = |number| Words { counts: [("server".to_owned(), number)].into() };
-        let voter = server(&first).start(named(1)).unwrap();
-        let _replica = server(&second).join(&first).learner().start(named(2)).unwrap();
+        let voter = start_one(growable(&first));
+        let replica = start_one(server(&second).join(&first).learner());
         wait_for_read_replica(&voter, &second);
+        let served_by_replica = |client: &Client<Words>| {
+            let queries = || {
+                let page = replica.metrics().render();
+                page.lines().filter(|line| line.starts_with("quorate_queries_total")).collect::<String>()
+            };
+            let before = queries();
+            assert_eq!(client.query(count("a")), Ok(0));
+            sleep(SECOND);
+            queries() != before
+        };
         let [usual, following] = [(); 2].map(|()| client::<Words>(&[&second, &first]));
-        wait_until("reads go to the leader", || usual.query(count("server")) == Ok(1));
+        wait_until("reads go to the leader", || !served_by_replica(&usual));
         let following = following.with_follower_reads();
-        (0..20).for_each(|_| assert_eq!(following.query(count("server")), Ok(2)));
+        assert!((0..20).all(|_| served_by_replica(&following)));
     });
 }
 
@@ -102,7 +110,8 @@ fn read_replica_stays_nonvoting_in_replacement_and_recovery() {
         assert!(
             matches!(error, ServerError::InvalidSetting { setting: "join", reason } if reason.contains("a learner cannot create"))
         );
-        let voter = start_one(server(first));
+        lose_directory(&directory(first));
+        let voter = start_one(growable(first));
         let wait_for = |node| {
             wait_until("the new server has taken the place", || {
                 voter.server_status().read_replicas == [NodeId(node)] && voter.addresses().len() == 2

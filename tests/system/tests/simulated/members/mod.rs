@@ -16,7 +16,7 @@ use crate::support::*;
 fn cluster_grows_and_outlives_all_its_initial_members() {
     simulate(|| {
         let addresses = addresses::<4>();
-        let initial_member = start_one(server(&addresses[0]));
+        let initial_member = start_one(growable(&addresses[0]));
         initial_member.call(add("a")).unwrap();
         let mut servers = vec![initial_member];
         for address in &addresses[1..] {
@@ -145,7 +145,7 @@ fn concurrent_removals_cannot_break_quorum() {
 fn second_server_gets_no_vote_until_it_has_all_groups() {
     simulate(|| {
         let addresses = addresses::<3>();
-        let first = start_one(server(&addresses[0]));
+        let first = start_one(growable(&addresses[0]));
         let groups = ["orders", "payments"].map(|name| start_on(&first, name));
         let join = |address| server(address).join(&addresses[0]).start(Words::default()).unwrap();
         let second = join(&addresses[1]);

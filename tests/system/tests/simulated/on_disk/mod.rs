@@ -13,7 +13,7 @@ use std::{
 use quorate::{
     GroupId, LocalGroup, Replicated as _, Server, ServerBuilder,
     recovery::{Backup, RecoveryPlan},
-    state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
+    state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::{
     disk::{Fault, Unsynced},
@@ -21,6 +21,9 @@ use quorate_simulator::{
 };
 
 use crate::support::{repeated::Repeated, *};
+
+/// A [`Book`] supplies a digest only if it contains this word.
+pub(super) const HAS_DIGEST: &str = "(digest)";
 
 /// [`Words`] in a file, which each sync replaces.
 pub(super) struct Book {
@@ -31,9 +34,15 @@ pub(super) struct Book {
 
 impl Book {
     pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        Self::open_or_create(directory, Words::default())
+    }
+
+    /// Opens the book, which starts with `initial` if it is new.
+    pub(super) fn open_or_create(directory: &Path, initial: Words) -> Result<Self, DatabaseError> {
         let path = directory.join("words");
         Step::Open.wait(&path);
-        let (words, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| state::decode(&it))?;
+        let (words, metadata) =
+            fs::read(&path).map_or(Ok((initial, BTreeMap::new())), |it| state::decode(&it))?;
         Ok(Self { path, words, metadata })
     }
 }
@@ -71,6 +80,10 @@ impl OnDiskStateMachine for Book {
 
     fn query(words: &Words, query: Query) -> Result<u64, DatabaseError> {
         Ok(words.query(query))
+    }
+
+    fn digest(words: &Words) -> Result<Option<Digest>, DatabaseError> {
+        Ok(if words.counts.contains_key(HAS_DIGEST) { words.digest() } else { None })
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
@@ -187,7 +200,7 @@ fn cluster_recovers_from_a_lost_majority() {
         file_system().rename(aside, &states).unwrap();
         assert!(!plan.has_loss(), "{plan}");
         plan.execute(directory(&new), |_, _| ()).unwrap();
-        let first = start(builder(&new));
+        let first = start(builder(&new).join(&addresses[0]));
         assert_eq!(first.read(written).unwrap(), 100);
         assert_eq!(first.addresses().len(), 1, "only itself is in the directory of servers");
         let joined = start(builder(&addresses[0]).join(&new));
@@ -218,7 +231,7 @@ fn state_machine_may_be_ahead_of_gap_in_recovered_log() {
         files::corrupt_entry(&directory(&old), "damaged");
         let plan = RecoveryPlan::of([directory(&old)]).unwrap().accept_loss();
         plan.execute(directory(&first), |_, _| ()).unwrap();
-        let server = start(self::server(&first));
+        let server = start(self::server(&first).join(&second));
         assert_eq!(server.call(add("word")).unwrap(), 3, "the state was synced when the server stopped");
         assert_eq!(server.addresses().len(), 1);
         let joined = start(self::server(&second).join(&first));

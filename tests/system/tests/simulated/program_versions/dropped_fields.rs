@@ -70,7 +70,7 @@ fn dropped_snapshot_field_is_reported() {
         assert_eq!([log.count("`jobs`"), log.count("unused")], [2, 0]);
         renamed.stop().unwrap();
 
-        let old = server(&first).start(Old::default()).unwrap();
+        let old = server(&first).join(&second).start(Old::default()).unwrap();
         assert_eq!(old.read(|state| state.jobs.len()), Ok(100));
         assert!(reported(&old).is_empty());
         let joiner = server(&second).join(&first).start(Renamed::default()).unwrap();
