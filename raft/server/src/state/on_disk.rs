@@ -198,6 +198,9 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 
     /// Returns the metadata last committed under `key`, or `None` if there is none.
     ///
+    /// The library calls this at startup. It also reads new values back before each sync, and stops the
+    /// replica if they differ from what it passed to [`commit`](Self::commit).
+    ///
     /// # Errors
     /// If the database fails.
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
@@ -328,9 +331,9 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
     ///
     /// Each replica has its own directory inside the server's data directory. It must contain all of the
     /// state machine's files and nothing else. The library deletes its contents when the replica leaves this
-    /// server or receives a snapshot from another server. To create a group and to [verify a
-    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), the library opens another instance in a temporary
-    /// directory, possibly while the first is in use.
+    /// server or receives a snapshot from another server, and stops the replica if it is still empty after a
+    /// sync. To create a group and to [verify a backup](OnDiskStateMachine::VERIFY_BACKUPS), the library opens
+    /// another instance in a temporary directory, possibly while the first is in use.
     ///
     /// If `open` fails on a running server because the process is out of file descriptors, it is retried
     /// later.
@@ -423,18 +426,21 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
         Ok(self.state.as_mut().ok_or(NOT_OPEN)?)
     }
 
-    /// Deletes the state machine's data and calls `create` to build a replacement in the empty directory.
-    fn replace(
-        &mut self,
-        create: impl FnOnce(&OnDisk<D>, &StateDir) -> Result<D, DatabaseError>,
-    ) -> Result<(), DatabaseError> {
-        // Drop the state machine first, so that it closes its files.
-        self.state = None;
-        self.is_unfinished = true;
-        self.dir.empty()?;
-        let state = self.state.insert(create(&self.open, &self.dir)?);
-        self.journal = Journal::replacing(state)?;
-        Ok(())
+    /// Checks that a restart would find the latest commits. Call this before each sync, because the log may
+    /// be compacted after it.
+    fn verify_metadata(&mut self) -> Result<(), DatabaseError> {
+        self.journal.verify(self.state.as_ref().ok_or(NOT_OPEN)?)
+    }
+
+    /// Returns the error for a state machine whose data the library could neither delete nor replace. Such a
+    /// state machine would keep its old state when it receives a snapshot.
+    fn outside_directory(&self) -> DatabaseError {
+        let message = format!(
+            "the state machine keeps its data outside {}; open the database in the directory that \
+             `OnDisk::new` passes to its function",
+            self.dir.path.display()
+        );
+        message.into()
     }
 }
 
@@ -456,9 +462,17 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         let (journal, records) = Journal::read(self.state()?)?;
         self.journal = journal;
-        if records.is_empty() && !self.is_unfinished {
-            // The directory may contain a partially restored snapshot.
-            self.replace(|open, dir| open.open(&dir.path))?;
+        if self.is_unfinished && !records.is_empty() {
+            return Err(self.outside_directory());
+        }
+        // Keep the files: they may be the only copy of the state.
+        if !self.is_unfinished && records.is_empty() {
+            let message = format!(
+                "the database in {} has no metadata, although it was synced with some; check that `open` \
+                 and `metadata` find what the previous build stored",
+                self.dir.path.display()
+            );
+            return Err(message.into());
         }
         Ok(records)
     }
@@ -475,9 +489,13 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.verify_metadata()?;
         self.state()?.sync()?;
         self.dir.sync()?;
         if std::mem::take(&mut self.is_unfinished) {
+            if !self.dir.has_files()? {
+                return Err(self.outside_directory());
+            }
             self.dir.finish()?;
         }
         Ok(())
@@ -488,6 +506,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         if self.is_unfinished {
             return Ok(None);
         }
+        self.verify_metadata()?;
         let Some(sync) = self.state()?.begin_sync()? else { return Ok(None) };
         let dir = self.dir.clone();
         Ok(Some(Box::new(move || {
@@ -562,7 +581,12 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         // Check the format first, so that a snapshot of an in-memory state machine does not destroy the old
         // state.
         let format = read_format(input)?;
-        self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))?;
+        // Drop the state machine first, so that it closes its files.
+        self.state = None;
+        self.is_unfinished = true;
+        self.dir.empty()?;
+        let restored = self.open.restore(format, &*self.dir.states.files, &self.dir.path, input)?;
+        self.journal = Journal::replacing(self.state.insert(restored))?;
         Ok(BTreeSet::new())
     }
 }

@@ -90,8 +90,8 @@ impl StateDirs {
 }
 
 impl StateDir {
-    /// Creates the directory if it does not exist. Returns whether it holds a state that is marked as
-    /// [complete](Self::finish). Otherwise, the directory is [emptied](Self::empty).
+    /// Creates the directory if it does not exist, and empties it if its state is not marked as
+    /// [complete](Self::finish). Returns whether the directory holds a complete state.
     pub(super) fn enter(&self) -> io::Result<bool> {
         let Self { states: StateDirs { files, path }, group, .. } = self;
         files.create_directories(&self.path)?;
@@ -100,12 +100,17 @@ impl StateDir {
         // A replica that returns to this server is a new node, and must not reuse an earlier replica's state.
         self.states.remove(*group, Some(&self.path))?;
         let name = self.unfinished.strip_prefix(path).unwrap_or(&self.unfinished);
-        let is_unfinished = files.list(path)?.iter().any(|found| found == name);
-        if is_unfinished || files.list(&self.path)?.is_empty() {
+        let is_marked = files.list(path)?.iter().any(|found| found == name);
+        let is_complete = !is_marked && self.has_files()?;
+        if !is_complete {
             self.empty()?;
-            return Ok(false);
         }
-        Ok(true)
+        Ok(is_complete)
+    }
+
+    pub(super) fn has_files(&self) -> io::Result<bool> {
+        let names = wait_for_descriptor(|| self.states.files.list(&self.path))?;
+        Ok(!names.is_empty())
     }
 
     /// Empties the directory and marks its state as incomplete until [`finish`](Self::finish) is called. If

@@ -119,7 +119,12 @@ fn recovered<const BATCHES: bool>(
     commit: Committed,
     on_commit: Arc<OnCommit>,
 ) -> (ReplicaMachine, EntryId) {
-    let open = OnDisk::new(move |_| {
+    // The library expects metadata exactly in a directory that was synced, and files after a sync.
+    if !commit.metadata.is_empty() {
+        let _absent = std::fs::remove_file(host.states().join("7-1.unfinished"));
+    }
+    let open = OnDisk::new(move |directory: &Path| {
+        std::fs::write(directory.join("database"), "")?;
         let (open, committed, on_commit) = (commit.tables.clone(), commit.clone(), Arc::clone(&on_commit));
         Ok::<_, DatabaseError>(Database::<BATCHES> { open, committed, on_commit })
     });

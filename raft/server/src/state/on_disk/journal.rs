@@ -10,10 +10,13 @@
 //! is missing or has a different generation, so old values need not be deleted.
 
 use super::{DatabaseError, OnDiskStateMachine};
-use crate::state::Commit;
+use crate::{log::internals::checksum, state::Commit};
 
 /// Minimum space for deltas in each generation, in bytes.
 const CHANGES_BYTES_MIN: usize = 4 << 10;
+
+const METADATA_CHANGED: &str = "`metadata` does not return what was passed to `commit`; make `commit` store the \
+                                whole value, and replace any earlier one";
 
 /// The journal's write position in a database.
 #[derive(Clone, Copy, Default)]
@@ -23,6 +26,10 @@ pub(super) struct Journal {
     length: u32,
     /// Remaining space for deltas in this generation, in bytes.
     room: usize,
+    /// The values from this key onward have not been [read back](Self::verify).
+    first_unverified: u32,
+    /// The checksum of those values.
+    unverified_checksum: u32,
 }
 
 impl Journal {
@@ -38,6 +45,7 @@ impl Journal {
             journal.advance(metadata);
             records.push(metadata.to_vec());
         }
+        journal.first_unverified = journal.length;
         Ok((journal, records))
     }
 
@@ -46,7 +54,7 @@ impl Journal {
     pub(super) fn replacing(state: &impl OnDiskStateMachine) -> Result<Self, DatabaseError> {
         let first = state.metadata(0)?;
         let generation = first.as_deref().map(split).transpose()?.map_or(0, |(generation, _)| generation);
-        Ok(Self { generation, length: 0, room: 0 })
+        Ok(Self { generation, ..Self::default() })
     }
 
     /// Returns whether the next commit starts a new generation and therefore needs the full metadata.
@@ -64,13 +72,32 @@ impl Journal {
         if self.is_full() {
             next.generation = self.generation.wrapping_add(1);
             next.length = 0;
+            next.first_unverified = 0;
+            next.unverified_checksum = 0;
         }
-        let commit = state.commit(next.length, &[&next.generation.to_le_bytes(), metadata].concat())?;
+        let value = [&next.generation.to_le_bytes(), metadata].concat();
+        let commit = state.commit(next.length, &value)?;
         if matches!(commit, Commit::Done) {
+            next.unverified_checksum = checksum(next.unverified_checksum, &value);
             next.advance(metadata);
             *self = next;
         }
         Ok(commit)
+    }
+
+    /// Reads back the values that were committed since the last call. Otherwise, a database that loses or
+    /// changes them would work until a restart, and then apply commands twice or fail to start.
+    pub(super) fn verify(&mut self, state: &impl OnDiskStateMachine) -> Result<(), DatabaseError> {
+        let mut found = 0;
+        for key in self.first_unverified..self.length {
+            found = checksum(found, &state.metadata(key)?.ok_or(METADATA_CHANGED)?);
+        }
+        if found != self.unverified_checksum {
+            return Err(METADATA_CHANGED.into());
+        }
+        self.first_unverified = self.length;
+        self.unverified_checksum = 0;
+        Ok(())
     }
 
     fn advance(&mut self, metadata: &[u8]) {
@@ -85,8 +112,6 @@ impl Journal {
 
 /// Splits a value into its generation and its metadata.
 fn split(value: &[u8]) -> Result<(u64, &[u8]), DatabaseError> {
-    let (generation, metadata) = value
-        .split_first_chunk()
-        .ok_or("`metadata` returned different bytes than were passed to `commit`")?;
+    let (generation, metadata) = value.split_first_chunk().ok_or(METADATA_CHANGED)?;
     Ok((u64::from_le_bytes(*generation), metadata))
 }
