@@ -4,7 +4,7 @@
 //! | first byte | the rest |
 //! |---|---|
 //! | `0x01` | the stream |
-//! | `0x02` | the number of files, and for each of them: the length of its name, the name, its size, its contents |
+//! | `0x46` | the number of files, and for each of them: the length of its name, the name, its size, its contents |
 //!
 //! All numbers are 8 bytes, little-endian.
 
@@ -21,8 +21,9 @@ use crate::{
     util::resource_errors::wait_for_descriptor,
 };
 
+// Both tags must differ from the first byte of an encoded in-memory state, which is `0x02`.
 const STREAM: u8 = 0x01;
-const FILES: u8 = 0x02;
+const FILES: u8 = 0x46;
 
 /// Chunk size for reading and writing files.
 const PIECE_BYTES: usize = 256 << 10;

@@ -196,7 +196,7 @@ fn snapshot_cannot_write_outside_state_directory() {
     let outside = host.states().join("outside");
     for name in ["../outside", outside.to_str().unwrap(), "", ".", "..", "a/", "a/b"] {
         let [one, length] = [1, name.len() as u64].map(u64::to_le_bytes);
-        let snapshot = [&[2][..], &one, &length, name.as_bytes(), &one, b"x"].concat();
+        let snapshot = [&[0x46][..], &one, &length, name.as_bytes(), &one, b"x"].concat();
         let error = restore(&mut machine, &snapshot).unwrap_err().to_string();
         assert!(error.contains("is not the name of a file") && !outside.exists(), "{name:?}: {error}");
     }
@@ -215,4 +215,16 @@ fn running_server_retries_opening_a_state_after_descriptor_exhaustion() {
     assert!(state.open(directory.path()).is_err(), "startup does not retry");
     THREAD_ROLE.set(ThreadRole::Applier(0));
     assert!(state.open(directory.path()).is_ok());
+}
+
+#[test]
+fn snapshot_of_an_in_memory_state_machine_leaves_the_database_intact() {
+    let host = Host::new();
+    let (mut machine, _) = open(&host, 1);
+    save(&mut machine, "old");
+    let in_memory = crate::state::encode(&vec!["new".to_owned()]).unwrap();
+    let error = restore(&mut machine, &in_memory).unwrap_err().to_string();
+    drop(machine);
+    assert_eq!(lines(&open(&host, 1).0), ["old"]);
+    assert!(error.contains("not a snapshot of an on-disk state machine"), "{error}");
 }
