@@ -33,40 +33,44 @@ type Key = Vec<u8>;
 struct Queue {
     jobs: VecDeque<String>,
     now: Duration,
-    /// The original reply for each idempotency key, returned again on a retry.
-    replies: BTreeMap<Key, Option<String>>,
+    /// The original command and reply for each idempotency key. A retry gets the same reply.
+    replies: BTreeMap<Key, (Command, Option<String>)>,
     /// The expiration time of each key, earliest first.
     expiries: VecDeque<(Duration, Key)>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Take,
 }
 
+/// The idempotency key belongs to a different command, so this command was not applied.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct KeyReused;
+
 impl Replicated for Queue {
     type Command = (Option<Key>, Command);
-    type Reply = Option<String>;
+    type Reply = Result<Option<String>, KeyReused>;
     type Query = ();
     type Answer = ();
 
-    fn apply(&mut self, (key, command): Self::Command) -> Option<String> {
-        if let Some(first) = key.as_ref().and_then(|key| self.replies.get(key)) {
-            return first.clone();
+    fn apply(&mut self, (key, command): Self::Command) -> Self::Reply {
+        if let Some((first, reply)) = key.as_ref().and_then(|key| self.replies.get(key)) {
+            return if *first == command { Ok(reply.clone()) } else { Err(KeyReused) };
         }
-        let reply = match command {
+        let reply = match &command {
             Command::Add(job) => {
-                self.jobs.push_back(job);
+                self.jobs.push_back(job.clone());
                 None
             }
             Command::Take => self.jobs.pop_front(),
         };
         if let Some(key) = key {
-            self.replies.insert(key.clone(), reply.clone());
+            self.replies.insert(key.clone(), (command, reply.clone()));
             self.expiries.push_back((self.now + KEY_LIFETIME, key));
         }
-        reply
+        Ok(reply)
     }
 
     fn advance_time(&mut self, passed: Duration) {
@@ -84,7 +88,7 @@ impl Replicated for Queue {
 
 type Shared = State<Arc<Server<Queue>>>;
 
-async fn list(State(server): Shared) -> Result<Json<VecDeque<String>>, Unavailable> {
+async fn list(State(server): Shared) -> Result<Json<VecDeque<String>>, Failure> {
     Ok(Json(with_timeout(server.read_async(|queue| queue.jobs.clone())).await?))
 }
 
@@ -92,13 +96,13 @@ async fn add(
     State(server): Shared,
     headers: HeaderMap,
     Json(job): Json<String>,
-) -> Result<StatusCode, Unavailable> {
-    with_timeout(server.call_async((key(&headers), Command::Add(job)))).await?;
+) -> Result<StatusCode, Failure> {
+    with_timeout(server.call_async((key(&headers), Command::Add(job)))).await??;
     Ok(StatusCode::CREATED)
 }
 
-async fn take(State(server): Shared, headers: HeaderMap) -> Result<Json<Option<String>>, Unavailable> {
-    Ok(Json(with_timeout(server.call_async((key(&headers), Command::Take))).await?))
+async fn take(State(server): Shared, headers: HeaderMap) -> Result<Json<Option<String>>, Failure> {
+    Ok(Json(with_timeout(server.call_async((key(&headers), Command::Take))).await??))
 }
 
 fn key(headers: &HeaderMap) -> Option<Key> {
@@ -110,18 +114,28 @@ async fn with_timeout<T>(response: impl Future<Output = Result<T, CallError>>) -
     timeout(Duration::from_secs(10), response).await.unwrap_or(Err(CallError::TimedOut))
 }
 
-/// A failed cluster request, reported as `503 Service Unavailable`.
-struct Unavailable(CallError);
+/// The response to a failed request.
+struct Failure {
+    status: StatusCode,
+    message: String,
+}
 
-impl From<CallError> for Unavailable {
+impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        Self(error)
+        Self { status: StatusCode::SERVICE_UNAVAILABLE, message: error.to_string() }
     }
 }
 
-impl IntoResponse for Unavailable {
+impl From<KeyReused> for Failure {
+    fn from(_: KeyReused) -> Self {
+        let message = "the idempotency key belongs to another request; use a new key".to_owned();
+        Self { status: StatusCode::UNPROCESSABLE_ENTITY, message }
+    }
+}
+
+impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        (StatusCode::SERVICE_UNAVAILABLE, self.0.to_string()).into_response()
+        (self.status, self.message).into_response()
     }
 }
 

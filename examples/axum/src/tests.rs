@@ -62,10 +62,23 @@ async fn retries_are_deduplicated_across_restart() {
 fn idempotency_key_expires() {
     let mut queue = Queue::default();
     let add = || (Some(b"1".to_vec()), Command::Add("paint".to_owned()));
-    queue.apply(add());
+    queue.apply(add()).unwrap();
     queue.advance_time(KEY_LIFETIME);
-    queue.apply(add());
+    queue.apply(add()).unwrap();
     assert_eq!(queue.jobs.len(), 1);
     queue.advance_time(Duration::from_millis(1));
     assert!(queue.replies.is_empty() && queue.expiries.is_empty());
+}
+
+#[tokio::test]
+async fn key_of_another_request_is_rejected() {
+    let data = tempfile::tempdir().unwrap();
+    let server = Arc::new(Server::builder(data.path()).start(Queue::default()).unwrap());
+    let routes = routes(Arc::clone(&server));
+    assert_eq!(post_with_key(&routes, "1", "/jobs", "\"paint\"").await.0, StatusCode::CREATED);
+    for (path, body) in [("/jobs", "\"mow\""), ("/jobs/take", "")] {
+        assert_eq!(post_with_key(&routes, "1", path, body).await.0, StatusCode::UNPROCESSABLE_ENTITY);
+    }
+    assert_eq!(ask(&routes, Method::GET, "/jobs", "").await.1, "[\"paint\"]");
+    server.stop().unwrap();
 }
