@@ -10,8 +10,8 @@ pub struct Options {
     /// ms. With `Config`'s defaults, followers then start an election after 0.5 to 1 s without a leader.
     ///
     /// If the tick is too short, a brief process or network stall triggers an election, and idle nodes use
-    /// more CPU time. If it is too long, lost messages and failed leaders take longer to detect. All nodes
-    /// should use the same value.
+    /// more CPU time. If it is too long, lost messages and failed leaders take longer to detect. Use the
+    /// same value on all nodes, because [leadership guards](crate::leadership) and leases rely on it.
     pub tick: Duration,
 
     /// The maximum number of commands and queries in the node's queue. The same limit applies separately to
