@@ -127,7 +127,7 @@ struct CommandLine {
 /// Runs a replicated node until stdin closes. Call this from `main`.
 ///
 /// Parses [`NodeOptions`] from the command line; `--help` lists them. The initial `state` must be the same on
-/// all nodes.
+/// all nodes and at every start.
 ///
 /// # Errors
 /// Fails if the options are inconsistent, on an I/O error on stdin or stdout, or if the node hits a fatal

@@ -85,6 +85,10 @@ impl<S: StateMachine> Node<S> {
     /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives
     /// nothing.
     ///
+    /// **`state_machine` must hold the same initial state on all nodes and at every start.** Until there is a
+    /// snapshot, the node replays its log onto that state, so a different one silently changes or loses
+    /// acknowledged data. Unlike a `Server`, a node does not record it. Pass a constant, and add data with commands.
+    ///
     /// # Errors
     /// [`StartError`] if the node cannot be started. No thread is left running then.
     ///

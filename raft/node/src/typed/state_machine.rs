@@ -80,7 +80,8 @@ impl Header {
 }
 
 impl<R: Replicated> Typed<R> {
-    /// Creates a state machine with the initial `state`, which must be the same on all nodes.
+    /// Creates a state machine with the initial `state`, which must be the same on all nodes and at every start:
+    /// see [`Node::start`](crate::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {
         Self { state, header: None }

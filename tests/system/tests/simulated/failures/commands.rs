@@ -150,7 +150,7 @@ fn replica_rechecks_after_persisting_skip_promise() {
         sleep(SECOND);
         let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
         let mut peer = RawClient::connect(&address, &options, TIMEOUT).unwrap();
-        os::Process::current().machine().set_sync_time(sync, sync);
+        Process::current().machine().set_sync_time(sync, sync);
 
         // This asks for a promise in round 0, for the next index of the main group.
         let next = server.status().unwrap().core.last_index.next();

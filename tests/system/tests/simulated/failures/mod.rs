@@ -71,7 +71,7 @@ fn is_fixed() -> bool {
 
 impl Program {
     /// Starts a server in a new process that runs this program.
-    fn spawn<S: State + Default>(self, builder: ServerBuilder<S>) -> Task<Server<S>> {
+    fn spawn<S: State>(self, builder: ServerBuilder<S>, state: S) -> Task<Server<S>> {
         let process = Process::current().machine().start_process("server");
         process.allow_panics();
         FIXED_PROCESSES.with_borrow_mut(|fixed| {
@@ -81,11 +81,11 @@ impl Program {
                 fixed.push(process.clone());
             }
         });
-        process.spawn("start", || builder.start(S::default()).unwrap().with_timeout(timeout()))
+        process.spawn("start", || builder.start(state).unwrap().with_timeout(timeout()))
     }
 
     pub(super) fn start<S: State + Default>(self, builder: ServerBuilder<S>) -> Server<S> {
-        self.spawn(builder).join().unwrap()
+        self.spawn(builder, S::default()).join().unwrap()
     }
 }
 
@@ -111,7 +111,7 @@ impl Site {
     }
 
     fn start_all(&self, programs: [Program; 3]) -> [Server<List>; 3] {
-        [0, 1, 2].map(|at| programs[at].spawn(self.builder(at))).map(|start| start.join().unwrap())
+        [0, 1, 2].map(|at| programs[at].spawn(self.builder(at), List::default())).map(|start| start.join().unwrap())
     }
 
     fn skip(&self, group: &str, index: LogIndex) -> Operation {

@@ -218,19 +218,17 @@ fn corrupt_server_blocks_skip_until_removal_or_fix() {
     for is_corrected in [false, true] {
         simulate_with_panics(|| {
             let site = Site(addresses());
-            let program = |at: usize, is_fixed: bool| {
-                let builder = server(&site.0[at]).cluster(&site.0[..3]).configure(|config| {
+            let builder = |at: usize| {
+                server(&site.0[at]).cluster(&site.0[..3]).configure(|config| {
                     config.node.compact_after_bytes = if at < 2 { 1 } else { usize::MAX };
                     config.raft.max_log_bytes_in_memory = 0;
-                });
-                let open = move |directory: &Path| -> Result<_, DatabaseError> {
-                    let mut table = Table::<false>::open(directory)?;
-                    table.rows.is_fixed = is_fixed;
-                    Ok(table)
-                };
-                (builder, OnDisk::new(open))
+                })
             };
-            let servers = start_with([0, 1, 2].map(|at| program(at, false))).map(Result::unwrap);
+            let table = || OnDisk::new(Table::<false>::open);
+            let start_all = |program: Program| {
+                [0, 1, 2].map(|at| program.spawn(builder(at), table())).map(|start| start.join().unwrap())
+            };
+            let servers = start_all(BUGGY);
             wait_until("the logs are compacted", || {
                 servers[0].call(Push(1)).unwrap();
                 servers[..2].iter().all(|server| server.status().unwrap().counters.snapshots_created > 3)
@@ -242,13 +240,13 @@ fn corrupt_server_blocks_skip_until_removal_or_fix() {
             // It needs its log again, but only a snapshot of the others can replace the damaged entry.
             lose_directory(&directory(&site.0[2]).join("states"));
             files::corrupt_entry(&directory(&site.0[2]), "Push");
-            let [corrupt] = start_with([program(2, false)]);
+            let [corrupt] = start_with([(builder(2), table())]);
             assert_contains(&corrupt.map(drop).unwrap_err(), "none of n1, n2 has an intact copy");
             assert_rejected(site.skip("main", index), "is not responding");
 
             if is_corrected {
                 drop((first, second));
-                for server in start_with([0, 1, 2].map(|at| program(at, true))).map(Result::unwrap).each_ref()
+                for server in &start_all(FIXED)
                 {
                     assert_eq!(read_when_healed(server, |rows| rows.last().copied()), Some(POISON));
                 }
