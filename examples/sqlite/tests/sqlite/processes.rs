@@ -176,6 +176,9 @@ fn learner_joins_with_secret_and_replaces_server() {
     let old_server = start_with(data.path(), 0, &["--listen", &old, "--cluster", &old, &secret_flag]);
     wait_until("the first server responds", || servers() == 1);
     prompt(&["--servers", &old, &secret_flag], "CREATE TABLE t AS SELECT 7;").unwrap();
+    // A server that was configured to run alone rejects joins.
+    drop(old_server);
+    let old_server = start_with(data.path(), 0, &["--listen", &old, "--join", &new, &secret_flag]);
     let flags = ["--listen", &new, "--join", &old, "--learner", &secret_flag];
     let learner = start_with(data.path(), 1, &flags);
     wait_until("the learner responds", || servers() == 2);
