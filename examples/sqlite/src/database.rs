@@ -33,8 +33,8 @@ use crate::{
     sandbox::Sandbox,
 };
 
-const FILE: &str = "db";
-const WAL: &str = "db-wal";
+pub(crate) const FILE: &str = "db";
+pub(crate) const WAL: &str = "db-wal";
 
 /// WAL size that triggers a checkpoint and WAL reset, even if that briefly blocks commands.
 const WAL_BYTES: u64 = 32 << 20;
@@ -282,6 +282,11 @@ fn has_deferred_keys(connection: &Connection) -> rusqlite::Result<bool> {
     connection.prepare_cached(select)?.exists([])
 }
 
+/// Quotes a name for use as an SQL identifier.
+pub(crate) fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 fn is_full(error: &rusqlite::Error) -> bool {
     error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
@@ -414,9 +419,7 @@ impl OnDiskStateMachine for Database {
             let (name, sql, is_table) = object?;
             digest += Digest::of(&(&name, sql))?;
             if is_table {
-                let select = |columns| {
-                    connection.prepare(&format!("SELECT {columns} FROM \"{}\"", name.replace('"', "\"\"")))
-                };
+                let select = |columns| connection.prepare(&format!("SELECT {columns} FROM {}", quote(&name)));
                 let mut statement = select("_rowid_, *").or_else(|_| select("*"))?;
                 let columns = statement.column_count();
                 let mut rows = statement.query([])?;

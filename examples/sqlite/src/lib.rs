@@ -4,6 +4,7 @@
 
 mod connection;
 mod database;
+mod import;
 pub mod sandbox;
 pub mod tokens;
 
@@ -15,7 +16,10 @@ use std::{
 use rusqlite::types::{Assign, Null, ValueRef};
 use serde::{Deserialize, Serialize};
 
-pub use self::database::{Database, View};
+pub use self::{
+    database::{Database, View},
+    import::import,
+};
 
 /// A request that may write. A query is plain [`Sql`].
 #[derive(Clone, Debug, Serialize, Deserialize)]

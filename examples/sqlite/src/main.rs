@@ -1,5 +1,5 @@
-//! Runs three servers and an SQL prompt. Subcommands run a single server or only the prompt. From the
-//! repository root:
+//! Runs three servers and an SQL prompt. Subcommands run a single server, only the prompt, or an import.
+//! From the repository root:
 //!
 //! ```sh
 //! cargo run --manifest-path examples/sqlite/Cargo.toml
@@ -40,6 +40,8 @@ enum Part {
     Server(ServerArguments),
     /// Read SQL from stdin and send it to the servers.
     Prompt(PromptArguments),
+    /// Create the first server's data directory from an existing SQLite database. Run this only once.
+    Import(ImportArguments),
 }
 
 #[derive(Args)]
@@ -53,9 +55,9 @@ struct ServerArguments {
     /// Addresses of all initial members of a new cluster, including this server. Pass the same list to each.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', group = "others")]
     cluster: Vec<String>,
-    /// Join an existing cluster, given the address of any of its servers.
-    #[arg(long, value_name = "HOST:PORT", group = "others")]
-    join: Option<String>,
+    /// Join an existing cluster, given the addresses of any of its servers. The list may include this server.
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', group = "others")]
+    join: Vec<String>,
     /// Join as a non-voting member, to act as a read replica or to replace a server with `quorate replace`.
     #[arg(long, requires = "others")]
     learner: bool,
@@ -80,11 +82,22 @@ struct PromptArguments {
     secret_file: Option<PathBuf>,
 }
 
+#[derive(Args)]
+struct ImportArguments {
+    /// The database to import. It is not modified.
+    #[arg(long, value_name = "PATH")]
+    from: PathBuf,
+    /// Data directory to create. It must be empty or not exist.
+    #[arg(long)]
+    data: PathBuf,
+}
+
 fn main() -> ExitCode {
     let result = match Arguments::parse().part {
         None => run_all(),
         Some(Part::Server(arguments)) => run_server(arguments),
         Some(Part::Prompt(arguments)) => run_prompt(arguments),
+        Some(Part::Import(arguments)) => run_import(&arguments),
     };
     if let Err(error) = result {
         eprintln!("error: {error}");
@@ -124,7 +137,7 @@ fn run_server(arguments: ServerArguments) -> Result<(), Box<dyn Error>> {
     if !arguments.cluster.is_empty() {
         builder = builder.cluster(arguments.cluster);
     }
-    if let Some(member) = arguments.join {
+    for member in arguments.join {
         builder = builder.join(member);
     }
     if arguments.learner {
@@ -141,6 +154,13 @@ fn run_server(arguments: ServerArguments) -> Result<(), Box<dyn Error>> {
     }
     let server = builder.start(OnDisk::new(Database::open))?;
     Ok(server.run_until_signal()?)
+}
+
+fn run_import(arguments: &ImportArguments) -> Result<(), Box<dyn Error>> {
+    let ImportArguments { from, data } = arguments;
+    sqlite_example::import(from, data).map_err(|error| error as Box<dyn Error>)?;
+    println!("imported {} into {}; start all servers with --join", from.display(), data.display());
+    Ok(())
 }
 
 fn run_prompt(arguments: PromptArguments) -> Result<(), Box<dyn Error>> {

@@ -43,7 +43,7 @@ const COMMAND_STEPS: u32 = 10_000;
 /// Step limit for a query, in the same unit. It is higher because queries do not block commands.
 const QUERY_STEPS: u32 = 1_000_000;
 /// Maximum size of a value, row or reply.
-const BYTES: usize = 4 << 20;
+pub(crate) const BYTES: usize = 4 << 20;
 /// Size at which an error message is truncated. A syntax error quotes the entire rest of the script.
 const ERROR_BYTES: usize = 1_000;
 
@@ -224,7 +224,7 @@ fn has_oversized_alter(sql: &str) -> bool {
 ///
 /// The authorizer cannot check this. It does not see the target of `REFERENCES` or `RENAME TO`, and cannot
 /// distinguish SQLite's own schema table accesses from the client's.
-fn find_reserved_name(sql: &str) -> Option<String> {
+pub(crate) fn find_reserved_name(sql: &str) -> Option<String> {
     let lowercase = sql.to_ascii_lowercase();
     for token in Tokens::new(&lowercase) {
         let name = unquote(token);

@@ -25,8 +25,8 @@ use crate::query;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A server process, killed with `SIGKILL` on drop.
-pub(crate) struct Process(Child);
+/// A child process, killed with `SIGKILL` on drop.
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -43,7 +43,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-fn program() -> process::Command {
+pub(crate) fn program() -> process::Command {
     process::Command::new(env!("CARGO_BIN_EXE_sqlite-example"))
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn start(data: &Path, addresses: &[String], at: usize) -> Process {
     start_with(data, at, &["--listen", &addresses[at], "--cluster", &addresses.join(",")])
 }
 
-fn start_with(data: &Path, at: usize, flags: &[&str]) -> Process {
+pub(crate) fn start_with(data: &Path, at: usize, flags: &[&str]) -> Process {
     let mut server = program();
     server.args(["server", "--data"]).arg(data.join(at.to_string())).args(flags);
     let log = std::fs::File::options().create(true).append(true).open(data.join(format!("{at}.log")));
@@ -89,10 +89,14 @@ pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
     }
 }
 
-pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, is_done: impl FnMut() -> bool) {
+    wait_for(what, TIMEOUT, is_done);
+}
+
+pub(crate) fn wait_for(what: &str, timeout: Duration, mut is_done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(began.elapsed() < timeout, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
