@@ -73,13 +73,20 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and its contents. The default implementation does not support subdirectories: it
-    /// removes the files and leaves the empty directory.
+    /// Removes a directory and its contents. The default implementation removes all files, and leaves the
+    /// empty directories.
     ///
     /// # Errors
     /// Returns the underlying I/O error. Some files may already have been removed.
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        self.list(path)?.iter().try_for_each(|name| self.remove(&path.join(name)))
+        for name in self.list(path)? {
+            let child = path.join(name);
+            match self.remove(&child) {
+                Err(error) if error.kind() == io::ErrorKind::IsADirectory => self.remove_directory(&child)?,
+                removed => removed?,
+            }
+        }
+        Ok(())
     }
 
     /// Makes the creation, renaming and removal of files in a directory durable.

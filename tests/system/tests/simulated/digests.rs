@@ -250,11 +250,11 @@ thread_local! {
 }
 
 /// A state whose encoding can fail after a megabyte.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct FailingEncoding {
     padding: String,
     #[serde(serialize_with = "encode_or_fail")]
-    count: u64,
+    count: Cell<u64>,
 }
 
 fn encode_or_fail<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
@@ -270,7 +270,8 @@ impl Replicated for FailingEncoding {
     type Answer = ();
 
     fn apply(&mut self, (): ()) {
-        self.count += 1;
+        self.padding = "x".repeat(1 << 20);
+        *self.count.get_mut() += 1;
     }
 
     fn query(&self, (): ()) {}
@@ -280,13 +281,12 @@ impl Replicated for FailingEncoding {
 fn interrupted_rebuild_keeps_local_data() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
-        let [wrong, _, _] = [(0, 100), (1, 0), (2, 0)].map(|(at, count)| {
-            servers[at]
-                .group("counter")
-                .start(FailingEncoding { padding: "x".repeat(1 << 20), count })
-                .unwrap()
-        });
-        let count = || wrong.read(|state| state.count).unwrap();
+        let replicas = groups(&servers, "counter", &FailingEncoding::default());
+        let wrong = &replicas[0];
+        wrong.read(|state| state.count.set(100)).unwrap();
+        // A source saves its state as a snapshot, so the wrong count survives a restart of the replica.
+        admin.group("counter").replica("n3").rebuild_from("n1").wait(TIMEOUT).unwrap();
+        let count = || wrong.read(|state| state.count.get()).unwrap();
         let mut copies_begun = 0;
         // Each encoding fails in turn: first those for the source's snapshot, and then the copy.
         for round in 1..10 {
@@ -361,9 +361,12 @@ fn state_without_a_digest_is_reported_as_unchecked() {
 /// A [`Hold`] of this word stops the digests of [`Hanging`].
 const DIGEST: &str = "(digest)";
 
-/// A state whose digest hangs if it contains `true`.
-#[derive(Clone, Serialize, Deserialize)]
-struct Hanging(bool);
+/// A state whose digest hangs on the replicas where a read has set the flag.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Hanging {
+    #[serde(skip)]
+    hangs: Cell<bool>,
+}
 
 impl Replicated for Hanging {
     type Command = ();
@@ -374,7 +377,7 @@ impl Replicated for Hanging {
     fn apply(&mut self, (): ()) {}
 
     fn digest(&self) -> Option<Digest> {
-        if self.0 {
+        if self.hangs.get() {
             Hold::wait(DIGEST);
         }
         Replicated::digest(&Jobs::default())
@@ -388,7 +391,10 @@ fn find_difference_while_digests_hang(names: &[&str], hangs_on: [bool; 3]) {
     let servers: [Server<Jobs>; 3] = cluster_with(&addresses(), |_| {});
     let hold = Hold::new(DIGEST);
     for name in names {
-        let replicas = [0, 1, 2].map(|at| servers[at].group(*name).start(Hanging(hangs_on[at])).unwrap());
+        let replicas = groups(&servers, name, &Hanging::default());
+        for (replica, hangs) in replicas.iter().zip(hangs_on) {
+            replica.read(move |state| state.hangs.set(hangs)).unwrap();
+        }
         replicas[0].call(()).unwrap();
     }
     within(30 * SECOND, "a digest hangs", || (hold.calls() > 0).then_some(()));
@@ -479,9 +485,12 @@ fn rebuild_fails_if_the_clone_takes_more_than_a_minute() {
     });
 }
 
-/// Each command takes this time.
-#[derive(Clone, Serialize, Deserialize)]
-struct SlowApply(Duration);
+/// Each command takes the time that a read has set on its replica.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SlowApply {
+    #[serde(skip)]
+    time: Cell<Duration>,
+}
 
 impl Replicated for SlowApply {
     type Command = ();
@@ -490,7 +499,7 @@ impl Replicated for SlowApply {
     type Answer = ();
 
     fn apply(&mut self, (): ()) {
-        sleep(self.0);
+        sleep(self.time.get());
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -504,9 +513,10 @@ impl Replicated for SlowApply {
 fn replica_with_a_long_backlog_is_reported_as_unchecked() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
-        let named = groups(&servers[..2], "slow", &SlowApply(Duration::ZERO));
+        let named = groups(&servers[..2], "slow", &SlowApply::default());
         named[0].call(()).unwrap();
-        let slow = servers[2].group("slow").start(SlowApply(SECOND)).unwrap();
+        let slow = servers[2].group("slow").start(SlowApply::default()).unwrap();
+        slow.read(|state| state.time.set(SECOND)).unwrap();
         for _ in 0..30 {
             named[0].call(()).unwrap();
         }

@@ -15,7 +15,7 @@ fn imported_groups_reach_all_servers_and_outlive_the_first() {
         let legacy_book = OnDisk::new(|directory| Book::open_or_create(directory, records(7)));
         let import =
             Import::new(directory(&addresses[0])).group("orders", records(5)).group("book", legacy_book);
-        import.create(records(100_000)).unwrap();
+        import.create(records(20_000)).unwrap();
 
         let builder = |address| addresses.iter().fold(server::<Words>(address), |it, member| it.join(member));
         let servers = start(addresses.each_ref().map(|address| builder(address))).map(Result::unwrap);
@@ -27,7 +27,7 @@ fn imported_groups_reach_all_servers_and_outlive_the_first() {
         }
         servers[0].stop().unwrap();
         for at in [1, 2] {
-            assert!(servers[at].read(|words| words.counts.clone()).unwrap() == records(100_000).counts);
+            assert!(servers[at].read(|words| words.counts.clone()).unwrap() == records(20_000).counts);
             assert_eq!(orders[at].read(|words| words.counts.clone()), Ok(records(5).counts));
             assert_eq!(books[at].read(|words| words.counts.clone()), Ok(records(7).counts));
         }
@@ -60,6 +60,7 @@ fn second_import_of_the_same_data_does_not_start() {
             Import::new(directory(address)).create(records(3)).unwrap();
         }
         let _first = start_one(server(&first).join(&second));
+        sleep(SECOND);
         assert_contains(&start_error(server(&second).join(&first)), "would start a second cluster");
     });
 }

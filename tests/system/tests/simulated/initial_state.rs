@@ -138,12 +138,17 @@ fn named_group_adopts_its_creators_state_and_reports_ignored_data() {
 #[test]
 fn large_initial_state_is_rejected_with_advice() {
     simulate(|| {
-        assert_contains(&lone_server().start(records(100_000)).unwrap_err(), "`quorate::Import`");
-        let server = lone_server().start(records(50_000)).unwrap();
-        assert_contains(&server.group("orders").start(records(100_000)).unwrap_err(), "`quorate::Import`");
+        let of_size = |bytes| Words { counts: [("x".repeat(bytes), 1)].into() };
+        assert_contains(&lone_server().start(of_size(1 << 20)).unwrap_err(), "`quorate::Import`");
+        let server = lone_server()
+            .configure(|config| config.disk.segment_bytes = 4 << 20)
+            .start(of_size(1_000_000))
+            .unwrap();
+        assert_contains(&server.group("orders").start(of_size(1 << 20)).unwrap_err(), "`quorate::Import`");
         assert!(server.groups().is_empty());
-        let groups = server.group("0").and((1..12).map(|it| it.to_string())).start_all(|_| records(50_000));
-        assert_eq!(size(&groups.unwrap()[11]), 50_000, "together they exceed the limit for one batch");
+        let groups =
+            server.group("0").and((1..12).map(|it| it.to_string())).start_all(|_| of_size(1_000_000));
+        assert_eq!(size(&groups.unwrap()[11]), 1, "together they exceed the limit for one entry");
     });
 }
 

@@ -43,7 +43,8 @@ fn healthy_start_logs_six_lines() {
 
         servers[0].stop().unwrap();
         let (log, address) = (Log::default(), &addresses[0]);
-        let _again = server(address).logger(log.logger()).start(Words::default()).unwrap();
+        let _again =
+            server(address).cluster(&addresses).logger(log.logger()).start(Words::default()).unwrap();
         let first = format!("starting the server at {address} with data directory ");
         expect_start(&log, address, &first, "opened the log in ");
     });

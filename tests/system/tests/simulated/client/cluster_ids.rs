@@ -138,6 +138,7 @@ fn client_that_has_seen_the_successor_leaves_the_predecessor() {
         let [old_address, learner_address, new_address] = addresses();
         drop(alone("/old", &old_address));
         let old = start_one(server_in("/old".as_ref(), &old_address).join(&learner_address));
+        start_on(&old, "orders");
         restore(&old, &["/new"]);
         // The client's commands go to the leader, whose address it learns. A sequential read tries the given addresses.
         let learner = server(&learner_address).join(&old_address).learner().start(Words::default()).unwrap();

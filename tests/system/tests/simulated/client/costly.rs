@@ -1,6 +1,12 @@
 //! A state machine whose commands and queries have a caller-specified cost.
 
-use std::cell::Cell;
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use quorate::{
@@ -17,6 +23,9 @@ use super::*;
 pub(super) struct Costly {
     pub(super) commands: usize,
     ballast: Bytes,
+    /// The part of [`RUNS`] that has begun on this replica.
+    #[serde(skip)]
+    pub(super) own_runs: Arc<AtomicUsize>,
 }
 
 thread_local! {
@@ -50,7 +59,10 @@ impl Replicated for Costly {
     }
 
     fn query(&self, cost: Cost) -> Receipt {
-        RUNS.set(RUNS.get() + usize::from(!matches!(cost, Cost::Free)));
+        if !matches!(cost, Cost::Free) {
+            RUNS.set(RUNS.get() + 1);
+            self.own_runs.fetch_add(1, Ordering::Relaxed);
+        }
         let mut padding = Bytes::new();
         match cost {
             Cost::Free => {}
@@ -71,7 +83,7 @@ impl Costly {
     /// Returns a state of this size, and resets the count of [`runs`](Self::runs).
     pub(super) fn with_size(bytes: usize) -> Self {
         RUNS.set(0);
-        Self { commands: 0, ballast: vec![0; bytes].into() }
+        Self { commands: 0, ballast: vec![0; bytes].into(), own_runs: Arc::default() }
     }
 
     /// Returns how many commands and queries that are not free have begun on any server.

@@ -187,16 +187,16 @@ fn hung_state_machine_rejects_reads_before_admission() {
 #[test]
 fn background_reads_stay_with_their_server_after_timeouts() {
     simulate(|| {
-        let (addresses, states) = (addresses::<2>(), [Costly::default(), Costly::default()]);
-        let servers = [0, 1].map(|at| (server(&addresses[at]).cluster(&addresses), states[at].clone()));
-        let servers = start_with(servers).map(Result::unwrap);
+        let addresses = addresses::<2>();
+        let servers = Costly::default().cluster(&addresses);
         // Without a leader, the first server would refuse the read.
         servers[0].read(|_| ()).unwrap();
         let client = client::<Costly>(&addresses).with_follower_reads().with_background_reads();
         for _ in 0..2 {
             client.with_timeout(6 * SECOND).query(Cost::Millis(13_000)).unwrap_err();
         }
-        assert_eq!(states.each_ref().map(Costly::runs), [2, 0]);
+        let runs = |state: &Costly| state.own_runs.load(std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(servers.each_ref().map(|server| server.read(runs).unwrap()), [2, 0]);
     });
 }
 

@@ -111,7 +111,9 @@ impl Site {
     }
 
     fn start_all(&self, programs: [Program; 3]) -> [Server<List>; 3] {
-        [0, 1, 2].map(|at| programs[at].spawn(self.builder(at), List::default())).map(|start| start.join().unwrap())
+        [0, 1, 2]
+            .map(|at| programs[at].spawn(self.builder(at), List::default()))
+            .map(|start| start.join().unwrap())
     }
 
     fn skip(&self, group: &str, index: LogIndex) -> Operation {

@@ -246,8 +246,7 @@ fn corrupt_server_blocks_skip_until_removal_or_fix() {
 
             if is_corrected {
                 drop((first, second));
-                for server in &start_all(FIXED)
-                {
+                for server in &start_all(FIXED) {
                     assert_eq!(read_when_healed(server, |rows| rows.last().copied()), Some(POISON));
                 }
             } else {

@@ -48,7 +48,7 @@ fn rolling_restart_under_load_warns_only_of_the_absent_server() {
             let log = Log::default();
             let logger = log.logger();
             let configure = move |builder: ServerBuilder<Words>| {
-                builder.logger(logger.clone()).configure(|config| {
+                builder.cluster(ON_MACHINES).logger(logger.clone()).configure(|config| {
                     config.node.compact_after_bytes = log_bytes;
                     config.node.catch_up_log_bytes = log_bytes as u64;
                 })
