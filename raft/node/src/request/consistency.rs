@@ -41,7 +41,8 @@ pub enum Consistency {
     /// The answer reflects what this node has applied so far. It may be stale, arbitrarily so if the node is
     /// partitioned from the others. A later answer from another node may be older.
     ///
-    /// A local read sends no messages and never waits for a leader.
+    /// A local read sends no messages and never waits for a leader. The exception is a server's new replica, which
+    /// may have to wait for its first entry or snapshot.
     Local,
     /// The answer reflects every command up to this log index, and possibly later ones. A client that
     /// remembers the index of its last command can read its own writes on any node.

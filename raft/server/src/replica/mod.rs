@@ -57,6 +57,8 @@ pub(crate) struct Replica {
     versions: Arc<Versions>,
     failures: Arc<Failures>,
     read_threads: Arc<BlockingPool>,
+    /// Whether the state machine is known to hold the group's initial state until it applies the first entry.
+    has_initial_state: bool,
     /// The [progress](Handle::current_call) of the state machine, and when it was first seen.
     latest_call: Mutex<Option<(u64, Instant)>>,
     session_usage: Arc<Mutex<SessionUsage>>,

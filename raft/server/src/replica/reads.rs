@@ -18,6 +18,7 @@ use super::{
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
+    consensus::LogIndex,
     node::{Completion, Consistency, Handle, Outcome, RejectionReason, internals::HandleExt as _},
     protocol::ReadResult,
     state::UserState,
@@ -106,7 +107,7 @@ impl Replica {
                 _ => job.spawn(state, &threads, node),
             }
         }));
-        match self.node.query_uncounted(query, options.consistency).await {
+        match self.node.query_uncounted(query, self.consistency_for(options)).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that halted in the meantime drops the read.
                 dropped @ Outcome::Rejected(_) => rejection().unwrap_or(dropped),
@@ -114,6 +115,19 @@ impl Replica {
             },
             Outcome::Rejected(rejection) => Outcome::Rejected(rejection),
             Outcome::Unknown(reason) => Outcome::Unknown(reason),
+        }
+    }
+
+    /// Returns the consistency level that also keeps a read from seeing a state that the group never had.
+    fn consistency_for(&self, options: ReadOptions) -> Consistency {
+        let accepts_any_state = matches!(
+            options.consistency,
+            Consistency::Local | Consistency::Sequential | Consistency::AtLeast(LogIndex::ZERO)
+        );
+        if accepts_any_state && !self.has_initial_state {
+            Consistency::AtLeast(LogIndex(1))
+        } else {
+            options.consistency
         }
     }
 }

@@ -121,6 +121,10 @@ impl Replicas {
             }
             None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
         }?;
+        // A database is unchecked until the first entry. A later member may have joined a restored or imported
+        // group, whose history begins with a snapshot and not with the record.
+        let has_initial_state = matches!(spec.initial_state, Some(InitialState::InMemory(_)))
+            && spec.initial_members.voters.contains(spec.node);
         let replica = Arc::new(Replica {
             group,
             node: node.handle(),
@@ -128,6 +132,7 @@ impl Replicas {
             versions: Arc::clone(&self.versions),
             failures: Arc::clone(&self.failures),
             read_threads: Arc::clone(&self.read_threads),
+            has_initial_state,
             latest_call: Mutex::default(),
             session_usage,
             earlier_status: slot.latest().map(|earlier| Box::new(earlier.cumulative_status())),
