@@ -15,7 +15,7 @@ use slog::Logger;
 
 use super::{
     database::Database,
-    ledger::{Command, Contents, LATEST, Ledger, Query, View},
+    ledger::{Argument, Command, Contents, LATEST, Ledger, Query, View},
     shared::{Context, group_name},
     workload::{self, on_disk::UserDatabase},
 };
@@ -90,6 +90,8 @@ pub(super) struct ServerOptions {
     pub(super) is_learner: bool,
     /// Whether the program supports the latest version of the state.
     pub(super) is_latest: bool,
+    /// Whether the program passes a [different initial state](Argument::Later) to groups that already exist.
+    pub(super) has_later_state: bool,
 }
 
 /// How a server with an empty directory finds its cluster.
@@ -231,16 +233,45 @@ pub(super) fn start_server(
     logger: Logger,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
     match (context.is_on_disk(), options.is_latest) {
-        (false, false) => start(context, place, options, logger, Ledger::<1>::new),
-        (false, true) => start(context, place, options, logger, Ledger::<LATEST>::new),
+        (false, false) => start(context, place, options, logger, ledger::<1>),
+        (false, true) => start(context, place, options, logger, ledger::<LATEST>),
         (true, false) if workload::exists() => start(context, place, options, logger, user_database::<1>),
         (true, true) if workload::exists() => start(context, place, options, logger, user_database::<LATEST>),
-        (true, false) => start(context, place, options, logger, |_| OnDisk::new(Database::<1>::open)),
-        (true, true) => start(context, place, options, logger, |_| OnDisk::new(Database::<LATEST>::open)),
+        (true, false) => start(context, place, options, logger, database::<1>),
+        (true, true) => start(context, place, options, logger, database::<LATEST>),
     }
 }
 
-fn user_database<const VERSION: u32>(group: usize) -> OnDisk<UserDatabase<VERSION>> {
+/// Returns the value that a program passes to `start` for a group.
+type NewState<S> = fn(&Context, usize, Argument) -> S;
+
+fn ledger<const VERSION: u32>(_: &Context, group: usize, argument: Argument) -> Ledger<VERSION> {
+    Ledger::new(group, argument)
+}
+
+fn database<const VERSION: u32>(
+    context: &Context,
+    group: usize,
+    argument: Argument,
+) -> OnDisk<Database<VERSION>> {
+    let context = context.clone();
+    let incarnation = context.lock().groups[group].incarnation;
+    OnDisk::new(move |directory| {
+        // After a removal, `start` may create the group again, and all its voters must then seed equal databases.
+        let may_create = {
+            let state = &context.lock().groups[group];
+            group > 0 && (!state.is_wanted || state.incarnation != incarnation || !state.removed.is_empty())
+        };
+        let argument = if may_create { Argument::Original } else { argument };
+        Database::open_or_seed(directory, Contents::initial(group, argument))
+    })
+}
+
+fn user_database<const VERSION: u32>(
+    _: &Context,
+    group: usize,
+    _: Argument,
+) -> OnDisk<UserDatabase<VERSION>> {
     OnDisk::new(move |directory| UserDatabase::open(group, directory))
 }
 
@@ -249,9 +280,9 @@ fn start<S: AnyLedger>(
     place: (usize, &str),
     options: &ServerOptions,
     logger: Logger,
-    state: fn(usize) -> S,
+    state: NewState<S>,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
-    let builder = builder(context, place, &options.address).logger(logger).timeout(START_TIMEOUT);
+    let builder = builder(context, place).listen(&options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
         Bootstrap::Create(initial_members) => builder.cluster(initial_members),
         // Without any address, a server with an empty directory would create a cluster.
@@ -261,16 +292,22 @@ fn start<S: AnyLedger>(
     let is_learner = options.is_learner && matches!(options.bootstrap, Bootstrap::Join(_));
     let builder = if is_learner { builder.learner() } else { builder };
     let builder = if options.takes_over { builder.take_over() } else { builder };
-    let server = builder.start(state(0))?.with_timeout(context.plan.clients.timeout);
-    Ok(Box::new(TypedServer { server, state, context: context.clone() }))
+    let has_later_state = options.has_later_state;
+    let argument = if has_later_state { Argument::Later(GroupId::MAIN) } else { Argument::Original };
+    let server = builder.start(state(context, 0, argument))?.with_timeout(context.plan.clients.timeout);
+    Ok(Box::new(TypedServer { server, state, has_later_state, context: context.clone() }))
 }
 
 /// Runs the only server of another cluster, until its process is killed. Its operators have switched off its
 /// timeouts.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
-    let builder = builder(context, (0, directory), address).logger(quorate::logging::discard());
-    let builder = builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX);
-    if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
+    let builder = || {
+        let builder = builder(context, (0, directory)).logger(quorate::logging::discard());
+        builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX)
+    };
+    // A new server refuses to create a cluster at an address that another cluster dials, so create it offline.
+    drop(builder().start(Ledger::<LATEST>::foreign()));
+    if let Ok(server) = builder().listen(address).start(Ledger::<LATEST>::foreign()) {
         let names = (1..=context.plan.groups.len()).filter_map(group_name);
         let _groups: Vec<_> =
             names.map(|name| server.group(name).start(Ledger::<LATEST>::foreign())).collect();
@@ -278,31 +315,25 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
     }
 }
 
-fn builder<S: State>(context: &Context, (host, directory): (usize, &str), address: &str) -> ServerBuilder<S> {
+fn builder<S: State>(context: &Context, (host, directory): (usize, &str)) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    Server::builder(directory)
-        .listen(address)
-        .leader_priority(priority(&context.plan, host))
-        .insecure()
-        .configure(|config| {
-            (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
-            config.tcp.secret = secret(&context.plan, Role::Server);
-            config.disk.segment_bytes = nodes.segment_bytes;
-            if context.plan.load.is_some() {
-                // The same ratios as between the defaults.
-                config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
-                config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
-                return;
-            }
-            quorate::internals::set_session_limits(config, session_limits(&context.plan));
-            config.join_timeout = JOIN_TIMEOUT;
-            config.verify_interval =
-                Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
-            config.max_client_bytes = client_bytes(&context.plan);
-            config.max_client_commands = client_window(&context.plan);
-            config.scrub_interval =
-                Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
-        })
+    Server::builder(directory).leader_priority(priority(&context.plan, host)).insecure().configure(|config| {
+        (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
+        config.tcp.secret = secret(&context.plan, Role::Server);
+        config.disk.segment_bytes = nodes.segment_bytes;
+        if context.plan.load.is_some() {
+            // The same ratios as between the defaults.
+            config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
+            config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
+            return;
+        }
+        quorate::internals::set_session_limits(config, session_limits(&context.plan));
+        config.join_timeout = JOIN_TIMEOUT;
+        config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
+        config.max_client_bytes = client_bytes(&context.plan);
+        config.max_client_commands = client_window(&context.plan);
+        config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
+    })
 }
 
 /// Returns the secret of a role, if the plan uses secrets.
@@ -367,8 +398,8 @@ fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
 
 struct TypedServer<S: State> {
     server: Server<S>,
-    /// Returns the initial state of a group.
-    state: fn(usize) -> S,
+    state: NewState<S>,
+    has_later_state: bool,
     context: Context,
 }
 
@@ -378,8 +409,13 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError> {
-        let (plan, state) = (&self.context.plan, (self.state)(group));
+        let plan = &self.context.plan;
         let name = group_name(group).unwrap_or_default();
+        let argument = match self.server.groups().into_iter().find(|existing| existing.name == name) {
+            Some(existing) if self.has_later_state => Argument::Later(existing.id),
+            _ => Argument::Original,
+        };
+        let state = (self.state)(&self.context, group, argument);
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
             if plan.load.is_some() {
                 // The same ratio as between the defaults.

@@ -144,6 +144,16 @@ impl<const VERSION: u32> Database<VERSION> {
         })
     }
 
+    /// Opens the database. If it is new, stores the `initial` contents in it.
+    pub(super) fn open_or_seed(directory: &Path, initial: Contents) -> Result<Self, DatabaseError> {
+        let mut database = Self::open(directory)?;
+        if database.log.end == 0 {
+            database.contents = initial.clone();
+            database.log.append(&Record { contents: initial, blob: None, metadata: BTreeMap::new() })?;
+        }
+        Ok(database)
+    }
+
     /// Commits contents to which a bare node has applied commands by itself.
     pub(super) fn store(&mut self, contents: &Contents, metadata: &[u8]) -> Result<(), DatabaseError> {
         let mut positions = contents.positions.clone();

@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use quorate::GroupId;
+
 use super::ledger::{Contents, View};
 use crate::violation::{BrokenGuarantee, Violation, ensure};
 
@@ -45,6 +47,16 @@ pub(super) struct History {
 /// Reports any broken rule that the state machine detected.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
     view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
+}
+
+/// Checks that a state of the group with this ID does not descend from an argument that it had to ignore.
+pub(super) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<(), BrokenGuarantee> {
+    ensure(id.is_none() || view.ignored_by != id, "permanence of the initial state", || {
+        format!(
+            "the state after {} commands began with a `start` argument from after the group's creation",
+            view.position
+        )
+    })
 }
 
 impl History {

@@ -40,6 +40,8 @@ pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
 pub(super) struct Hosts {
     pub(super) context: Context,
     random: Random,
+    /// Decides which initial state each process passes to `start`.
+    arguments: Random,
     all: Vec<Host>,
     pub(super) faults: Injector,
     pub(super) network: Network,
@@ -71,6 +73,10 @@ pub(super) struct Host {
     /// Whether the server with the current directory has been a voter, or has joined as a read replica.
     pub(super) is_established: bool,
     pub(super) directory: Directory,
+    /// Whether an error has told the operator to run a build that seeds databases like the original one.
+    pub(super) needs_original_state: bool,
+    /// The incarnations of all groups when the directory was emptied, if the cluster was settled then.
+    older_groups: Option<Vec<u64>>,
     /// The latest copy of its disk.
     pub(super) copy: Option<SimulatedFileSystem>,
     pub(super) running: Option<Running>,
@@ -145,11 +151,14 @@ impl Host {
                     takes_over: false,
                     is_learner: false,
                     is_latest,
+                    has_later_state: false,
                 },
                 is_wanted: number <= initial_members,
                 was_member: false,
                 is_established: false,
                 directory: Directory::New,
+                needs_original_state: false,
+                older_groups: None,
                 copy: None,
                 running: None,
                 start_at: Some(random.duration(Duration::from_millis(1), start_max)),
@@ -199,6 +208,7 @@ impl Hosts {
         Self {
             context: context.clone(),
             random: Random::new(context.plan.seed, "servers"),
+            arguments: Random::new(context.plan.seed, "start arguments"),
             faults: Injector::new(context, all.iter().map(|host| host.machine.clone())),
             network: Network::new(context, all.len()),
             all,
@@ -323,6 +333,7 @@ impl Hosts {
 
     /// Starts the program on a host. A replacement starts without a vote, and gets it from `replace`.
     pub(super) fn start(&mut self, at: usize, is_replacement: bool) {
+        self.all[at].options.has_later_state = self.may_pass_later_state(at) && self.arguments.per_mille(700);
         let (context, host) = (self.context.clone(), &mut self.all[at]);
         let (mut options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
         options.is_learner |= is_replacement;
@@ -348,6 +359,27 @@ impl Hosts {
         let of_program = Arc::clone(&output);
         process.spawn("main", move || program::run(&context, at, &options, &of_program));
         host.running = Some(Running { process, output, since, is_checked: false });
+    }
+
+    /// Returns whether the next process on a host may pass another initial state than the cluster's founders.
+    fn may_pass_later_state(&self, at: usize) -> bool {
+        let host = &self.all[at];
+        let joins = matches!(host.options.bootstrap, Bootstrap::Join(_));
+        if self.context.is_on_disk() {
+            // An initial voter that replays its log into a different database stops with an error. That also
+            // happens with `join`, but rarely enough to leave time for other faults.
+            return joins && !host.needs_original_state;
+        }
+        joins || self.was_settled || matches!(host.directory, Directory::Of(_))
+    }
+
+    /// Returns whether the server on a host is known to have joined after every group was created.
+    pub(super) fn is_younger_than_groups(&self, at: usize) -> bool {
+        self.all[at].older_groups == Some(self.incarnations())
+    }
+
+    fn incarnations(&self) -> Vec<u64> {
+        self.context.lock().groups.iter().map(|group| group.incarnation).collect()
     }
 
     /// Ends the program of a server at once, and starts it again after `downtime`.
@@ -382,14 +414,19 @@ impl Hosts {
         self.context.lock().checker.on_disk_replaced(at, directory == Directory::Restored);
         if directory == Directory::New {
             names::set_server(at, None);
+            host.needs_original_state = false;
         }
         (host.directory, host.is_established) = (directory, false);
+        host.older_groups = None;
         self.is_reconfiguring = true;
     }
 
     pub(super) fn empty(&mut self, at: usize, downtime: Duration) {
         let disk = SimulatedFileSystem::new(self.random.number());
         self.replace_disk(at, disk, Directory::New, downtime);
+        if self.context.lock().settled_since.is_some() {
+            self.all[at].older_groups = Some(self.incarnations());
+        }
     }
 
     /// Starts a new server on a spare machine, and returns its index.
@@ -411,6 +448,7 @@ impl Hosts {
             takes_over: false,
             is_learner: false,
             is_latest,
+            has_later_state: false,
         };
         Ok(at)
     }
@@ -564,17 +602,10 @@ impl Hosts {
         }
     }
 
-    /// Does what the guide says before a server starts without its data. With a list that names only itself,
-    /// it would create another cluster, or find none.
-    pub(super) fn on_data_lost(&mut self, at: usize) {
+    /// Records that a server has lost data. It restarts with unchanged settings.
+    pub(super) fn on_data_lost(&mut self) {
         self.lost_data_at = Some(self.context.now());
         self.network.stop_foreign_servers();
-        let members = self.members_except(at);
-        let options = &mut self.all[at].options;
-        let (Bootstrap::Create(list) | Bootstrap::Join(list)) = &options.bootstrap;
-        if list.iter().all(|address| *address == options.address) && !members.is_empty() {
-            (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
-        }
     }
 
     /// Begins a fault that lasts for a while.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Replicated, state::Digest};
+use quorate::{GroupId, Replicated, state::Digest};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
@@ -36,6 +36,9 @@ pub(super) struct Ledger<const VERSION: u32> {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Contents {
     pub(super) view: View,
+    /// The data that the group began with. It affects the digest of every reply.
+    #[serde(default)]
+    seed: u64,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
     /// Whether a [nondeterministic](divergence) command made this replica diverge. Replies do not reveal
@@ -82,10 +85,23 @@ pub(super) struct View {
     pub(super) has_lease: bool,
     /// Whether this is the state of another cluster.
     pub(super) is_foreign: bool,
+    /// If the state descends from a [later argument](Argument::Later) of `start`, the group that must ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ignored_by: Option<GroupId>,
     /// A rule that the library has broken when it called the state.
     pub(super) broken_rule: Option<String>,
     /// The reply of the user's state.
     pub(super) user_reply: Option<Bytes>,
+}
+
+/// The initial state that a program passes to `start`.
+#[derive(Clone, Copy)]
+pub(super) enum Argument {
+    /// The state that all programs agree on.
+    Original,
+    /// A different state, passed when the group with this ID already exists. If that group is removed in the
+    /// meantime, the state legitimately begins its successor.
+    Later(GroupId),
 }
 
 /// The commands. Each one that changes the state has a unique number.
@@ -213,6 +229,16 @@ impl<const VERSION: u32> From<KnownQuery<VERSION>> for Query {
 }
 
 impl Contents {
+    /// Returns the initial contents of a group, without a user's state.
+    pub(super) fn initial(group: usize, argument: Argument) -> Self {
+        let mut contents = Self { seed: 1 + group as u64, ..Self::default() };
+        if let Argument::Later(id) = argument {
+            contents.seed += 1_000;
+            contents.view.ignored_by = Some(id);
+        }
+        contents
+    }
+
     /// Returns contents of which only the summary is known.
     pub(super) fn of_view(view: View) -> Self {
         Self { view, ..Self::default() }
@@ -241,7 +267,7 @@ impl Contents {
         self.is_marked |= divergence::is_planted(number);
         view.origin.get_or_insert(number);
         (view.position, view.time) = (view.position + 1, self.clock);
-        for word in [number, view.upgrades.into(), self.clock.subsec_millis().into()] {
+        for word in [self.seed, number, view.upgrades.into(), self.clock.subsec_millis().into()] {
             view.digest = (view.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         }
         if self.positions.insert(number, view.position).is_some() {
@@ -336,8 +362,8 @@ pub(super) const fn introduced_in(command: &Command) -> u32 {
 
 impl<const VERSION: u32> Ledger<VERSION> {
     /// Returns the initial state of a group.
-    pub(super) fn new(group: usize) -> Self {
-        Self { contents: Contents { user: UserState::new(group), ..Contents::default() } }
+    pub(super) fn new(group: usize, argument: Argument) -> Self {
+        Self { contents: Contents { user: UserState::new(group), ..Contents::initial(group, argument) } }
     }
 
     /// Returns the initial state of another cluster.
@@ -398,8 +424,10 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
 
     fn digest(&self) -> Option<Digest> {
         // The user's state has its own digest, because its encoding depends on the order of its hash maps.
-        let Contents { view, positions, is_marked, user, blob, epoch, clock, lease_end, .. } = &self.contents;
-        let mut digest = Digest::of(&(view, positions, is_marked, blob, epoch, clock, lease_end)).ok()?;
+        let Contents { view, seed, positions, is_marked, user, blob, epoch, clock, lease_end, .. } =
+            &self.contents;
+        let mut digest =
+            Digest::of(&(view, seed, positions, is_marked, blob, epoch, clock, lease_end)).ok()?;
         digest += user
             .as_ref()
             .filter(|_| programs::is_comparable(view))

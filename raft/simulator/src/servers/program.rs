@@ -21,7 +21,7 @@ use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     checks::counters::Counters,
     clients,
-    history::check_rules,
+    history::{check_initial_state, check_rules},
     ledger::Contents,
     names,
     operators::failures,
@@ -202,6 +202,7 @@ impl Program {
                 output.lock().samples.remove(&group);
                 continue;
             };
+            context.report(group, check_initial_state(&contents.view, handle.id()));
             let checked =
                 check_rules(&contents.view).and_then(|()| match &mut context.lock().groups[group] {
                     state if state.incarnation == incarnation => state.history.on_view(&contents.view),

@@ -87,8 +87,8 @@ fn recovery_is_atomic_across_power_failure() {
         machine.disk().stop_failing();
         match run_server(machine, "/new", true).unwrap() {
             Ok((_, commands)) => assert_eq!(commands, 2),
-            // There is nothing yet, or a log that does not belong to any server.
-            Err(ServerError::TimedOut { .. } | ServerError::Corrupt { .. }) => assert!(!is_done),
+            // There is nothing yet, or an unfinished recovery.
+            Err(ServerError::TimedOut { .. } | ServerError::DirectoryUnfinished(_)) => assert!(!is_done),
             Err(error) => panic!("{error}"),
         }
         !is_done

@@ -102,7 +102,8 @@ pub trait TypedWorkload: 'static {
     /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::state::OnDisk).
     type State: State;
 
-    /// Returns the initial state of every node.
+    /// Returns the group's initial state, as passed to [`start`](quorate::ServerBuilder::start). Every call must
+    /// return an equal state. An in-memory state can take up to 1 MiB when encoded.
     fn state(&self) -> Self::State;
 
     /// Runs one client task, such as a purchase, as ordinary blocking code. Each client has a simulated

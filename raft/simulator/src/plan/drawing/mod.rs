@@ -21,8 +21,9 @@ use self::actions::{Drawing, Kind};
 use crate::{
     counts::Count,
     plan::{
-        Action, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion, DiskSettings,
-        GroupSettings, NetworkConditions, NodeSettings, Plan, Planned, Profile,
+        Action, AdminOp, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion,
+        DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target,
+        Via,
     },
     random::Random,
 };
@@ -224,6 +225,7 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     if profile == Profile::Mixed {
         actions.extend(draw_congestion(plan));
     }
+    actions.extend(draw_founder_loss(profile, plan));
     actions
 }
 
@@ -253,6 +255,23 @@ fn draw_congestion(plan: &Plan) -> Option<Planned> {
     let latency = [Duration::ZERO, delay / 2, delay][random.index(3)];
     let congestion = Congestion { latency, foreign_queue: delay - latency };
     Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), Action::Congest(congestion)))
+}
+
+/// For some clusters with a sole founder, adds two servers and later wipes the founder.
+fn draw_founder_loss(profile: Profile, plan: &Plan) -> Vec<Planned> {
+    let mut random = Random::new(plan.seed, "founder loss");
+    let is_relevant =
+        matches!(profile, Profile::Membership | Profile::Clients | Profile::Sharded | Profile::Disasters);
+    // A group that was placed on the founder alone could not survive the loss.
+    let can_survive = plan.groups.iter().all(|group| group.voters.is_empty());
+    if plan.voters != 1 || !is_relevant || !can_survive || !random.per_mille(700) {
+        return Vec::new();
+    }
+    let add = Action::Admin { op: AdminOp::Add, via: Via::Admin, interrupt: Duration::ZERO };
+    let grown_at = random.duration(Duration::ZERO, plan.fault_phase / 4);
+    let wiped_at = random.duration(plan.fault_phase / 2, plan.fault_phase);
+    let wipe = Fault::EmptyDirectory.on(Target::Machine(1), around(&mut random, Duration::from_millis(600)));
+    vec![Planned::new(grown_at, add.clone()), Planned::new(grown_at, add), Planned::new(wiped_at, wipe)]
 }
 
 /// Draws a failover on slow disks for some seeds, with fsyncs up to the documented limit.

@@ -201,6 +201,7 @@ impl Cluster {
             takes_over: false,
             is_learner: false,
             is_latest: true,
+            has_later_state: false,
         };
         let logger = context.logger();
         let server: Arc<_> = api::start_server(context, (at, DIRECTORY), &options, logger)?.into();

@@ -17,9 +17,10 @@ use crate::{
         api::Bootstrap,
         checks::repairs::Repairs,
         cluster::ServerCluster,
-        hosts::{Directory, Host, Hosts},
+        hosts::{Directory, Host, Hosts, RESTART_AFTER},
         names,
         program::Exit,
+        workload,
     },
 };
 
@@ -113,6 +114,10 @@ impl Operators {
             Exit::Stopped(reason) => reason.to_string(),
         };
         self.context.note(format!("{} exits: {text}", names::server(at)));
+        if let Some(problem) = workload::explain_rejected_state(exit) {
+            self.context.violate(0, "validity of the initial state", problem);
+            return;
+        }
         self.context.count(Count::AdviceTaken);
         hosts.disturb();
         hosts[at].start_at = Some(self.context.now() + self.reading_time());
@@ -131,6 +136,12 @@ impl Operators {
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
             Exit::NotStarted(ServerError::Join(error)) => self.on_rejection(hosts, at, error),
+            Exit::NotStarted(ServerError::RivalCluster { address, .. }) => self.on_rival(host, address),
+            _ if text.contains("the new database differs") => {
+                host.needs_original_state = true;
+                // Only a group's initial voters replay its log into a new database. The others get a snapshot.
+                host.options.has_later_state && !hosts.is_younger_than_groups(at)
+            }
             Exit::NotStarted(error)
                 if matches!(error, ServerError::TimedOut { .. })
                     || text.contains("`cluster` list does not contain") =>
@@ -178,9 +189,19 @@ impl Operators {
         let is_corrupt = matches!(hosts[at].directory, Directory::Corrupt(_));
         if is_corrupt && hosts.leader_of(0).is_some() {
             self.start_as_new_member(hosts, at);
-            hosts.on_data_lost(at);
+            hosts.on_data_lost();
         }
         is_corrupt
+    }
+
+    /// Removes the address of another cluster from the list of a sole server. Returns whether there can be such
+    /// a cluster.
+    fn on_rival(&self, host: &mut Host, rival: &str) -> bool {
+        let (Bootstrap::Create(list) | Bootstrap::Join(list)) = &host.options.bootstrap;
+        let others = list.iter().filter(|address| *address != rival).cloned().collect();
+        host.options.bootstrap = Bootstrap::Join(others);
+        let counts = &self.context.lock().counts;
+        counts.of(Count::ForeignServers) + counts.of(Count::OldServersReturned) > 0
     }
 
     /// Handles a server that cannot create or join its cluster. Returns whether the failure is legitimate.
@@ -204,6 +225,12 @@ impl Operators {
             self.bootstrap_again(hosts);
         } else if let JoinError::AddressTaken { .. } = error {
             host.options.takes_over = true;
+        } else if let JoinError::InitialStatesDiffer { .. } = error {
+            return false;
+        } else if let JoinError::Rejected { address, reason } = error
+            && reason.contains("configured to run alone")
+        {
+            prepare_growth(hosts, address, at);
         } else if let JoinError::Rejected { reason, .. } = error {
             // The program is too old, or the address belongs to the server that was here before.
             *(if reason.contains("version") {
@@ -260,6 +287,16 @@ pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
             let _begun = begin_operation(cluster, group, AdminOp::RemoveGroup, Via::Admin, Duration::ZERO);
         }
     }
+}
+
+/// Restarts the sole server at `address` with `join`, as it has advised the server on the host `joiner`.
+fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
+    let alone = Bootstrap::Create(vec![address.to_owned()]);
+    let is_sole = |host: &Host| host.options.address == address && host.options.bootstrap == alone;
+    // Another joiner may already have caused the restart, or the server may belong to another cluster.
+    let Some(sole) = hosts.iter().position(is_sole) else { return correct_addresses(hosts, joiner) };
+    hosts[sole].options.bootstrap = Bootstrap::Join(vec![hosts[joiner].address()]);
+    hosts.stop(sole, RESTART_AFTER);
 }
 
 /// Gives a server the current addresses of the others.

@@ -99,7 +99,7 @@ pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> Simu
 pub(super) fn empty_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     check_can_lose_data(cluster, at)?;
     cluster.hosts.empty(at, downtime);
-    cluster.hosts.on_data_lost(at);
+    cluster.hosts.on_data_lost();
     Ok(())
 }
 
@@ -120,7 +120,7 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
         ));
     }
     cluster.hosts.empty(at, downtime);
-    cluster.hosts.on_data_lost(at);
+    cluster.hosts.on_data_lost();
     Ok(())
 }
 
@@ -153,7 +153,7 @@ pub(super) fn corrupt_directory(
         cluster.hosts.replace_disk(at, disk, Directory::Of(node), downtime);
     } else {
         cluster.hosts.replace_disk(at, disk, Directory::Corrupt(node), downtime);
-        cluster.hosts.on_data_lost(at);
+        cluster.hosts.on_data_lost();
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime
     let copy =
         cluster.hosts[at].copy.as_ref().ok_or(Abort::Skipped("there is no copy of its directory"))?.fork(1);
     cluster.hosts.replace_disk(at, copy, Directory::Restored, downtime);
-    cluster.hosts.on_data_lost(at);
+    cluster.hosts.on_data_lost();
     cluster.hosts.disturb();
     cluster.heal()?;
     cluster.probe(ProbeKind::Call, cluster.context.wanted_groups())?;

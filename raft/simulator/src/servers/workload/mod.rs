@@ -15,7 +15,10 @@ pub(super) mod steps;
 use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use quorate::state::Digest;
+use quorate::{
+    server::{JoinError, ServerError},
+    state::Digest,
+};
 use serde::{Deserialize, Serialize};
 
 use self::{
@@ -27,11 +30,12 @@ use super::{
     cluster::ServerCluster,
     ledger::{Contents, View},
     names,
+    program::Exit,
     shared::{Context, name_of},
 };
 use crate::{
     os::{self, Process},
-    plan::{Action, AdminOp, Plan},
+    plan::{Action, AdminOp, NodeSettings, Plan},
     simulation::fail,
     trace::RecordKind,
     typed::{AnyState, AnyTypedWorkload, Initial},
@@ -85,6 +89,8 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
         group.keeps_guard = true;
     }
     (plan.bare_nodes, plan.keeps_guard, plan.on_disk) = (false, true, is_on_disk);
+    // A named group's initial state must fit into an entry, so a lower limit would reject valid states.
+    plan.nodes.max_entry_bytes = plan.nodes.max_entry_bytes.max(NodeSettings::default().max_entry_bytes);
     plan.load = None;
     plan.watch_loop = false;
     plan.client_programs.clear();
@@ -113,6 +119,24 @@ fn keeps_commands(action: &mut Action) -> bool {
             true
         }
         _ => true,
+    }
+}
+
+/// Describes the problem if a server exits because the library rejects a workload's initial state.
+pub(super) fn explain_rejected_state(exit: &Exit) -> Option<String> {
+    match exit {
+        _ if !exists() => None,
+        Exit::NotStarted(ServerError::InitialStateTooLarge { max_bytes })
+        | Exit::GroupNotStarted(ServerError::InitialStateTooLarge { max_bytes }) => Some(format!(
+            "`TypedWorkload::state` returns more than the {max_bytes} bytes that a group can start with; return \
+             a smaller state"
+        )),
+        Exit::NotStarted(ServerError::Join(JoinError::InitialStatesDiffer { .. })) => Some(
+            "the servers cannot create a cluster from different initial states; return equal states from \
+             `TypedWorkload::state`"
+                .to_owned(),
+        ),
+        _ => None,
     }
 }
 

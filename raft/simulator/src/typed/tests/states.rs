@@ -1,8 +1,9 @@
 //! Tests state machine versions and divergence detection.
 
 use std::{
+    cell::Cell,
     collections::{HashMap, HashSet},
-    sync::atomic::{AtomicU64, Ordering},
+    net::IpAddr,
     time::Duration,
 };
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::short;
 use crate::{
     Faults, Random, Report, Simulation, Violation,
+    os::Process,
     plan::{Fault, Planned, Target},
     run,
     typed::*,
@@ -21,8 +23,9 @@ use crate::{
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Versioned {
     versions: Vec<u32>,
-    /// With a planted bug, this differs in each replica.
-    local: u64,
+    has_bug: bool,
+    /// With the planted bug, this differs in each replica.
+    local: Option<IpAddr>,
 }
 
 impl Replicated for Versioned {
@@ -36,6 +39,9 @@ impl Replicated for Versioned {
 
     fn apply(&mut self, version: u32) {
         assert!(version == 1 || self.versions.contains(&version), "{version} has not begun");
+        if self.has_bug {
+            self.local = Some(Process::current().machine().host());
+        }
     }
 
     fn introduced_in(version: &u32) -> u32 {
@@ -57,9 +63,7 @@ impl TypedWorkload for Upgrading {
     type State = Versioned;
 
     fn state(&self) -> Versioned {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let local = if self.has_bug { NEXT.fetch_add(1, Ordering::Relaxed) } else { 0 };
-        Versioned { versions: Vec::new(), local }
+        Versioned { has_bug: self.has_bug, ..Versioned::default() }
     }
 
     fn run_client(&self, client: &SimulatedClient<Versioned>, random: &mut Random) -> TaskResult {
@@ -96,6 +100,51 @@ fn diverged_replicas_are_detected() {
             && message.contains(" on n"),
         "{message}"
     );
+}
+
+/// Starts two groups with the given number of jobs, plus `growth` more for each further call of `state`.
+#[derive(Clone)]
+struct Preloaded {
+    jobs: Cell<u32>,
+    growth: u32,
+}
+
+impl TypedWorkload for Preloaded {
+    type State = Jobs;
+
+    fn state(&self) -> Jobs {
+        let jobs = self.jobs.replace(self.jobs.get() + self.growth);
+        Jobs { waiting: (0..jobs).map(|job| (job, HashSet::from([job]))).collect() }
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Jobs>, _random: &mut Random) -> TaskResult {
+        Ok(client.query(())?)
+    }
+
+    fn check_end(&self, state: &Jobs) -> Result<(), String> {
+        if state.waiting == self.state().waiting { Ok(()) } else { Err("the jobs have changed".to_owned()) }
+    }
+
+    fn for_another_group(&self, _number: usize) -> Option<Typed> {
+        Some(typed(self.clone()))
+    }
+}
+
+#[test]
+fn initial_state_is_kept_or_rejected_with_advice() {
+    let mut plan = short(Simulation::new(1).nodes(3).groups(1).faults(Faults::none()), 2).to_plan();
+    let wipe = Fault::EmptyDirectory.on(Target::Follower, Duration::from_millis(100));
+    plan.actions = vec![Planned::new(Duration::from_secs(1), wipe)];
+    let message = |jobs, growth| {
+        let workload = typed(Preloaded { jobs: Cell::new(jobs), growth });
+        run(plan.clone(), workload, false).violation.map(|violation| violation.message).unwrap_or_default()
+    };
+    assert_eq!(message(50, 0), "");
+    for (message, advice) in
+        [(message(50, 1), "return equal states"), (message(120_000, 0), "return a smaller state")]
+    {
+        assert!(message.contains(advice), "{message}");
+    }
 }
 
 /// Jobs in hash maps. The command `Take` depends on their order.

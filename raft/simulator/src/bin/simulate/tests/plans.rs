@@ -3,8 +3,14 @@
 //! A plan reproduces its bug only as long as the thread schedule stays the same. If the bug has a mutant,
 //! `cargo mutants-check` reports when the plan stops reproducing it.
 
+use std::time::Duration;
+
 use crate::simulate;
-use quorate_simulator::{plan::Plan, run};
+use quorate_simulator::{
+    Count,
+    plan::{Action, AdminOp, Fault, Plan, Planned, Profile, Target, Via},
+    run,
+};
 
 use super::replay;
 
@@ -76,6 +82,42 @@ fn server_joins_after_on_disk_state_machine_failure() {
 #[test]
 fn server_lags_after_on_disk_state_machine_failure() {
     pass_with_many_seeds(&include_str!("../../../../plans/lag_after_failure.json").parse().unwrap());
+}
+
+/// Grows a cluster from one server to three, restarts all of them, and wipes the founder. Its settings stay as
+/// the operators left them, and the servers pass different initial states.
+fn grow_and_wipe_founder(on_disk: bool) {
+    let add = Action::Admin { op: AdminOp::Add, via: Via::Admin, interrupt: Duration::ZERO };
+    let on_founder = |fault: Fault| fault.on(Target::Machine(1), Duration::from_millis(500));
+    let actions = [
+        (1, add.clone()),
+        (1, add),
+        (8, on_founder(Fault::CrashAll)),
+        (10, on_founder(Fault::EmptyDirectory)),
+    ];
+    for seed in 1..=3 {
+        let mut plan = Profile::Membership.draw(seed, Some(1));
+        plan.actions =
+            actions.clone().map(|(at, action)| Planned::new(Duration::from_secs(at), action)).into();
+        plan.fault_phase = Duration::from_secs(12);
+        plan.on_disk = on_disk;
+        for group in &mut plan.groups {
+            group.voters.clear();
+        }
+        let report = simulate(plan, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert_eq!(report.counts.of(Count::ServersReplaced), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn wiped_sole_founder_rejoins_in_memory() {
+    grow_and_wipe_founder(false);
+}
+
+#[test]
+fn wiped_sole_founder_rejoins_on_disk() {
+    grow_and_wipe_founder(true);
 }
 
 fn pass_with_many_seeds(plan: &Plan) {

@@ -1,8 +1,8 @@
 //! A state machine with planted bugs, and clients that do not notice them.
 
-use std::cell::Cell;
+use std::{cell::Cell, sync::OnceLock};
 
-use quorate::Replicated;
+use quorate::{Replicated, internals::env::PerProcess};
 use quorate_simulator::{
     Random, Report,
     plan::Plan,
@@ -41,6 +41,9 @@ thread_local! {
     static BEGUN: Cell<usize> = const { Cell::new(0) };
 }
 
+/// Whether the simulated process started after the first reply, and has the bug that needs a restart.
+static IS_LATE: PerProcess<OnceLock<bool>> = PerProcess::new();
+
 /// Clients that add to a number.
 struct Planted {
     bug: Bug,
@@ -59,9 +62,6 @@ impl Planted {
 #[derive(Clone, Serialize, Deserialize)]
 struct Sum {
     sum: u64,
-    /// Whether the state was created after the first reply.
-    #[serde(skip)]
-    is_late: bool,
     most: u64,
 }
 
@@ -72,7 +72,7 @@ impl Replicated for Sum {
     type Answer = ();
 
     fn apply(&mut self, more: u64) {
-        self.sum += more + u64::from(self.is_late);
+        self.sum += more + u64::from(IS_LATE.get().get() == Some(&true));
         assert!(self.sum < self.most, "{} is too much", self.sum);
     }
 
@@ -84,7 +84,8 @@ impl TypedWorkload for Planted {
 
     fn state(&self) -> Sum {
         let most = if self.bug == Bug::Panic { 300 } else { u64::MAX };
-        Sum { sum: 0, is_late: self.bug == Bug::AnotherAfterRestart && self.has_reply.get(), most }
+        IS_LATE.get().get_or_init(|| self.bug == Bug::AnotherAfterRestart && self.has_reply.get());
+        Sum { sum: 0, most }
     }
 
     fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> TaskResult {
