@@ -57,7 +57,7 @@ pub enum ServerError {
          `quorate::Import`, and pass an empty state to `start`"
     )]
     InitialStateTooLarge {
-        /// The maximum size of the encoded state: 1 MiB, unless a message or entry limit is below 2 MiB.
+        /// The maximum size of the encoded state: 1 MiB, unless the message or entry limit was lowered.
         max_bytes: usize,
     },
     /// The state passed to `start` cannot be recorded as a new group's initial state.
@@ -71,8 +71,9 @@ pub enum ServerError {
     /// imported or restored on several machines. The directory is unchanged.
     #[error(
         "this server would start a second cluster: its configured peer {address} already belongs to \
-         cluster {cluster:016x}; join that cluster with a new directory (if a separate cluster is \
-         intended, remove that address from `cluster` or `join`)"
+         cluster {cluster:016x}; either cluster may be the one with your data, so move the other's \
+         directories aside and restart its servers with `join` (if both are intended, remove that address \
+         from `cluster` or `join`)"
     )]
     RivalCluster {
         /// The address of the other server.

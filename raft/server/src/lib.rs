@@ -58,8 +58,8 @@
 //! - A [`Client`] accesses the cluster from another process. It has the same methods for commands and reads.
 //!
 //! An [`Import`] creates a cluster from existing data. An [`Admin`] reports cluster status and changes membership,
-//! and [`recovery`] handles backups. [`metrics`] exports to Prometheus, and [`logging`] configures log output. The `quorate-simulator` crate tests your
-//! state machine in complete clusters with simulated time, networks and disks.
+//! and [`recovery`] handles backups. [`metrics`] exports to Prometheus, and [`logging`] configures log output. The
+//! `quorate-simulator` crate tests your state machine in complete clusters with simulated time, networks and disks.
 //!
 //! # Without a server
 //!

@@ -130,7 +130,7 @@ impl Registrar {
             )));
         }
         match self.conditions.list().into_iter().find(|condition| condition.kind == Kind::RivalCluster) {
-            Some(rival) => Err(ErrorResponse::Failed(format!("it reports that {}", rival.message))),
+            Some(rival) => Err(ErrorResponse::Failed(format!("that server reports: {}", rival.message))),
             None => Ok(()),
         }
     }

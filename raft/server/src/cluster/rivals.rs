@@ -73,47 +73,55 @@ impl RivalDetector {
     }
 
     async fn check(&self, seeds: &[String]) {
-        let members = self.metadata.listed_addresses();
-        let is_alone = members.len() == 1;
-        let is_member = |seed: &String| members.values().any(|address| address.is(seed));
-        let strangers: Vec<_> = seeds.iter().filter(|seed| !is_member(seed)).cloned().collect();
-        let predecessors = &self.metadata.snapshot().predecessors;
-        let found = find_rival(&self.peers.pool, &strangers, predecessors).await;
-        let found = found.map(|Rival { address, cluster }| {
-            format!("its configured peer {address} belongs to cluster {cluster:016x}")
-        });
-
-        let mut rival = None;
-        let mut misconfigured = None;
+        let is_alone = self.metadata.listed_addresses().len() == 1;
+        let mut foreign_seed = self.find_foreign_seed(seeds).await;
+        let mut evidence = None;
         if is_alone || self.metadata.initial_members.is_only(self.metadata.server) {
-            rival = found.or_else(|| self.find_claim()).map(|evidence| {
-                format!(
-                    "this server runs a cluster of its own, but {evidence}, so clients may see different data; \
-                     keep one cluster, and restart the other cluster's servers with `join` and new directories"
-                )
-            });
-        } else if let Some(evidence) = found {
-            misconfigured = Some(format!(
-                "this server stays in cluster {:016x}, although {evidence}; remove that address from `cluster` \
-                 or `join`",
-                self.metadata.initial_members.cluster()
-            ));
+            evidence = foreign_seed.take().or_else(|| self.find_claim());
         }
+        self.conditions.set(Kind::RivalCluster, evidence.as_deref().map(describe_rival));
+        self.conditions.set(Kind::SeedsMisconfigured, self.describe_seeds(is_alone, foreign_seed));
+    }
+
+    /// Returns what is wrong with this server's `cluster` or `join` list, if anything.
+    fn describe_seeds(&self, is_alone: bool, foreign_seed: Option<String>) -> Option<String> {
         if self.creates_alone && !is_alone {
-            misconfigured = Some(
+            return Some(
                 "this server has peers but is configured to run alone, so it could create a second, empty \
                  cluster after losing its disk; pass another server's address to `join`"
                     .to_owned(),
             );
         }
-        self.conditions.set(Kind::RivalCluster, rival);
-        self.conditions.set(Kind::SeedsMisconfigured, misconfigured);
+        let evidence = foreign_seed?;
+        let cluster = self.metadata.initial_members.cluster();
+        Some(format!(
+            "this server stays in cluster {cluster:016x}, although {evidence}; remove that address from \
+             `cluster` or `join`"
+        ))
+    }
+
+    /// Probes the seeds that are not the addresses of members.
+    async fn find_foreign_seed(&self, seeds: &[String]) -> Option<String> {
+        let members = self.metadata.listed_addresses();
+        let is_member = |seed: &String| members.values().any(|address| address.is(seed));
+        let others: Vec<_> = seeds.iter().filter(|seed| !is_member(seed)).cloned().collect();
+        let predecessors = &self.metadata.snapshot().predecessors;
+        let Rival { address, cluster } = find_rival(&self.peers.pool, &others, predecessors).await?;
+        Some(format!("its configured peer {address} belongs to cluster {cluster:016x}"))
     }
 
     fn find_claim(&self) -> Option<String> {
         let cluster = self.peers.transport.as_ref()?.persistently_claimed_by()?;
         Some(format!("cluster {cluster:016x} keeps dialing it as a member"))
     }
+}
+
+fn describe_rival(evidence: &str) -> String {
+    format!(
+        "this server runs a cluster of its own, but {evidence}, so clients may see different data; unless that \
+         is an unrelated cluster at a stale address, keep one cluster, and restart the other's servers with \
+         `join` and new directories"
+    )
 }
 
 /// Probes the seeds for a cluster other than `pool`'s own cluster and its `predecessors`.

@@ -385,11 +385,16 @@ impl GroupState {
     /// Replaces an in-memory state with the recorded initial state, or checks a new database against it.
     fn load_initial(&mut self) -> Result<(), DatabaseError> {
         match self.initial.clone() {
-            None => Ok(()),
             Some(InitialState::InMemory(bytes)) => self.restore_user(&mut &bytes[..]).map_err(|error| {
-                format!("cannot load the group's initial state: {error}; run a build that can decode earlier states").into()
+                let remedy = "run a build that can decode earlier states";
+                format!("cannot load the group's initial state: {error}; {remedy}").into()
             }),
             Some(recorded @ InitialState::OnDisk { .. }) => self.check_new_database(&recorded),
+            // The initial metadata follows from the initial members.
+            None if self.group == GroupId::METADATA => Ok(()),
+            None => {
+                Err("the group has neither data nor an initial state; pass a small state to `start`".into())
+            }
         }
     }
 

@@ -204,10 +204,8 @@ impl GroupBuilder {
     fn find(&self, name: &str, argument: &dyn StartArgument) -> Result<GroupId, ServerError> {
         let groups = &self.metadata.snapshot().groups;
         let group = groups.find(name).ok_or_else(|| ServerError::GroupRemoved { group: name.to_owned() })?;
-        if let Some(recorded) = groups.group(group).and_then(|placement| placement.initial_state.as_ref()) {
-            let what = describe_group(name);
-            start_argument::report_if_ignored(argument, recorded, &self.replicas.states, &what, &self.logger);
-        }
+        let recorded = groups.group(group).and_then(|placement| placement.initial_state.as_ref());
+        start_argument::report_if_ignored(argument, recorded, &describe_group(name), &self.logger);
         Ok(group)
     }
 

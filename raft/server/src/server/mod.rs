@@ -23,11 +23,8 @@
 //!   from the others.
 //! - Never copy a data directory to start a second server. If two processes run with the same data, the other
 //!   servers detect this and ignore both.
-//!
-//! A server that is started with neither `cluster` nor `join`, or with a list that contains only itself, creates a
-//! cluster whenever its directory is empty. If it had peers and lost its disk, it would start a second, empty
-//! cluster. It therefore lets no other server join until it is restarted with `join`
-//! (`docs/guide/membership.md`).
+//! - A server that is configured to run alone lets no other server join until it is restarted with `join`
+//!   (`docs/guide/membership.md`).
 
 mod assembly;
 mod builder;
@@ -285,7 +282,11 @@ impl<R: State> Server<R> {
         }
         // Shutdown waits for this main loop or applier thread, so it must run on another one.
         let threads = Arc::clone(&self.threads);
-        if thread::spawn("quorate-stop", move || drop(threads.lock().stop())).is_err() {
+        let stop = move || {
+            // `wait` and later calls of `stop` report the result.
+            let _stopped = threads.lock().stop();
+        };
+        if thread::spawn("quorate-stop", stop).is_err() {
             // The next call of `wait` or `stop`, or the drop of the server, completes the shutdown.
             self.replicas.fail(&StopReason::Requested);
         }

@@ -43,25 +43,20 @@ pub(super) fn record(
 /// holds data that the application expects to find in the group, so that case is a warning.
 pub(super) fn report_if_ignored(
     argument: &dyn StartArgument,
-    recorded: &InitialState,
-    states: &StateDirs,
+    recorded: Option<&InitialState>,
     what: &str,
     logger: &Logger,
 ) {
-    // The argument for an on-disk state machine also opens the existing database, so it is not ignored.
-    if !matches!(recorded, InitialState::InMemory(_)) {
-        return;
-    }
-    let size = match record(argument, states, usize::MAX) {
-        Ok(own) if argument.is_same_initial_state(&own, recorded) => return,
-        Ok(own) => own.size(),
-        Err(ServerError::InitialStateTooLarge { .. }) => usize::MAX,
-        Err(_) => return,
+    let encode = AssertUnwindSafe(|| argument.encode_initial_state(INITIAL_STATE_BYTES_MAX));
+    let is_larger = match (catch_unwind(encode), recorded) {
+        (Ok(Ok(own)), Some(recorded)) if !argument.is_same_initial_state(&own, recorded) => {
+            own.size() > recorded.size()
+        }
+        (Ok(Err(EncodingError::TooLarge { .. })), _) => true,
+        _ => return,
     };
-    let ignored = format!(
-        "ignoring the state passed to `start`, because {what} already exists with another initial state"
-    );
-    if size > recorded.size() {
+    let ignored = format!("ignoring the state passed to `start`, because {what} already exists");
+    if is_larger {
         warn!(logger, "{ignored}; to add data to it, send commands");
     } else {
         info!(logger, "{ignored}");

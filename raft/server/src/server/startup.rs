@@ -47,6 +47,10 @@ impl Settings {
 
         let mut directory = DataDir::open(Arc::clone(&self.config.disk.file_system), &self.directory)?;
         directory.identity_file.repair(&self.logger);
+        let states = directory.states();
+        states
+            .remove_temporary()
+            .map_err(|cause| ServerError::Directory { path: self.directory.clone(), cause })?;
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);
@@ -54,15 +58,7 @@ impl Settings {
             warn!(self.logger, "{warning}");
         }
         let info = self.own_info(&mut directory, &mut address, argument)?;
-        if let Some(recorded) = &info.initial_state {
-            start_argument::report_if_ignored(
-                argument,
-                recorded,
-                &directory.states(),
-                "the cluster",
-                &self.logger,
-            );
-        }
+        start_argument::report_if_ignored(argument, info.initial_state.as_ref(), "the cluster", &self.logger);
         Ok(StartingServer { settings: self, directory, info, address, events })
     }
 
@@ -83,9 +79,12 @@ impl Settings {
                 if !info.has_had_peers {
                     self.check_for_rival(&info, directory)?;
                 }
-                // An imported or restored main group returns to this state if all its data is lost.
-                if info.initial_state.is_none() {
-                    info.initial_state = Some(self.record(argument, directory)?);
+                // An imported or restored main group needs an initial state only if all its data is lost, so an
+                // argument that cannot be recorded must not keep the server down.
+                if info.initial_state.is_none()
+                    && let Ok(initial_state) = self.record(argument, directory)
+                {
+                    info.initial_state = Some(initial_state);
                     directory.set_stage(Stage::Member { info: info.clone(), log })?;
                 }
                 Ok(info)
@@ -213,7 +212,8 @@ impl Settings {
 
     /// Returns the record of `argument` as the main group's initial state.
     fn record(&self, argument: &dyn StartArgument, directory: &DataDir) -> Result<InitialState, ServerError> {
-        start_argument::record(argument, &directory.states(), self.config.tcp.max_message_bytes)
+        // Responses to other servers are JSON, in which a byte takes up to four characters.
+        start_argument::record(argument, &directory.states(), self.config.tcp.max_message_bytes / 4)
     }
 
     /// Fails if a new server has a role that needs an existing cluster, but no address of one.

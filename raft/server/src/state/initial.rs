@@ -73,6 +73,11 @@ pub trait StartArgument {
     /// [`EncodingError::TooLarge`] if the encoded state exceeds `max_bytes`.
     fn to_initial_state(&self, states: &StateDirs, max_bytes: usize) -> Result<InitialState, DatabaseError>;
 
+    /// Like [`to_initial_state`](Self::to_initial_state), but fails for an on-disk state machine.
+    fn encode_initial_state(&self, _max_bytes: usize) -> Result<InitialState, EncodingError> {
+        Err(EncodingError::StaysOnDisk)
+    }
+
     /// Returns whether two records describe the same state of this type. Equal states can have different
     /// encodings, for example if they contain a `HashMap`.
     fn is_same_initial_state(&self, one: &InitialState, other: &InitialState) -> bool;
@@ -80,9 +85,13 @@ pub trait StartArgument {
 
 impl<R: Replicated> StartArgument for R {
     fn to_initial_state(&self, _states: &StateDirs, max_bytes: usize) -> Result<InitialState, DatabaseError> {
+        Ok(self.encode_initial_state(max_bytes)?)
+    }
+
+    fn encode_initial_state(&self, max_bytes: usize) -> Result<InitialState, EncodingError> {
         let bytes = encode_within::<R>(self, max_bytes)?;
         if bytes.len() > max_bytes {
-            return Err(EncodingError::TooLarge { max: max_bytes }.into());
+            return Err(EncodingError::TooLarge { max: max_bytes });
         }
         Ok(InitialState::InMemory(bytes))
     }

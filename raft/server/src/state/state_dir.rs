@@ -67,6 +67,11 @@ impl StateDirs {
         self.dir(GroupId::METADATA, NodeId(0)).temporary_directory()
     }
 
+    /// Removes the [temporary directories](Self::temporary_directory) that an earlier process has left.
+    pub(crate) fn remove_temporary(&self) -> io::Result<()> {
+        self.remove(GroupId::METADATA, None)
+    }
+
     /// Removes all of a group's state machine directories except `kept`.
     pub(crate) fn remove(&self, group: GroupId, kept: Option<&Path>) -> io::Result<()> {
         let names = match self.files.list(&self.path) {
@@ -137,7 +142,7 @@ impl StateDir {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.states.path))
     }
 
-    /// Creates an empty temporary directory. If the process exits without removing it,
+    /// Creates a temporary directory. If the process exits without removing it,
     /// [`enter`](Self::enter) cleans it up.
     pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
         // Several backups may be written at the same time.
@@ -145,8 +150,6 @@ impl StateDir {
         let mut path = self.path.clone().into_os_string();
         path.push(format!("-temporary-{}", CREATED.get().fetch_add(1, Ordering::Relaxed)));
         let directory = TemporaryDirectory { files: Arc::clone(&self.states.files), path: path.into() };
-        // An earlier process may have left a directory with this name.
-        let _absent = directory.files.remove_directory(&directory.path);
         directory.files.create_directories(&directory.path)?;
         Ok(directory)
     }

@@ -99,3 +99,15 @@ fn interrupted_import_leaves_nothing_to_start_from_and_can_be_retried() {
         assert!(refusals > 5, "only {refusals} imports were interrupted");
     });
 }
+
+#[test]
+fn imported_data_may_also_be_passed_to_start() {
+    simulate(|| {
+        let legacy = Words { counts: [("x".repeat(2 << 20), 1)].into() };
+        Import::new(LONE_DIRECTORY).create(legacy.clone()).unwrap();
+        let log = Log::default();
+        let server = lone_server().logger(log.logger()).start(legacy).unwrap();
+        assert_eq!(server.read(|words| words.counts.len()), Ok(1));
+        assert_eq!(log.count("ignoring the state passed to `start`"), 1);
+    });
+}

@@ -153,6 +153,25 @@ fn large_initial_state_is_rejected_with_advice() {
 }
 
 #[test]
+fn largest_initial_state_fits_into_the_response_to_a_join() {
+    simulate(|| {
+        let [first, second] = addresses();
+        let builder = |address| {
+            server::<Words>(address).configure(|config| {
+                config.tcp.max_message_bytes = 256 << 10;
+                config.raft.max_entry_bytes = 64 << 10;
+                config.raft.max_message_bytes = 64 << 10;
+            })
+        };
+        let start = |bytes| builder(&first).start(Words { counts: [("x".repeat(bytes), 1)].into() });
+        let Err(ServerError::InitialStateTooLarge { max_bytes }) = start(1 << 20) else { panic!("it fits") };
+        drop(start(max_bytes - 100).unwrap());
+        let _first = start_one(builder(&first).join(&second));
+        assert_eq!(size(&start_one(builder(&second).join(&first))), 1);
+    });
+}
+
+#[test]
 fn initial_states_of_many_groups_need_no_files() {
     simulate(|| {
         let server = start_one(lone_server().configure(|config| config.disk.segment_bytes = 4 << 20));

@@ -1,7 +1,7 @@
 //! Streams snapshots of an on-disk state machine to followers.
 //!
-//! With an on-disk state machine, the storage holds only a [checkpoint marker](crate::applier::checkpoint),
-//! not a snapshot that could be sent. When a follower needs a snapshot, the core asks the storage and is told
+//! With an on-disk state machine, the storage usually holds only a [checkpoint marker](crate::applier::checkpoint),
+//! so a stored snapshot is never sent. When a follower needs a snapshot, the core asks the storage and is told
 //! that none is ready yet. The driver notices this and has the state machine
 //! [start](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state, which the core gets when it
 //! retries. The copy is written directly to the follower's connection, never to the local disk. The same
@@ -69,7 +69,7 @@ impl StreamedSnapshots {
     }
 }
 
-/// The core's view of the storage, which substitutes copies of the state for checkpoint markers.
+/// The core's view of the storage, which substitutes copies of an on-disk state for the stored snapshot.
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,

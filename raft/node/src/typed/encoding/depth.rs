@@ -23,7 +23,8 @@ impl Depth {
     pub(super) const UNLIMITED: Self = Self([u16::MAX; 2]);
 
     /// The limits for a command that is not in the log yet. They leave room for the containers in which a
-    /// state stores the command's data, because a state that is too deep cannot be snapshotted.
+    /// state stores the command's data, because a state that is too deep cannot be snapshotted. As in
+    /// [`new`](Self::new), the wrapper limit is twice the container limit.
     pub(super) const NEW_COMMAND: Self = Self([100, 200]);
 
     /// The container limit matches `serde_json`'s. The wrapper limit allows one `Option` and one newtype per

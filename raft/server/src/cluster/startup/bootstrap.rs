@@ -140,15 +140,24 @@ impl Bootstrap {
     /// Returns a peer's initial state, if that peer may create the cluster with this server. The caller must not
     /// [`receive`](Self::receive) the peer's `state` unless the initial state equals this server's.
     pub(super) fn state_to_compare<'a>(&self, state: &'a BootstrapState) -> Option<&'a InitialState> {
+        let is_prepared_without = |member: &InitialMember| {
+            self.prepared.as_ref().is_some_and(|members| members.node_of(member.dir_id).is_none())
+        };
         match state {
-            BootstrapState::Proposed { member, addresses, initial_state, .. } => {
-                let is_wiped = self.prepared.as_ref().is_some_and(|it| it.node_of(member.dir_id).is_none());
-                (*addresses == self.addresses && !is_wiped).then_some(initial_state)
+            BootstrapState::Proposed { member, addresses, initial_state, .. }
+                if *addresses == self.addresses && !is_prepared_without(member) =>
+            {
+                Some(initial_state)
             }
-            BootstrapState::Prepared { members, initial_state, .. } => {
-                members.node_of(self.own.dir_id).map(|_| initial_state)
+            BootstrapState::Prepared { members, initial_state, .. }
+                if members.node_of(self.own.dir_id).is_some() =>
+            {
+                Some(initial_state)
             }
-            BootstrapState::Created(..) | BootstrapState::Joining => None,
+            BootstrapState::Proposed { .. }
+            | BootstrapState::Prepared { .. }
+            | BootstrapState::Created(..)
+            | BootstrapState::Joining => None,
         }
     }
 
