@@ -633,6 +633,19 @@ impl Hosts {
         }
     }
 
+    /// Restarts a server that is configured to run alone with `join`, so that it admits other servers. Returns
+    /// false, and does nothing, for any other server.
+    pub(super) fn allow_growth(&mut self, at: usize, joiner: String) -> bool {
+        let options = &mut self.all[at].options;
+        if options.bootstrap != Bootstrap::Create(vec![options.address.clone()]) {
+            return false;
+        }
+        options.bootstrap = Bootstrap::Join(vec![joiner]);
+        self.stop(at, RESTART_AFTER);
+        self.disturb();
+        true
+    }
+
     /// Starts a server again with another program.
     pub(super) fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
         self.all[at].options.is_latest = is_latest;

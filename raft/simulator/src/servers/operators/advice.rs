@@ -17,7 +17,7 @@ use crate::{
         api::Bootstrap,
         checks::repairs::Repairs,
         cluster::ServerCluster,
-        hosts::{Directory, Host, Hosts, RESTART_AFTER},
+        hosts::{Directory, Host, Hosts},
         names,
         program::Exit,
         workload,
@@ -291,12 +291,12 @@ pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
 
 /// Restarts the sole server at `address` with `join`, as it has advised the server on the host `joiner`.
 fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
-    let alone = Bootstrap::Create(vec![address.to_owned()]);
-    let is_sole = |host: &Host| host.options.address == address && host.options.bootstrap == alone;
+    let sole = hosts.iter().position(|host| host.options.address == address);
+    let seed = hosts[joiner].address();
     // Another joiner may already have caused the restart, or the server may belong to another cluster.
-    let Some(sole) = hosts.iter().position(is_sole) else { return correct_addresses(hosts, joiner) };
-    hosts[sole].options.bootstrap = Bootstrap::Join(vec![hosts[joiner].address()]);
-    hosts.stop(sole, RESTART_AFTER);
+    if !sole.is_some_and(|sole| hosts.allow_growth(sole, seed)) {
+        correct_addresses(hosts, joiner);
+    }
 }
 
 /// Gives a server the current addresses of the others.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::outage::complete_operations;
+use super::outage::{complete_operations, connect_before_growth};
 use crate::{
     plan::{AdminOp, LeaderLoss, PowerLoss, Target, Via},
     servers::{Step, clients::Caller, cluster::ServerCluster, history::LOG_TIME, require, shared::ProbeKind},
@@ -29,7 +29,7 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     cluster.heal()?;
     let old = cluster.hosts.wanted();
     require(2 * old.len() <= cluster.hosts.len(), "there are too few spare machines")?;
-    cluster.probe(ProbeKind::Connect(old[0]), vec![0])?;
+    connect_before_growth(cluster, old[0])?;
     complete_operations(cluster, 0, &vec![AdminOp::Add; old.len()], via)?;
     cluster.run_for(ANNOUNCEMENT)?;
     cluster.probe(ProbeKind::AddressesAnnounced, Vec::new())?;

@@ -10,7 +10,7 @@ use crate::{
         Abort, Step,
         api::Bootstrap,
         cluster::ServerCluster,
-        hosts::Hosts,
+        hosts::{Host, Hosts},
         names,
         operators::{Goal, begin_operation},
         require,
@@ -39,8 +39,25 @@ pub(super) fn change_before_outage(
     ops: &[AdminOp],
     via: Via,
 ) -> Step {
-    cluster.probe(ProbeKind::Connect(first), vec![0])?;
+    connect_before_growth(cluster, first)?;
     complete_operations(cluster, group, ops, via)
+}
+
+/// Lets the clients connect to the server on a host. If that server needs a restart before others can join, the
+/// restart comes first, because only connected clients learn new addresses.
+pub(super) fn connect_before_growth(cluster: &mut ServerCluster, at: usize) -> Step {
+    let spare = cluster.hosts.iter().find(|host| !host.is_wanted).map(Host::address);
+    if let Some(spare) = spare
+        && cluster.hosts.allow_growth(at, spare)
+    {
+        let stopped_at = cluster.now();
+        cluster.expect(|cluster| {
+            let has_restarted = cluster.hosts[at].running.as_ref().is_some_and(|it| it.since > stopped_at);
+            (!has_restarted).then(|| "the sole server has not restarted".to_owned())
+        })?;
+        cluster.heal()?;
+    }
+    cluster.probe(ProbeKind::Connect(at), vec![0])
 }
 
 /// Executes operations one after another.
