@@ -253,15 +253,23 @@ impl ReplicaMachine {
     /// Loads the initial state at the group's first entry. If the group starts at a version above 1, also
     /// migrates it, so that no read sees version 1.
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
-        if first.index == LogIndex(1) {
+        let is_new = first.index == LogIndex(1);
+        if is_new {
             self.state.load_initial()?;
         }
-        if self.state.system.migrated < self.state.system.version {
+        let must_migrate = self.state.system.migrated < self.state.system.version;
+        if must_migrate {
             self.state.notify_and_migrate()?;
+        }
+        if is_new || must_migrate {
             // Record the first entry as applied. A recovered log starts with a snapshot of the initial state
             // at this entry, and that snapshot must not overwrite the migration's record.
             self.applied = first;
             let _done = self.commit()?;
+        }
+        if is_new {
+            // A crash before the first sync discards a database, and the next build might create a different one.
+            self.sync()?;
         }
         Ok(())
     }
@@ -389,7 +397,7 @@ impl GroupState {
                 let remedy = "run a build that can decode earlier states";
                 format!("cannot load the group's initial state: {error}; {remedy}").into()
             }),
-            Some(recorded @ InitialState::OnDisk { .. }) => self.check_new_database(&recorded),
+            Some(recorded @ InitialState::OnDisk(_)) => self.check_new_database(&recorded),
             // The initial metadata follows from the initial members.
             None if self.group == GroupId::METADATA => Ok(()),
             None => {
@@ -403,7 +411,7 @@ impl GroupState {
             return Err("the group was created with an on-disk state machine; start it with that one".into());
         }
         let digest = (self.state_type.digest)(&*self.user.view()?)?;
-        if recorded.matches_on_disk(&InitialState::on_disk(self.state_type.version, digest.as_ref())) {
+        if recorded.matches_on_disk(&InitialState::on_disk(digest.as_ref())) {
             return Ok(());
         }
         Err("the new database differs from the group's initial state; run a build whose `open` creates the \

@@ -151,7 +151,7 @@ fn peer_requests() -> Vec<PeerRequest> {
         },
         BootstrapState::Prepared {
             members: initial_members(),
-            initial_state: InitialState::OnDisk { version: 2, digest: Some(53) },
+            initial_state: InitialState::OnDisk(Some(53)),
             has_given_up: true,
         },
         BootstrapState::Created(initial_members(), Some(in_memory())),

@@ -26,32 +26,21 @@ use super::{
 pub enum InitialState {
     /// The encoded value of an in-memory state machine.
     InMemory(Bytes),
-    /// Describes what an on-disk state machine creates in an empty directory.
-    OnDisk {
-        /// The latest state machine version of the application that computed the digest.
-        version: u32,
-        /// `None` if the state machine supplies no digest.
-        digest: Option<u64>,
-    },
+    /// The digest of what an on-disk state machine creates in an empty directory, if it supplies one.
+    OnDisk(Option<u64>),
 }
 
 impl InitialState {
     /// Returns the record of an on-disk state machine that was opened in an empty directory.
-    pub(crate) fn on_disk(version: u32, digest: Option<&Digest>) -> Self {
-        Self::OnDisk { version, digest: digest.map(Digest::value) }
+    pub(crate) fn on_disk(digest: Option<&Digest>) -> Self {
+        Self::OnDisk(digest.map(Digest::value))
     }
 
-    /// Returns whether both records are of on-disk states that are not known to differ. Digests are
-    /// comparable only within one version.
+    /// Returns whether both records are of on-disk states that are not known to differ.
     pub(crate) fn matches_on_disk(&self, other: &Self) -> bool {
         match (self, other) {
-            (
-                Self::OnDisk { version, digest },
-                Self::OnDisk { version: other_version, digest: other_digest },
-            ) => {
-                let is_comparable = version == other_version && digest.is_some() && other_digest.is_some();
-                !is_comparable || digest == other_digest
-            }
+            (Self::OnDisk(Some(one)), Self::OnDisk(Some(other))) => one == other,
+            (Self::OnDisk(_), Self::OnDisk(_)) => true,
             _ => false,
         }
     }
@@ -60,7 +49,7 @@ impl InitialState {
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::InMemory(bytes) => bytes.len(),
-            Self::OnDisk { .. } => 0,
+            Self::OnDisk(_) => 0,
         }
     }
 }
@@ -113,7 +102,7 @@ impl<D: OnDiskStateMachine> StartArgument for OnDisk<D> {
         let directory = states.temporary_directory()?;
         let state = self.open(&directory.path)?;
         let digest = D::digest(&state.view()?)?;
-        Ok(InitialState::on_disk(D::VERSION, digest.as_ref()))
+        Ok(InitialState::on_disk(digest.as_ref()))
     }
 
     fn is_same_initial_state(&self, one: &InitialState, other: &InitialState) -> bool {

@@ -251,7 +251,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     ///
     /// Compute the digest from the logical contents, because equal databases usually have different files:
     /// [add up](Digest) the digests of all rows, excluding the library's metadata. Equal states must have
-    /// equal digests in all builds with the same [`VERSION`](Self::VERSION).
+    /// equal digests in all builds with the same [`VERSION`](Self::VERSION), and a new database in all builds.
     ///
     /// # Errors
     /// If the database fails. The replica is then excluded from this comparison.

@@ -299,3 +299,24 @@ fn lost_database_is_rebuilt_from_the_log_only_with_the_same_initial_state() {
         assert_eq!((records_in(&server), server.query(count("a"))), (3, Ok(1)));
     });
 }
+
+#[test]
+fn crash_right_after_the_first_command_keeps_the_initial_database() {
+    simulate(|| {
+        let machine = machine(1);
+        let run = |count| {
+            let process = machine.start_process("server");
+            let call = process.spawn("main", move || {
+                let server = lone_server().start(book(count, false)).unwrap();
+                server.call(add("a")).unwrap();
+                let records = records_in(&server);
+                Process::current().spawn("wait", move || server.wait());
+                records
+            });
+            let records = call.join().unwrap();
+            process.kill();
+            records
+        };
+        assert_eq!([run(3), run(1)], [3, 3]);
+    });
+}

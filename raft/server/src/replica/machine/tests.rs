@@ -43,7 +43,7 @@ impl Host {
                 .unwrap(),
             state_type: StateType::of::<S>(),
             system: SystemState::new(53, 1),
-            initial: S::IS_ON_DISK.then(|| InitialState::on_disk(1, None)),
+            initial: S::IS_ON_DISK.then(|| InitialState::on_disk(None)),
             guard: ApplyGuard::new(&self.failures, group, "orders", LogIndex::ZERO),
             conditions: Conditions::new(logging::discard()),
             versions: Arc::default(),

@@ -106,8 +106,7 @@ impl Replicas {
         // never succeed.
         raft.forward_proposals = true;
         // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
-        raft.overrides.learners_need_snapshot =
-            matches!(spec.initial_state, Some(InitialState::OnDisk { .. }));
+        raft.overrides.learners_need_snapshot = matches!(spec.initial_state, Some(InitialState::OnDisk(_)));
         // The main group's status doubles as the server's, so that group must detect unresponsive members
         // immediately. It therefore never quiesces.
         let is_main = group == GroupId::MAIN;

@@ -88,7 +88,7 @@ fn write_until_stopped<const BACKGROUND: bool>(server: &Server<OnDisk<Faulty<BAC
 }
 
 #[test]
-fn first_sync_detects_misuse_and_a_corrected_program_loses_nothing() {
+fn first_sync_detects_misuse_and_a_corrected_program_works() {
     let bugs = [
         (Bug::IgnoresDirectory, "keeps its data outside"),
         (Bug::FindsNoMetadata, "`metadata` does not return what was passed to `commit`"),
@@ -99,7 +99,8 @@ fn first_sync_detects_misuse_and_a_corrected_program_loses_nothing() {
             let (acknowledged, reason) = write_until_stopped(&server);
             assert_contains(&reason, message);
             drop(server);
-            assert!(start(lone_server()).read(written).unwrap() >= acknowledged);
+            assert_eq!(acknowledged, 0, "a new database is synced before the first command");
+            start(lone_server()).call(add("word")).unwrap();
         });
     }
 }
