@@ -36,7 +36,10 @@ use self::{
     input::{Input, Lent},
     serializer::{Overflow, serialize},
 };
-pub use self::{digest::Digest, error::EncodingError};
+pub use self::{
+    digest::{Digest, answer_hash},
+    error::EncodingError,
+};
 use super::verify::write_and_verify;
 
 const FORMAT: u8 = 0x02;

@@ -77,14 +77,21 @@ pub enum CallError {
         /// The least privileged role that may send the request.
         needs: Role,
     },
-    /// Either the command [could not be encoded](crate::node::typed#which-types) and was not proposed, or a
-    /// read result could not be decoded.
+    /// The command or query [could not be encoded](crate::node::typed#which-types), and was not sent.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
     /// The command took effect, but its reply could not be [encoded](crate::node::typed#which-types) or
     /// exceeds the message size limit. The string gives the reason.
     #[error("the command was applied and must not be retried, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
+    /// The command took effect, but its reply does not match this client's reply type. The servers probably run
+    /// another version of the application (`docs/guide/upgrades.md`).
+    #[error("the command was applied and must not be retried, but its reply {}", not_decoded(.0))]
+    ReplyNotDecoded(EncodingError),
+    /// The result of a read does not match this client's answer or state type. The servers probably run another
+    /// version of the application (`docs/guide/upgrades.md`).
+    #[error("the answer {}", not_decoded(.0))]
+    AnswerNotDecoded(EncodingError),
     /// The command took effect and was retried because its reply did not arrive, but the servers had already
     /// discarded the reply to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRejection::ResponseDiscarded)]
@@ -101,7 +108,7 @@ pub enum CallError {
     /// The command did not take effect and never will.
     #[error("an operator skipped this command because the state machine failed on it; do not retry it")]
     Skipped,
-    /// The servers do not recognize the command, or their reply is not of the type that the client expects.
+    /// The servers do not recognize the command, or sent a kind of response that the client does not expect.
     /// The command may have taken effect.
     #[error(
         "the client and the servers use different command or reply types; run versions with matching types"
@@ -128,8 +135,18 @@ pub enum CallError {
 
 quorate_consensus::debug_with_message! {
     CallError: Rejected, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
-    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NoLocalReplica,
-    ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
+    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyNotDecoded, AnswerNotDecoded,
+    ReplyDiscarded, NoLocalReplica, ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
+}
+
+/// Returns the end of the message for a reply or an answer that cannot be decoded.
+fn not_decoded(error: &EncodingError) -> String {
+    let reason =
+        if let EncodingError::TypeMismatch(reason) = error { reason.to_string() } else { error.to_string() };
+    format!(
+        "cannot be decoded ({reason}), probably because of version skew; run the same application version on \
+         this client as on the servers"
+    )
 }
 
 impl CallError {
@@ -169,6 +186,7 @@ impl CallError {
             | Self::TimedOut
             | Self::TypeMismatch
             | Self::ReplyNotEncoded(_)
+            | Self::ReplyNotDecoded(_)
             | Self::ReplyDiscarded
             | Self::AlreadyReturned => true,
             Self::Rejected(_)
@@ -179,6 +197,7 @@ impl CallError {
             | Self::GroupRemoved
             | Self::Forbidden { .. }
             | Self::Encoding(_)
+            | Self::AnswerNotDecoded(_)
             | Self::NoLocalReplica
             | Self::ReadFailed(_)
             | Self::ReadTimedOut(_)

@@ -22,7 +22,7 @@ use crate::{
     env::{self, sync::Mutex},
     group::GroupId,
     node::Consistency,
-    protocol::{Read, Reply},
+    protocol::Reply,
     replica::ReadOptions,
     sessions::{SessionOptions, SystemCommand},
     state::{self, State},
@@ -181,7 +181,7 @@ impl<S: State> Group<S> {
     /// or needs a retry. The guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
-            Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
+            Reply::User(reply) => state::decode(&reply).map_err(CallError::ReplyNotDecoded),
             _ => Err(CallError::TypeMismatch),
         };
         match state::encode_new_command::<S::Command>(command.borrow()) {
@@ -229,7 +229,7 @@ impl<S: State> Group<S> {
     /// queued locally.
     pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
         match state::encode(query.borrow()) {
-            Ok(query) => read::query(self, Read::Query(query)),
+            Ok(query) => read::query(self, query),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -255,9 +255,8 @@ impl<S: State> Group<S> {
     /// this handle returned earlier, even if it comes from another server. Rapid changes are coalesced. If
     /// you must see every change, keep a history in the state, as the `watch` example does.
     ///
-    /// Answers are compared in encoded form. A `HashMap` in the answer can therefore cause spurious changes,
-    /// because its entry order varies. The same happens if the server's answer type has different fields than
-    /// the client's.
+    /// Answers are compared as this client decodes them. Neither a field that only the server's version has nor
+    /// the order of a map or set counts as a change.
     ///
     /// # Errors
     /// [`CallError::WaitTimedOut`] if the answer does not change before the timeout; call again to keep
@@ -270,10 +269,8 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not block.
     pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
-        match (state::encode(query.borrow()), state::encode(seen)) {
-            (Ok(query), Ok(seen)) => read::query(self, Read::Watch { query, seen }),
-            (Err(error), _) | (_, Err(error)) => Pending::new(CallError::Encoding(error)),
-        }
+        let watch = state::encode(query.borrow()).and_then(|query| read::watch(self, query, seen));
+        watch.unwrap_or_else(|error| Pending::new(CallError::Encoding(error)))
     }
 
     /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every

@@ -16,6 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     connection::Preference,
@@ -31,8 +32,8 @@ use crate::{
     node::{Consistency, Outcome, internals::HandleExt as _},
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
-    state::{self, State},
-    task::{BoxFuture, InlineTask, block_on_timeout},
+    state::{self, EncodingError, State},
+    task::{BoxFuture, InlineTask, block_on_timeout, sleep},
 };
 
 /// How often a read that waits for a change on the local replica reconfirms with the leader. This server may
@@ -43,12 +44,19 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// stuck, so the stuck attempt is the real cause.
 const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
+/// Bounds for the time between the requests of a [`watch`] whose answer changes only in its encoding. That can
+/// happen in every response, so the watch would otherwise be a busy loop. The maximum also limits how late such a
+/// watch sees a real change.
+const REWATCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const REWATCH_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
 /// The state of one read across all of its attempts.
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
     queue: Arc<RequestQueue>,
-    /// The read request. For a read closure, this requests the entire state.
-    pub(super) read: Read,
+    /// The read request. For a read closure, this requests the entire state. A [`watch`] replaces it, but only
+    /// while it is not in the queue.
+    pub(super) read: Mutex<Read>,
     /// The read closure, if any. The reference is weak and the caller owns the closure, so that its captured
     /// values are never dropped on an internal client thread.
     closure: Option<Weak<Closure>>,
@@ -79,12 +87,56 @@ pub(super) enum Answer {
     Closure(thread::Result<Box<dyn Any + Send>>),
 }
 
-/// Sends a query, or a watch that waits until the answer has changed.
-pub(super) fn query<S: State>(group: &Group<S>, read: Read) -> Pending<S::Answer> {
-    let waits = matches!(read, Read::Watch { .. });
-    let reader = Reader::new(group, read, None, waits);
-    let answer = reader.send();
-    reader.into_pending(async { Ok(state::decode(&value_in(answer.await?)?)?) })
+/// Sends an encoded query.
+pub(super) fn query<S: State>(group: &Group<S>, query: Bytes) -> Pending<S::Answer> {
+    let reader = Reader::new(group, Read::Query(query), None, false);
+    let answer = reader.send(reader.mode, reader.options.consistency);
+    reader
+        .into_pending(async { state::decode(&value_in(answer.await?)?).map_err(CallError::AnswerNotDecoded) })
+}
+
+/// Waits until the answer to an encoded query differs from `seen`, as this client's answer type sees it.
+///
+/// Servers compare encoded answers, which can differ although the decoded ones are equal: another version of the
+/// application may have other fields, and a `HashMap` has no fixed order. The watch then waits again, for a change
+/// from the server's encoding.
+pub(super) fn watch<S: State>(
+    group: &Group<S>,
+    query: Bytes,
+    seen: &S::Answer,
+) -> Result<Pending<S::Answer>, EncodingError> {
+    let seen_hash = state::answer_hash(seen)?;
+    let read = Read::Watch { query: query.clone(), seen: state::encode(seen)? };
+    let reader = Reader::new(group, read, None, true);
+    let mut response = reader.send(reader.mode, reader.options.consistency);
+    Ok(Arc::clone(&reader).into_pending(async move {
+        let mut interval = Duration::ZERO;
+        let mut sent = Instant::now();
+        loop {
+            let encoded = value_in(response.await?)?;
+            if let Some(answer) = decode_if_changed(&encoded, seen_hash)? {
+                return Ok(answer);
+            }
+            reader.record_unchanged();
+            *reader.read.lock() = Read::Watch { query: query.clone(), seen: encoded };
+            let pause = interval.saturating_sub(sent.elapsed());
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            interval = (2 * interval).clamp(REWATCH_INTERVAL_MIN, REWATCH_INTERVAL_MAX);
+            sent = Instant::now();
+            response = reader.send(Mode::Watch, reader.later_consistency());
+        }
+    }))
+}
+
+/// Decodes an answer. Returns `None` if it has the hash of the answer that the caller has seen.
+fn decode_if_changed<T: Serialize + DeserializeOwned>(
+    encoded: &[u8],
+    seen_hash: u64,
+) -> Result<Option<T>, CallError> {
+    let answer = state::decode(encoded).map_err(CallError::AnswerNotDecoded)?;
+    if state::answer_hash(&answer)? == seen_hash { Ok(None) } else { Ok(Some(answer)) }
 }
 
 /// Runs `closure` on the state. If `waits` is set, reruns it until it returns `Some`.
@@ -98,11 +150,13 @@ pub(super) fn run_closure<S: State, T: Send + 'static>(
         Some(Answer::Closure(Ok(Box::new(found))))
     });
     let reader = Reader::new(group, Read::State, Some(Arc::downgrade(&closure)), waits);
-    let answer = reader.send();
+    let answer = reader.send(reader.mode, reader.options.consistency);
     reader.into_pending(async move {
         let found = match answer.await? {
             found @ Answer::Closure(_) => Some(found),
-            state @ Answer::Encoded(_) => closure(&S::decode_view(&value_in(state)?)?),
+            state @ Answer::Encoded(_) => {
+                closure(&S::decode_view(&value_in(state)?).map_err(CallError::AnswerNotDecoded)?)
+            }
         };
         let Some(Answer::Closure(result)) = found else { return Err(CallError::TypeMismatch) };
         let found = result.unwrap_or_else(|panic| resume_unwind(panic));
@@ -134,7 +188,7 @@ impl Reader {
         Arc::new(Self {
             route: Arc::clone(&group.route),
             queue: Arc::clone(&group.session.queue),
-            read,
+            read: Mutex::new(read),
             needs_replica: closure.is_some() && (waits || S::IS_ON_DISK),
             closure,
             waits,
@@ -148,12 +202,16 @@ impl Reader {
     }
 
     /// Enqueues the read immediately. It stays queued until it completes or the future is dropped.
-    fn send(self: &Arc<Self>) -> impl Future<Output = Result<Answer, CallError>> + use<> {
+    fn send(
+        self: &Arc<Self>,
+        mode: Mode,
+        consistency: Consistency,
+    ) -> impl Future<Output = Result<Answer, CallError>> + use<> {
         let (number, ticket) = self.queue.update(|state| {
             if state.reads.is_empty() {
                 state.reset_backoff();
             }
-            state.reads.push(Arc::clone(self))
+            state.reads.push(Arc::clone(self), mode, consistency)
         });
         let mut guard = CancelGuard { reader: Arc::clone(self), number: Some(number) };
         async move {
@@ -176,7 +234,8 @@ impl Reader {
         let check: Arc<Closure> = if let Some(closure) = self.closure.clone() {
             Arc::new(move |state| closure.upgrade()?(state))
         } else {
-            let evaluate = replica.evaluator(self.read.clone(), usize::MAX);
+            let read = self.read.lock().clone();
+            let evaluate = replica.evaluator(read, usize::MAX);
             Arc::new(move |state| match evaluate(state) {
                 ReadResult::Unchanged => None,
                 result => Some(Answer::Encoded(result)),
@@ -210,7 +269,7 @@ impl Reader {
 
     /// Returns whether the read waits for a change, and this result shows none.
     pub(super) fn is_unchanged(&self, result: &ReadResult) -> bool {
-        match (&self.read, result) {
+        match (&*self.read.lock(), result) {
             (Read::Watch { seen, .. }, ReadResult::Value(reply)) => reply == seen,
             _ => self.waits && *result == ReadResult::Unchanged,
         }

@@ -151,7 +151,7 @@ impl ReadBatch {
 
     /// Returns the reads to send to a remote server.
     pub(super) fn reads(&self) -> Vec<Read> {
-        let read_of = |(_, reader): &(u64, Arc<Reader>)| match &reader.read {
+        let read_of = |(_, reader): &(u64, Arc<Reader>)| match &*reader.read.lock() {
             Read::Watch { query, .. } if self.mode != Mode::Watch => Read::Query(query.clone()),
             read => read.clone(),
         };
@@ -159,7 +159,7 @@ impl ReadBatch {
     }
 
     fn watch_bytes(&self) -> usize {
-        self.first().read.size() + WATCH_OVERHEAD
+        self.first().read.lock().size() + WATCH_OVERHEAD
     }
 }
 
@@ -173,12 +173,15 @@ impl ReadTable {
     }
 
     /// Adds a read. Returns its number, and the ticket for its result.
-    pub(super) fn push(&mut self, reader: Arc<Reader>) -> (u64, Ticket<Result<Answer, CallError>>) {
+    pub(super) fn push(
+        &mut self,
+        reader: Arc<Reader>,
+        mode: Mode,
+        consistency: Consistency,
+    ) -> (u64, Ticket<Result<Answer, CallError>>) {
         let (caller, ticket) = Completion::ticket();
         let number = self.next_number;
         self.next_number += 1;
-        let mode = reader.mode;
-        let consistency = reader.options.consistency;
         let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
         self.slots.insert(number, slot);
         self.make_ready(number);
@@ -237,7 +240,7 @@ impl ReadTable {
         let mut slots = self.batched.iter().map_while(|number| self.slots.get(number)).peekable();
         let consistency = slots.peek().map(|first| first.consistency);
         let together = slots.take_while(|slot| Some(slot.consistency) == consistency);
-        let count = batch_len(together.map(|slot| slot.reader.read.size()), BATCH_BYTES);
+        let count = batch_len(together.map(|slot| slot.reader.read.lock().size()), BATCH_BYTES);
         let mut batch = take_next(&mut self.batched, &self.slots)?;
         for number in self.batched.drain(..count.saturating_sub(1)) {
             let slot = self.slots.get(&number)?;
@@ -256,7 +259,7 @@ impl ReadTable {
             self.batch_deadline = None;
             return false;
         }
-        let bytes = self.slots.get(&self.batched[0]).map_or(0, |slot| slot.reader.read.size());
+        let bytes = self.slots.get(&self.batched[0]).map_or(0, |slot| slot.reader.read.lock().size());
         if !is_batch_due(self.batched.len(), bytes, self.awaited) {
             let now = Instant::now();
             if now < *self.batch_deadline.get_or_insert(now + BATCH_DELAY_MAX) {

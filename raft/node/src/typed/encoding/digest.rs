@@ -1,8 +1,10 @@
-//! Hashes any value that implements `Serialize`. There are two kinds of hashes:
+//! Hashes any value that implements `Serialize`. There are three kinds of hashes:
 //!
 //! - A [`Digest`] lets replicas detect that their states have diverged. It is compared across application
 //!   versions, so it ignores anything that can change without changing the state: type names, integer widths
 //!   and field order.
+//! - An [`answer_hash`] lets a watch tell whether an answer has changed. It is a digest for which element order
+//!   also matters in unknown collections, so that a watch does not miss a change.
 //! - A [`fingerprint`] lets one process check that a value round-trips. It covers everything that the value
 //!   passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
 //!   enum is decoded as a different variant, even though both have the same bytes.
@@ -13,7 +15,7 @@
 //! `HashMap`, in arbitrary order. That can cause a false divergence alarm, which is tolerable, but it must
 //! not make every snapshot fail its round-trip check.
 //!
-//! Both hashes detect accidental errors. They are not meant to resist an attacker, who could send any value
+//! These hashes detect accidental errors. They are not meant to resist an attacker, who could send any value
 //! anyway.
 
 use std::{
@@ -61,7 +63,7 @@ impl Digest {
     /// # Errors
     /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
     pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
-        let mut hasher = Hasher::<false> { hash: START, depth: Depth::new(), layout: BTreeSet::new() };
+        let mut hasher = Hasher::<false>::new(Depth::new());
         Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
     }
 
@@ -91,13 +93,33 @@ pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
 /// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
 /// depth.
 pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher = Hasher::<true> { hash: START, depth: Depth::UNLIMITED, layout: BTreeSet::new() };
+    let mut hasher = Hasher::<true>::new(Depth::UNLIMITED);
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
+}
+
+/// Returns a hash of `answer` that ignores only the order of maps and sets.
+///
+/// # Errors
+/// The same as for [`Digest::of`].
+pub fn answer_hash<T: Serialize>(answer: &T) -> Result<u64, EncodingError> {
+    let mut hasher = Hasher::<false> { is_ordered_by_default: true, ..Hasher::new(Depth::new()) };
+    Ok(hasher.hash_of(START, answer)?)
+}
+
+/// Returns a type's name without references and type parameters.
+fn path_of(type_name: &str) -> &str {
+    type_name.trim_start_matches('&').split('<').next().unwrap_or_default()
+}
+
+/// Returns whether `type_name` names a set, or an iterator over one.
+fn is_set(type_name: &str) -> bool {
+    let path = path_of(type_name);
+    path.ends_with("Set") || path.contains("::set::")
 }
 
 /// Returns whether `type_name` names a collection whose element order is chosen by the application.
 fn is_list(type_name: &str) -> bool {
-    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
+    let path = path_of(type_name);
     let name = path.rsplit("::").next().unwrap_or_default();
     path.starts_with('[')
         || matches!(name, "Vec" | "VecDeque" | "LinkedList" | "Vector" | "List" | "Queue" | "Stack")
@@ -163,6 +185,8 @@ struct Hasher<const IS_EXACT: bool> {
     depth: Depth,
     /// Stays empty for a fingerprint.
     layout: BTreeSet<u64>,
+    /// Whether element order matters in a sequence that is not known to be a list or a set.
+    is_ordered_by_default: bool,
 }
 
 /// A sequence, tuple, map or struct whose parts are being added.
@@ -175,6 +199,15 @@ struct Parts<'a, const IS_EXACT: bool> {
 }
 
 impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
+    const fn new(depth: Depth) -> Self {
+        Self { hash: START, depth, layout: BTreeSet::new(), is_ordered_by_default: false }
+    }
+
+    /// Returns whether element order matters in the collection with this type name.
+    fn is_ordered(&self, type_name: &str) -> bool {
+        if self.is_ordered_by_default { !is_set(type_name) } else { is_list(type_name) }
+    }
+
     /// Returns the hash of `value` alone, seeded with `start`.
     fn hash_of<T: Serialize + ?Sized>(&mut self, start: u64, value: &T) -> Result<u64, Error> {
         let outer = mem::replace(&mut self.hash, start);
@@ -246,6 +279,9 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     }
 
     fn add_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if !IS_EXACT && self.hasher.is_ordered_by_default {
+            return self.add_ordered(value);
+        }
         self.add_unordered(START, value)
     }
 
@@ -353,10 +389,10 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
     /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same
     /// elements.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
+        let is_ordered = !IS_EXACT && self.is_ordered(type_name::<I>());
         let mut list = self.detail(Kind::List, type_name::<I>()).begin()?;
-        let is_ordered = !IS_EXACT && is_list(type_name::<I>());
         for element in elements {
-            if is_ordered { list.add_ordered(&element) } else { list.serialize_element(&element) }?;
+            if is_ordered { list.add_ordered(&element) } else { list.add_unordered(START, &element) }?;
         }
         list.end()
     }

@@ -117,10 +117,11 @@ impl Replicated for OtherReplies {
 }
 
 #[test]
-fn wrong_reply_type_returns_type_mismatch() {
+fn wrong_reply_type_returns_reply_not_decoded() {
     simulate(|| {
         let server = single_server();
-        assert_eq!(client::<OtherReplies>(&[ADDRESS]).call(add("a")), Err(CallError::TypeMismatch));
+        let result = client::<OtherReplies>(&[ADDRESS]).call(add("a"));
+        assert!(matches!(result, Err(CallError::ReplyNotDecoded(_))), "{result:?}");
         assert_eq!(server.call(add("a")), Ok(2));
     });
 }

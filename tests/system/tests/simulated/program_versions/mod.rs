@@ -2,6 +2,7 @@
 
 #![expect(unreachable_pub, reason = "the guide shows the three programs as a user would write them")]
 
+mod clients;
 mod dropped_fields;
 mod mixed;
 mod version_1;
