@@ -17,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slog::info;
 
 use super::{
     digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
@@ -360,6 +361,7 @@ impl GroupState {
             }
             Some(SystemCommand::BeginVersion(version)) => {
                 self.versions.require(self.group, version).map_err(UnknownCommand::new)?;
+                self.log_version_switch(index, version);
                 self.system.version = self.system.version.max(version);
             }
             Some(SystemCommand::Digest) => {
@@ -369,6 +371,18 @@ impl GroupState {
         }
         self.notify_and_migrate()?;
         Ok(Reply::Epoch(self.system.epoch))
+    }
+
+    /// Logs that the entry or snapshot at `index` activates `version`, unless the replica is replaying it after a
+    /// restart.
+    fn log_version_switch(&self, index: LogIndex, version: u32) {
+        let active = self.system.version;
+        if version > active && index > self.last_at_start {
+            info!(
+                self.conditions.logger(),
+                "switched from state machine version {active} to {version}; older builds can no longer run this group"
+            );
+        }
     }
 
     /// Notifies the application's state machine of a new epoch, and migrates it to the active version.
@@ -476,6 +490,7 @@ impl StateMachine for ReplicaMachine {
         } else {
             self.state.restore_user(&mut snapshot)?;
         }
+        self.state.log_version_switch(last.index, system.version);
         self.sessions.restore(sessions);
         self.state.system = system;
         self.applied = last;

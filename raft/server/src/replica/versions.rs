@@ -39,6 +39,11 @@ impl Versions {
         self.of(group).active
     }
 
+    /// Returns the latest version of the group's state machine that the application supports.
+    pub(crate) fn supported(&self, group: GroupId) -> u32 {
+        self.of(group).support.known
+    }
+
     /// Returns the supported and required state machine version for each of `groups`.
     pub(crate) fn support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
         groups.iter().map(|group| self.of(*group).support).collect()

@@ -175,7 +175,8 @@ fn custom_metrics_are_on_the_same_page() {
 
 /// Parts of the names of the metrics that a server has, and a node does not.
 const OF_SERVERS: &str = "`quorate_session `quorate_group `quorate_comparisons `quorate_replicas `quorate_disk \
-    `quorate_available `quorate_fault `quorate_client _repaired_total` `quorate_entries_discarded `quorate_scrubbed";
+    `quorate_available `quorate_fault `quorate_client _repaired_total` `quorate_entries_discarded `quorate_scrubbed \
+    `quorate_state_version";
 
 #[test]
 fn documentation_matches_the_page() {

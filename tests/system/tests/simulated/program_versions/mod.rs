@@ -5,6 +5,7 @@
 mod clients;
 mod dropped_fields;
 mod mixed;
+mod switch;
 mod version_1;
 mod version_2;
 mod version_3;
