@@ -144,13 +144,31 @@ impl OnDiskStateMachine for First {
     }
 }
 
+/// The clients of version 1, which check the sum of all balances.
+struct Audits;
+
+impl TypedWorkload for Audits {
+    type State = OnDisk<First>;
+
+    fn state(&self) -> OnDisk<First> {
+        OnDisk::new(|directory: &Path| Database::open(directory).map(First))
+    }
+
+    fn run_client(&self, client: &SimulatedClient<OnDisk<First>>, random: &mut Random) -> TaskResult {
+        if random.per_mille(100) {
+            let sum = answer_text(client.query(sql("SELECT sum(balance) FROM accounts", 1))?);
+            assert!(sum == "300" || sum.contains("no such table"), "the sum is {sum}");
+        }
+        Ok(())
+    }
+}
+
 #[test]
 fn transfers_survive_faults_and_rolling_upgrade() {
-    let first = || OnDisk::new(|directory: &Path| Database::open(directory).map(First));
     let checked = Simulation::check(
         1..=2,
         |simulation| simulation.nodes(3).clients(2).fault_phase(Duration::from_secs(5)),
-        || on_disk(Transfers::default()).upgraded_from_on_disk(first()),
+        || on_disk(Transfers::default()).upgraded_from(on_disk(Audits)),
     );
     println!("{checked}");
     assert!(checked.counts.executed("Fault Install") > 0, "{checked}");

@@ -20,7 +20,7 @@ use super::{
     scenarios::divergence,
     workload::{self, UserState, comparison::Cause, on_disk::UserView, programs},
 };
-use crate::{os, plan::Bug};
+use crate::{os, plan::Bug, typed::Release};
 
 /// The version of the state that the latest program supports. The other program supports only version 1.
 pub(super) const LATEST: u32 = 3;
@@ -141,9 +141,9 @@ pub(super) enum Query {
     BackgroundGet,
     /// Does the same as `Get`, and queries the user's state.
     GetUser(u32, Bytes),
-    /// Like `GetUser`, but returns an empty view while the user's answer equals `seen`. Otherwise every command
-    /// would wake the watch.
-    WatchUser { version: u32, query: Bytes, seen: Bytes },
+    /// Like `GetUser`, but returns an empty view while the user's answer equals `seen` for a client of this group
+    /// and release. Otherwise every command would wake the watch.
+    WatchUser { version: u32, query: Bytes, seen: Bytes, group: usize, release: Release },
     /// Does the same as `Get`, but adds this number of bytes to the reply, and takes this time.
     Costly(usize, Duration),
     /// Always returns an empty view. The number identifies a watch of the [`watch_loop`].
@@ -162,7 +162,11 @@ impl Query {
     /// Combines the ledger's view with the answer of the user's state.
     pub(super) fn wrap_answer(&self, view: &View, answer: Bytes) -> View {
         match self {
-            Self::WatchUser { seen, .. } if *seen == answer => View::default(),
+            Self::WatchUser { seen, group, release, .. }
+                if programs::is_same_answer(*group, *release, seen, &answer) =>
+            {
+                View::default()
+            }
             _ => View { user_reply: Some(answer), ..view.clone() },
         }
     }

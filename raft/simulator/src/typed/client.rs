@@ -11,10 +11,18 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{Consistency, GroupApi, client::CallError, internals::Sealed, state::State};
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::erased::{decoded, encoded};
 use crate::simulation::fail;
+
+/// The release of the user's application that a client belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Release {
+    /// The release that the servers are [upgraded from](super::Typed::upgraded_from).
+    Earlier,
+    Latest,
+}
 
 /// A real [`Client`](quorate::Client) on a simulated thread, with a simulated clock. It implements
 /// [`GroupApi`], so application code can accept it in place of a [`Group`](quorate::Group).
@@ -24,6 +32,7 @@ use crate::simulation::fail;
 pub struct SimulatedClient<S> {
     thread: Rc<dyn ClientThread>,
     group: usize,
+    release: Release,
     consistency: Consistency,
     /// `None` lets the simulator choose the timeout of each request.
     timeout: Option<Duration>,
@@ -31,6 +40,7 @@ pub struct SimulatedClient<S> {
 }
 
 /// An encoded request of the user's code.
+#[derive(Clone)]
 pub(crate) enum UserRequest {
     Call(Bytes),
     Query { query: Bytes, consistency: Consistency },
@@ -42,15 +52,34 @@ pub(crate) trait ClientThread {
     fn number(&self) -> usize;
     fn now(&self) -> Duration;
     fn sleep(&self, time: Duration);
-    fn send(&self, group: usize, request: UserRequest, timeout: Option<Duration>)
-    -> Result<Bytes, CallError>;
-    /// Returns the type of a group's state, if the group exists.
-    fn state_type(&self, group: usize) -> Option<TypeId>;
+    fn send(
+        &self,
+        group: usize,
+        release: Release,
+        request: UserRequest,
+        timeout: Option<Duration>,
+    ) -> Result<Bytes, CallError>;
+    /// Returns the release in which a group has this state machine type, if there is one.
+    fn release_of(&self, group: usize, state: TypeId) -> Option<Release>;
 }
 
 impl<S: State> SimulatedClient<S> {
+    #[track_caller]
     pub(super) fn new(thread: Rc<dyn ClientThread>, group: usize) -> Self {
-        Self { thread, group, consistency: Consistency::Linearizable, timeout: None, state: PhantomData }
+        let Some(release) = thread.release_of(group, TypeId::of::<S>()) else {
+            let state = type_name::<S>();
+            fail(&format!(
+                "there is no group {group} with state machine type `{state}`; see `Simulation::groups`"
+            ));
+        };
+        Self {
+            thread,
+            group,
+            release,
+            consistency: Consistency::Linearizable,
+            timeout: None,
+            state: PhantomData,
+        }
     }
 
     /// Sends a command, like [`Group::call`](quorate::Group::call).
@@ -100,12 +129,6 @@ impl<S: State> SimulatedClient<S> {
     #[must_use]
     #[track_caller]
     pub fn group<T: State>(&self, number: usize) -> SimulatedClient<T> {
-        if self.thread.state_type(number) != Some(TypeId::of::<T>()) {
-            let state = type_name::<T>();
-            fail(&format!(
-                "there is no group {number} with state machine type `{state}`; see `Simulation::groups`"
-            ));
-        }
         SimulatedClient {
             timeout: self.timeout,
             consistency: self.consistency,
@@ -132,7 +155,7 @@ impl<S: State> SimulatedClient<S> {
     }
 
     fn send<T: DeserializeOwned>(&self, request: UserRequest) -> Result<T, CallError> {
-        let reply = self.thread.send(self.group, request, self.timeout)?;
+        let reply = self.thread.send(self.group, self.release, request, self.timeout)?;
         Ok(decoded(&reply))
     }
 }

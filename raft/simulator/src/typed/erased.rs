@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     LeadershipGuard, NodeId, Replicated,
+    node::internals::answer_hash,
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -72,38 +73,31 @@ impl fmt::Debug for Typed {
 }
 
 impl Typed {
-    /// Simulates a rolling upgrade from an older release, whose initial state is `earlier`.
+    /// Simulates a rolling upgrade from the previous release, whose workload is `earlier`. Only its
+    /// [`state`](TypedWorkload::state) and [`run_client`](TypedWorkload::run_client) are used.
     ///
-    /// All servers start on the old release, at its latest state machine version. They are upgraded one by
+    /// All servers start on the previous release, at its latest state machine version. They are upgraded one by
     /// one during the fault phase, and some plans roll them back, so each release must be able to read the
-    /// other's snapshots. Clients run the new release from the start, so their new commands wait or fail
-    /// until the upgrade completes.
+    /// other's snapshots and database files.
     ///
-    /// The simulation fails if the old release cannot decode a command that is not [gated on a new
-    /// version](Replicated::introduced_in), if the releases reply differently to a command, or if the
+    /// Clients of both releases run from start to end: each task comes from either workload at random. New
+    /// commands wait or fail until the upgrade completes. If you upgrade all clients before the servers, leave
+    /// the `run_client` of `earlier` empty.
+    ///
+    /// The simulation fails if a client cannot decode a reply or an answer, if the previous release cannot
+    /// decode a command that is not [gated on a new version](Replicated::introduced_in), if the new release
+    /// cannot decode an old client's request, if the releases reply differently to a command, or if the
     /// replicas have diverged after the upgrade.
     #[must_use]
-    pub fn upgraded_from<R: Replicated>(self, earlier: R) -> Self {
-        self.with_earlier::<R>(Initial::in_memory(earlier))
-    }
-
-    /// Like [`upgraded_from`](Self::upgraded_from), for an on-disk state machine. Each release also opens the
-    /// other's files.
-    #[must_use]
-    pub fn upgraded_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
-        self.with_earlier::<OnDisk<D>>(Initial::OnDisk(database::erase(earlier)))
-    }
-
-    fn with_earlier<S: State>(mut self, state: Initial) -> Self {
-        if state.is_on_disk() != self.0.state().is_on_disk() || S::VERSION > self.0.version() {
+    pub fn upgraded_from(mut self, earlier: Self) -> Self {
+        let is_same_kind = earlier.0.state().is_on_disk() == self.0.state().is_on_disk();
+        if !is_same_kind || earlier.0.version() > self.0.version() {
             fail(
                 "the old state machine must be of the same kind (in-memory or on-disk) as the new one, and \
                  must not have a higher version",
             );
         }
-        let decode = |command: &[u8]| state::decode_command::<S::Command>(command).map(drop);
-        let knows_query = |query: &[u8]| state::decode_command::<S::Query>(query).is_ok();
-        self.0.set_earlier(Earlier { state, version: S::VERSION, decode, knows_query });
+        self.0.set_earlier(earlier.0.into());
         self
     }
 }
@@ -122,23 +116,6 @@ impl Initial {
     pub(crate) const fn is_on_disk(&self) -> bool {
         matches!(self, Self::OnDisk(_))
     }
-}
-
-impl Clone for Initial {
-    fn clone(&self) -> Self {
-        match self {
-            Self::InMemory(state) => Self::InMemory(state.boxed_clone()),
-            Self::OnDisk(open) => Self::OnDisk(open.clone()),
-        }
-    }
-}
-
-/// The release that the servers are upgraded from.
-pub(crate) struct Earlier {
-    pub(crate) state: Initial,
-    pub(crate) version: u32,
-    pub(crate) decode: fn(&[u8]) -> Result<(), EncodingError>,
-    pub(crate) knows_query: fn(&[u8]) -> bool,
 }
 
 impl Typed {
@@ -173,8 +150,11 @@ pub(crate) trait AnyTypedWorkload {
     fn version(&self) -> u32;
     fn introduced_in(&self, command: &Bytes) -> u32;
     fn state(&self) -> Initial;
-    fn earlier(&self) -> Option<&Earlier>;
-    fn set_earlier(&mut self, earlier: Earlier);
+    /// Returns the workload of the release that the servers are upgraded from.
+    fn earlier(&self) -> Option<Rc<dyn AnyTypedWorkload>>;
+    fn set_earlier(&mut self, earlier: Rc<dyn AnyTypedWorkload>);
+    fn decode_command(&self, command: &Bytes) -> Result<(), EncodingError>;
+    fn decode_query(&self, query: &Bytes) -> Result<(), EncodingError>;
     fn state_type(&self) -> TypeId;
     fn run_client(&self, thread: Rc<dyn ClientThread>, group: usize, random: &mut Random);
     fn run_leader(
@@ -193,10 +173,12 @@ pub(crate) trait AnyTypedWorkload {
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
     /// Returns the digest of a reply as the clients decode it.
-    fn reply_digest(&self, reply: &Bytes) -> Option<state::Digest>;
+    fn reply_digest(&self, reply: &Bytes) -> Result<state::Digest, EncodingError>;
     fn query_text(&self, query: &Bytes) -> String;
     fn answer_text(&self, answer: &Bytes) -> String;
-    fn answer_digest(&self, answer: &Bytes) -> Option<state::Digest>;
+    fn answer_digest(&self, answer: &Bytes) -> Result<state::Digest, EncodingError>;
+    /// Returns the hash by which a watch compares an answer.
+    fn answer_hash(&self, answer: &Bytes) -> Result<u64, EncodingError>;
 }
 
 struct InMemory<R>(R);
@@ -254,7 +236,7 @@ impl<R: Replicated> AnyState for InMemory<R> {
 struct ErasedWorkload<W: TypedWorkload> {
     workload: W,
     erase: fn(W::State) -> Initial,
-    earlier: Option<Earlier>,
+    earlier: Option<Rc<dyn AnyTypedWorkload>>,
 }
 
 impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
@@ -270,12 +252,20 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         (self.erase)(self.workload.state())
     }
 
-    fn earlier(&self) -> Option<&Earlier> {
-        self.earlier.as_ref()
+    fn earlier(&self) -> Option<Rc<dyn AnyTypedWorkload>> {
+        self.earlier.clone()
     }
 
-    fn set_earlier(&mut self, earlier: Earlier) {
+    fn set_earlier(&mut self, earlier: Rc<dyn AnyTypedWorkload>) {
         self.earlier = Some(earlier);
+    }
+
+    fn decode_command(&self, command: &Bytes) -> Result<(), EncodingError> {
+        state::decode_command::<<W::State as State>::Command>(command).map(drop)
+    }
+
+    fn decode_query(&self, query: &Bytes) -> Result<(), EncodingError> {
+        state::decode_command::<<W::State as State>::Query>(query).map(drop)
     }
 
     fn state_type(&self) -> TypeId {
@@ -326,8 +316,8 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         text::<<W::State as State>::Command>(command)
     }
 
-    fn reply_digest(&self, reply: &Bytes) -> Option<state::Digest> {
-        state::Digest::of(&decoded::<<W::State as State>::Reply>(reply)).ok()
+    fn reply_digest(&self, reply: &Bytes) -> Result<state::Digest, EncodingError> {
+        state::Digest::of(&state::decode::<<W::State as State>::Reply>(reply)?)
     }
 
     fn reply_text(&self, reply: &Bytes) -> String {
@@ -342,8 +332,12 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         text::<<W::State as State>::Answer>(answer)
     }
 
-    fn answer_digest(&self, answer: &Bytes) -> Option<state::Digest> {
-        state::Digest::of(&decoded::<<W::State as State>::Answer>(answer)).ok()
+    fn answer_digest(&self, answer: &Bytes) -> Result<state::Digest, EncodingError> {
+        state::Digest::of(&state::decode::<<W::State as State>::Answer>(answer)?)
+    }
+
+    fn answer_hash(&self, answer: &Bytes) -> Result<u64, EncodingError> {
+        answer_hash(&state::decode::<<W::State as State>::Answer>(answer)?)
     }
 }
 

@@ -62,7 +62,7 @@
 //! # Rolling upgrades
 //! If the state machine's [version](quorate::Replicated::VERSION) is above 1, the cluster activates that
 //! version soon after startup, or once the plan has upgraded all servers. To test an upgrade from a previous
-//! release, keep its state machine type in your tests and pass its initial state to [`Typed::upgraded_from`].
+//! release, keep its state machine and its workload in your tests, and pass that to [`Typed::upgraded_from`].
 //!
 //! # On-disk state machines
 //! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to
@@ -81,7 +81,7 @@ use quorate::{FencingToken, LeadershipGuard, NodeId, state::State};
 
 use super::random::Random;
 pub use client::SimulatedClient;
-pub(crate) use client::{ClientThread, UserRequest};
+pub(crate) use client::{ClientThread, Release, UserRequest};
 pub(crate) use database::{AnyDatabase, AnyView};
 pub(crate) use erased::{AnyState, AnyTypedWorkload, Initial};
 pub use erased::{Typed, on_disk, typed};

@@ -3,6 +3,7 @@
 mod clients;
 mod leading;
 mod programs;
+mod releases;
 mod shrinking;
 mod states;
 

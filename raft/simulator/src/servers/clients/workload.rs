@@ -21,14 +21,18 @@ use crate::{
         names,
         program::Program,
         shared::{Context, Shared, name_of},
-        workload,
+        workload::{self, programs},
     },
     simulation::fail,
-    typed::{ClientThread, UserRequest},
+    typed::{ClientThread, Release, UserRequest},
+    violation::BrokenGuarantee,
 };
 
 /// The per-mille share of calls that get a very short timeout.
 const IMPATIENT: u32 = 150;
+
+/// The per-mille share of tasks that come from the previous release, if there is one.
+const EARLIER_TASKS: u32 = 500;
 
 /// The tasks in progress may go on for this long after the faults have ended, and send this many commands
 /// beyond the limit of the plan.
@@ -103,7 +107,12 @@ pub(super) fn run_tasks(client: Client, group: usize) {
         let task = thread.client.borrow_mut().wait_for_task();
         thread.client.borrow_mut().start_task(task, group);
         context.lock().running_tasks.insert(id);
-        workload.run_client(Rc::clone(&thread) as _, group, &mut Random::new(task.seed, "requests"));
+        let is_earlier = Random::new(task.seed, "release").per_mille(EARLIER_TASKS);
+        let program = match workload.earlier() {
+            Some(earlier) if is_earlier => earlier,
+            _ => Rc::clone(&workload),
+        };
+        program.run_client(Rc::clone(&thread) as _, group, &mut Random::new(task.seed, "requests"));
         thread.client.borrow_mut().pause();
     }
 }
@@ -180,18 +189,24 @@ impl ClientThread for Thread {
     fn send(
         &self,
         group: usize,
+        release: Release,
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<Bytes, CallError> {
         let mut client = self.client.borrow_mut();
         client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
-        let result = client.send_own(group, request, timeout);
+        let result = programs::check_request(group, release, &request)
+            .map_err(|broken| report_mismatch(&self.context, group, broken))
+            .and_then(|()| client.send_own(group, release, request.clone(), timeout));
         client.pause();
-        result.map(|view| view.user_reply.unwrap_or_default())
+        let response = result?.user_reply.unwrap_or_default();
+        programs::check_response(group, release, &request, &response)
+            .map_err(|broken| report_mismatch(&self.context, group, broken))?;
+        Ok(response)
     }
 
-    fn state_type(&self, group: usize) -> Option<TypeId> {
-        Some(workload::get(group)?.state_type())
+    fn release_of(&self, group: usize, state: TypeId) -> Option<Release> {
+        programs::release_of(group, state)
     }
 }
 
@@ -255,6 +270,7 @@ impl Client {
     fn send_own(
         &mut self,
         group: usize,
+        release: Release,
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<View, CallError> {
@@ -266,9 +282,10 @@ impl Client {
             caller.timeout = Duration::from_millis(1 << self.random.below(9));
         }
         let context = self.context.clone();
-        let request = ledger_request(&caller, request)?;
+        let request = ledger_request(&caller, release, request)?;
         let sender = match self.id.host {
             Some(host) => format!("the worker on {}", names::server(host)),
+            None if release == Release::Earlier => format!("client {} (previous release)", self.id.number),
             None => format!("client {}", self.id.number),
         };
         let told = context.tell(|story, now| {
@@ -329,24 +346,28 @@ impl Client {
     }
 }
 
+/// Reports that the releases are incompatible. Returns the error for the user's code, which runs until the
+/// simulation stops.
+fn report_mismatch(context: &Context, group: usize, broken: BrokenGuarantee) -> CallError {
+    context.report(group, Err(broken));
+    CallError::TypeMismatch
+}
+
 /// Wraps a request of the user's code in a request to the ledger.
-fn ledger_request(caller: &Caller, request: UserRequest) -> Result<Request, CallError> {
+fn ledger_request(caller: &Caller, release: Release, request: UserRequest) -> Result<Request, CallError> {
     let group = caller.group;
     match request {
-        UserRequest::Call(command) => match workload::programs::needed_version(group, &command) {
+        UserRequest::Call(command) => match programs::needed_version(group, &command) {
             Ok(version) => Ok(Request::Call(Command::User(caller.next_number(), version, command))),
-            Err(broken) => {
-                caller.context.report(group, Err(broken));
-                Err(CallError::TypeMismatch)
-            }
+            Err(broken) => Err(report_mismatch(&caller.context, group, broken)),
         },
         UserRequest::Query { query, consistency } => {
-            let version = workload::programs::query_version(group, &query);
+            let version = programs::query_version(group, &query);
             Ok(Request::Query(consistency, Query::GetUser(version, query)))
         }
         UserRequest::Watch { query, seen, consistency } => {
-            let version = workload::programs::query_version(group, &query);
-            Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen }))
+            let version = programs::query_version(group, &query);
+            Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen, group, release }))
         }
     }
 }

@@ -5,9 +5,10 @@
 //! to all versions that the previous application supports, version 2 to the next one, and version 3 to the
 //! rest.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{any::TypeId, ops::RangeInclusive, rc::Rc, time::Duration};
 
 use bytes::Bytes;
+use quorate::state::EncodingError;
 
 use super::{CONTEXT, WORKLOADS, get};
 use crate::{
@@ -17,12 +18,104 @@ use crate::{
         ledger::{LATEST, View},
         names,
     },
-    typed::{AnyTypedWorkload, Initial},
+    typed::{AnyTypedWorkload, Initial, Release, UserRequest},
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
 /// A server's downtime during an upgrade.
 const UPGRADE_TIME: Duration = Duration::from_millis(100);
+
+const COMPATIBILITY: &str = "compatibility of programs";
+
+/// Returns a group's workload in one release.
+pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<Rc<dyn AnyTypedWorkload>> {
+    match release {
+        Release::Earlier => get(group)?.earlier(),
+        Release::Latest => get(group),
+    }
+}
+
+/// Returns the release in which a group has this state machine type.
+pub(in crate::servers) fn release_of(group: usize, state: TypeId) -> Option<Release> {
+    let has_type =
+        |release| workload_of(group, release).is_some_and(|workload| workload.state_type() == state);
+    [Release::Latest, Release::Earlier].into_iter().find(|release| has_type(*release))
+}
+
+/// Returns whether a client of `release` sees no difference between two answers.
+pub(in crate::servers) fn is_same_answer(
+    group: usize,
+    release: Release,
+    seen: &Bytes,
+    answer: &Bytes,
+) -> bool {
+    let has_same_hash =
+        |workload: Rc<dyn AnyTypedWorkload>| workload.answer_hash(seen) == workload.answer_hash(answer);
+    seen == answer || workload_of(group, release).is_some_and(has_same_hash)
+}
+
+/// Checks that the new release can decode a client's request.
+pub(in crate::servers) fn check_request(
+    group: usize,
+    release: Release,
+    request: &UserRequest,
+) -> Result<(), BrokenGuarantee> {
+    let (Some(server), Some(client)) = (get(group), workload_of(group, release)) else { return Ok(()) };
+    let decoded = match request {
+        UserRequest::Call(command) => server.decode_command(command),
+        UserRequest::Query { query, .. } | UserRequest::Watch { query, .. } => server.decode_query(query),
+    };
+    decoded.map_err(|error| {
+        let message = format!(
+            "the new release cannot decode the {} from a client of the previous release ({}); keep all variants \
+             and fields of commands and queries, and give new fields a default",
+            describe(&*client, request),
+            reason(&error)
+        );
+        BrokenGuarantee::new(COMPATIBILITY, message)
+    })
+}
+
+/// Checks that a client can decode the reply or answer to its request.
+pub(in crate::servers) fn check_response(
+    group: usize,
+    release: Release,
+    request: &UserRequest,
+    response: &Bytes,
+) -> Result<(), BrokenGuarantee> {
+    let Some(client) = workload_of(group, release) else { return Ok(()) };
+    let (kind, decoded) = match request {
+        UserRequest::Call(_) => ("reply", client.reply_digest(response)),
+        UserRequest::Query { .. } | UserRequest::Watch { .. } => ("answer", client.answer_digest(response)),
+    };
+    let Err(error) = decoded else { return Ok(()) };
+    let (name, remedy) = match release {
+        Release::Earlier => {
+            ("previous", "keep its old fields, and return new variants only to new commands and queries")
+        }
+        Release::Latest => ("new", "keep its old variants, and mark new fields `#[serde(default)]`"),
+    };
+    let request = describe(&*client, request);
+    let reason = reason(&error);
+    let message = format!(
+        "a client of the {name} release cannot decode the {kind} to the {request} ({reason}); {remedy}"
+    );
+    Err(BrokenGuarantee::new(COMPATIBILITY, message))
+}
+
+fn describe(client: &dyn AnyTypedWorkload, request: &UserRequest) -> String {
+    match request {
+        UserRequest::Call(command) => format!("command {}", client.command_text(command)),
+        UserRequest::Query { query, .. } | UserRequest::Watch { query, .. } => {
+            format!("query {}", client.query_text(query))
+        }
+    }
+}
+
+/// Returns serde's description of a mismatch, without the library's guess at its cause.
+fn reason(error: &EncodingError) -> String {
+    if let EncodingError::TypeMismatch(reason) = error { reason.to_string() } else { error.to_string() }
+}
 
 /// Returns whether a workload has an earlier program.
 pub(in crate::servers) fn has_earlier() -> bool {
@@ -36,14 +129,14 @@ pub(super) fn initial_state(group: usize) -> Option<Initial> {
         context.as_ref().is_some_and(|context| context.lock().earlier_programs.contains(&host))
     });
     get(group).map(|workload| match workload.earlier().filter(|_| is_earlier) {
-        Some(earlier) => earlier.state.clone(),
+        Some(earlier) => earlier.state(),
         None => workload.state(),
     })
 }
 
 /// Returns the version of the user's state with which the cluster begins.
 fn first_version(workload: &dyn AnyTypedWorkload) -> u32 {
-    workload.earlier().map_or(1, |earlier| earlier.version)
+    workload.earlier().map_or(1, |earlier| earlier.version())
 }
 
 /// Returns the versions of the user's state that begin with a version of the ledger.
@@ -60,7 +153,7 @@ pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
 /// Returns the version of the ledger that a query needs.
 pub(in crate::servers) fn query_version(group: usize, query: &Bytes) -> u32 {
     let Some(workload) = get(group) else { return 1 };
-    let is_known = workload.earlier().is_none_or(|earlier| (earlier.knows_query)(query));
+    let is_known = workload.earlier().is_none_or(|earlier| earlier.decode_query(query).is_ok());
     if is_known { 1 } else { 2 }
 }
 
@@ -72,7 +165,7 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
     let needed = get(group).map(|workload| {
         let needed =
             (workload.introduced_in(command).saturating_sub(first_version(&*workload)) + 1).min(LATEST);
-        match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
+        match workload.earlier().filter(|_| needed == 1).map(|earlier| earlier.decode_command(command)) {
             None | Some(Ok(())) => Ok(needed),
             Some(Err(error)) => Err(format!(
                 "the previous application version cannot decode a command; increase `VERSION` and return \
@@ -81,7 +174,7 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
             )),
         }
     });
-    needed.unwrap_or(Ok(1)).map_err(|message| BrokenGuarantee::new("compatibility of programs", message))
+    needed.unwrap_or(Ok(1)).map_err(|message| BrokenGuarantee::new(COMPATIBILITY, message))
 }
 
 /// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers

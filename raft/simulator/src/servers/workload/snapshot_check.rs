@@ -58,8 +58,8 @@ impl Input<'_> {
 
     fn output_digest(self, workload: &dyn AnyTypedWorkload, output: &Bytes) -> Option<Digest> {
         match self {
-            Self::Query(_) => workload.answer_digest(output),
-            _ => workload.reply_digest(output),
+            Self::Query(_) => workload.answer_digest(output).ok(),
+            _ => workload.reply_digest(output).ok(),
         }
     }
 

@@ -43,6 +43,22 @@ impl Replicated for Old {
     fn query(&self, (): ()) {}
 }
 
+/// The workload of the old release.
+struct Adding;
+
+impl TypedWorkload for Adding {
+    type State = Old;
+
+    fn state(&self) -> Old {
+        Old::default()
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Old>, _random: &mut Random) -> TaskResult {
+        client.call(OldCommand::Add(1))?;
+        Ok(())
+    }
+}
+
 const NO_BUG: u8 = 0;
 /// `introduced_in` does not know the new command.
 const FORGETS_VERSION: u8 = 1;
@@ -114,7 +130,7 @@ impl<const BUG: u8> TypedWorkload for Updating<BUG> {
 
 fn update<const BUG: u8>() -> Report {
     let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 2).to_plan();
-    run(plan, typed(Updating::<BUG>).upgraded_from(Old::default()), false)
+    run(plan, typed(Updating::<BUG>).upgraded_from(typed(Adding)), false)
 }
 
 fn broken(report: Report) -> Option<&'static str> {

@@ -1,0 +1,168 @@
+//! Tests clients of the previous and the new release during a rolling upgrade.
+
+use std::marker::PhantomData;
+
+use serde::de::DeserializeOwned;
+
+use super::*;
+
+/// A reply and answer type, which is what differs between the releases.
+trait Reading: Clone + PartialEq + Send + Sync + Serialize + DeserializeOwned + 'static {
+    const VERSION: u32 = 2;
+    type Query: Default + Send + Sync + Serialize + DeserializeOwned + 'static;
+
+    fn new(sum: u64, is_upgraded: bool) -> Self;
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(bound = "")]
+struct Meter<R> {
+    sum: u64,
+    is_upgraded: bool,
+    reading: PhantomData<fn() -> R>,
+}
+
+impl<R: Reading> Replicated for Meter<R> {
+    type Command = u64;
+    type Reply = ();
+    type Query = R::Query;
+    type Answer = R;
+    const VERSION: u32 = R::VERSION;
+
+    fn apply(&mut self, more: u64) {
+        self.sum += more;
+    }
+
+    fn begin_version(&mut self, _version: u32) {
+        self.is_upgraded = true;
+    }
+
+    fn query(&self, _query: R::Query) -> R {
+        R::new(self.sum, self.is_upgraded)
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum Old {
+    Sum { sum: u64 },
+}
+
+impl Reading for Old {
+    const VERSION: u32 = 1;
+    type Query = ();
+
+    fn new(sum: u64, _is_upgraded: bool) -> Self {
+        Self::Sum { sum }
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum WithDefaultField {
+    Sum {
+        sum: u64,
+        #[serde(default)]
+        is_upgraded: bool,
+    },
+}
+
+impl Reading for WithDefaultField {
+    type Query = ();
+
+    fn new(sum: u64, is_upgraded: bool) -> Self {
+        Self::Sum { sum, is_upgraded }
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum WithRequiredField {
+    Sum { sum: u64, is_upgraded: bool },
+}
+
+impl Reading for WithRequiredField {
+    type Query = ();
+
+    fn new(sum: u64, is_upgraded: bool) -> Self {
+        Self::Sum { sum, is_upgraded }
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum WithVariant {
+    Sum { sum: u64 },
+    Total(u64),
+}
+
+impl Reading for WithVariant {
+    type Query = ();
+
+    fn new(sum: u64, is_upgraded: bool) -> Self {
+        if is_upgraded { Self::Total(sum) } else { Self::Sum { sum } }
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+enum WithOtherQuery {
+    Sum { sum: u64 },
+}
+
+impl Reading for WithOtherQuery {
+    type Query = u64;
+
+    fn new(sum: u64, _is_upgraded: bool) -> Self {
+        Self::Sum { sum }
+    }
+}
+
+struct Watching<R>(PhantomData<R>);
+
+impl<R: Reading> TypedWorkload for Watching<R> {
+    type State = Meter<R>;
+
+    fn state(&self) -> Meter<R> {
+        Meter { sum: 0, is_upgraded: false, reading: PhantomData }
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Meter<R>>, random: &mut Random) -> TaskResult {
+        client.call(random.below(2))?;
+        let seen = client.query(R::Query::default())?;
+        let answer = client.with_timeout(Duration::from_millis(50)).watch(R::Query::default(), &seen)?;
+        assert!(answer != seen, "the watch returned an unchanged answer");
+        Ok(())
+    }
+}
+
+/// Returns the violation in an upgrade from [`Old`] to `R`, or an empty string.
+fn upgrade_to<R: Reading>() -> String {
+    let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
+    let workload = typed(Watching::<R>(PhantomData)).upgraded_from(typed(Watching::<Old>(PhantomData)));
+    run(plan, workload, false).violation.map(|violation| violation.to_string()).unwrap_or_default()
+}
+
+#[test]
+fn watches_of_both_releases_ignore_a_new_field() {
+    assert_eq!(upgrade_to::<WithDefaultField>(), "");
+}
+
+#[test]
+fn new_variant_for_an_old_client_is_detected() {
+    let found = upgrade_to::<WithVariant>();
+    let expected = "the previous release cannot decode the answer to the query null (unknown variant `Total`";
+    assert!(found.contains(expected), "{found}");
+}
+
+#[test]
+fn required_field_from_an_old_server_is_detected() {
+    let found = upgrade_to::<WithRequiredField>();
+    let expected =
+        "a client of the new release cannot decode the answer to the query null (missing field `is_upgraded`";
+    assert!(found.contains(expected), "{found}");
+}
+
+#[test]
+fn removed_query_is_detected() {
+    let found = upgrade_to::<WithOtherQuery>();
+    assert!(
+        found.contains("the new release cannot decode the query null from a client of the previous"),
+        "{found}"
+    );
+}
