@@ -85,7 +85,9 @@ pub use self::{
     options::{Options, OptionsError},
     request::{
         consistency::Consistency,
-        outcome::{MembershipError, Outcome, Rejection, RejectionReason, RequestError, UnknownReason},
+        outcome::{
+            MembershipError, Outcome, Rejection, RejectionReason, RequestError, SizeLimit, UnknownReason,
+        },
         ticket::{Completion, StillPending, Ticket, WakeUp},
     },
     state_machine::{StateMachine, SyncFn, extension},

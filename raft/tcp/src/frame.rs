@@ -92,7 +92,9 @@ pub enum FrameError {
     #[error("connection lost: {0}")]
     Broken(io::Error),
     /// The frame is larger than the limit.
-    #[error("a frame of {bytes} bytes exceeds the limit of {max}; raise max_message_bytes on the receiver")]
+    #[error(
+        "a frame of {bytes} bytes exceeds the limit of {max}; raise the transport's max_message_bytes on the receiver"
+    )]
     TooLarge {
         /// The size in the frame's header.
         bytes: usize,

@@ -62,14 +62,15 @@ pub enum RejectionReason {
     /// leadership transfers are never forwarded.
     #[error("another node is the leader; retry there")]
     NotLeader,
-    /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On
-    /// a follower, the limit applies to the total size of commands that are proposed together.
-    #[error("the command is {size} bytes, but max_entry_bytes is {max}")]
+    /// The command exceeds a size limit.
+    #[error("{}", .limit.describe(*.size, *.max))]
     TooLarge {
-        /// The command's size as a log entry, in bytes.
+        /// The command's size as a log entry or as a message, in bytes.
         size: usize,
-        /// The maximum size.
+        /// The value of the limit.
         max: usize,
+        /// The limit that the command exceeds.
+        limit: SizeLimit,
     },
     /// This version of the state machine does not recognize the command
     /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its timeout,
@@ -240,7 +241,9 @@ impl Rejection {
             ProposeError::NoLeader => RejectionReason::NoLeader,
             ProposeError::NotLeader { .. } => RejectionReason::NotLeader,
             ProposeError::NotLeaderInTerm { term } => RejectionReason::NotLeaderInTerm { term },
-            ProposeError::TooLarge { size, max } => RejectionReason::TooLarge { size, max },
+            ProposeError::TooLarge { size, max } => {
+                RejectionReason::TooLarge { size, max, limit: SizeLimit::Entry }
+            }
             ProposeError::Busy { .. } => RejectionReason::Busy,
             ProposeError::StorageFull => RejectionReason::StorageFull,
             ProposeError::TransferringLeadership { .. } => RejectionReason::TransferringLeadership,
@@ -299,6 +302,31 @@ impl RejectionReason {
             | Self::Transfer(_)
             | Self::SnapshotFailed
             | Self::NotTransferred(_) => false,
+        }
+    }
+}
+
+/// The limit that a [too large](RejectionReason::TooLarge) command exceeds.
+// Variants are serialized by position, so their order must not change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SizeLimit {
+    /// [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On a follower, the limit
+    /// applies to the total size of commands that are proposed together.
+    Entry,
+    /// The server's `tcp.max_message_bytes`. The request was not sent, so the sender does not learn the
+    /// group's entry limit, which is always lower.
+    Message,
+}
+
+impl SizeLimit {
+    fn describe(self, size: usize, max: usize) -> String {
+        match self {
+            Self::Entry => format!("the command is {size} bytes, but max_entry_bytes is {max}"),
+            Self::Message => format!(
+                "the request is {size} bytes, but the server's tcp.max_message_bytes is {max}; keep commands \
+                 below raft.max_entry_bytes, which is lower (8 MiB by default)"
+            ),
         }
     }
 }

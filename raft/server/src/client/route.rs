@@ -165,7 +165,7 @@ impl GroupRoute {
             Ok(response) => error_in(&response),
             Err(error) => error,
         };
-        if let Some(RejectionReason::TooLarge { size, max }) = error.rejection_reason() {
+        if let Some(RejectionReason::TooLarge { size, max, .. }) = error.rejection_reason() {
             if count > 1 {
                 // The batch exceeds the cluster's message size limit, so retry each read individually.
                 return Vec::new();

@@ -18,7 +18,7 @@ use crate::{
         ClusterMetadata, ForceNewCluster, GroupChange, GroupReply, InitialMember, InitialMembers,
         MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId, Skip,
     },
-    node::{Consistency, RejectionReason},
+    node::{Consistency, RejectionReason, SizeLimit},
     protocol::{
         AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
         ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
@@ -218,7 +218,7 @@ fn group_responses() -> Vec<Response> {
     let reasons = [
         RejectionReason::NoLeader,
         RejectionReason::NotLeader,
-        RejectionReason::TooLarge { size: 300, max: 200 },
+        RejectionReason::TooLarge { size: 300, max: 200, limit: SizeLimit::Message },
         RejectionReason::UnknownCommand,
         RejectionReason::Busy,
         RejectionReason::StorageFull,

@@ -55,7 +55,9 @@ pub(crate) struct PeerWriter {
 
 /// A message that is larger than the peer accepts.
 #[derive(Debug, thiserror::Error)]
-#[error("a message of {bytes} bytes exceeds the peer's limit of {max}; raise max_message_bytes on the peer")]
+#[error(
+    "a message of {bytes} bytes exceeds the peer's limit of {max}; raise the transport's max_message_bytes on the peer"
+)]
 pub(crate) struct TooLarge {
     pub(crate) bytes: usize,
     pub(crate) max: usize,

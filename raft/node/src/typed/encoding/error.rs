@@ -53,8 +53,8 @@ pub enum EncodingError {
     /// A reply or state is too large to send to another process. Request less data at a time, or raise
     /// `tcp.max_message_bytes` on all servers.
     #[error(
-        "the value exceeds the message limit of {max} bytes (`tcp.max_message_bytes`); request less data \
-         at a time with `Replicated::query`"
+        "the value exceeds the {max} bytes that fit in a message (`tcp.max_message_bytes` minus a header); \
+         request less data at a time with `Replicated::query`"
     )]
     TooLarge {
         /// The maximum size in bytes.

@@ -23,7 +23,7 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    node::{Consistency, RejectionReason},
+    node::{Consistency, RejectionReason, SizeLimit},
     protocol::{self, BATCH_MAX, GroupRequest, PONG_INTERVAL, Replies, Request, Response, STALL_TIMEOUT},
     task::{block_on, wake_after},
     tcp::internals::{
@@ -173,7 +173,8 @@ impl Stream {
         let size = outgoing.frame.len() - frame::HEADER_LENGTH;
         let max = self.max_request_bytes;
         if size > max {
-            return outgoing.reject(CallError::rejected(RejectionReason::TooLarge { size, max }));
+            let reason = RejectionReason::TooLarge { size, max, limit: SizeLimit::Message };
+            return outgoing.reject(CallError::rejected(reason));
         }
         if outgoing.generation.is_some_and(|generation| generation != self.generation) {
             // The caller retries with a request built for the restored cluster.

@@ -9,6 +9,7 @@ use crate::{
         read_table::ReadBatch,
     },
     env::sync::Mutex,
+    node::SizeLimit,
     protocol::BATCH_MAX,
     sessions::tests::Replica,
     task::block_on,
@@ -61,7 +62,7 @@ type Held = (OnReplies, Result<Replies, CallError>);
 impl Remote {
     fn outcome(&self, commands: &[SessionCommand]) -> Result<Replies, CallError> {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
-            return Err(rejected(RejectionReason::TooLarge { size: 2, max: 1 }));
+            return Err(rejected(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry }));
         }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
@@ -266,7 +267,7 @@ fn rejected_command_does_not_fail_its_batch() {
     let session = session(&remote, 1_024);
     let mut calls = ["one", "large", "two"].map(|command| session.call(command.into()));
     remote.stop_holding();
-    let too_large = rejected(RejectionReason::TooLarge { size: 2, max: 1 });
+    let too_large = rejected(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry });
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Err(too_large), Ok(2)]);
 }
 

@@ -99,6 +99,20 @@ fn oversized_command_is_rejected_immediately() {
     });
 }
 
+#[test]
+fn oversized_command_error_names_the_limit_that_applies() {
+    simulate(|| {
+        let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        let [too_large_for_entry, too_large_for_message] = [9, 19].map(|size| add(&"x".repeat(size * MIB)));
+        let entry_limit = "max_entry_bytes is 8388608";
+        assert_contains(&client.call(&too_large_for_entry).unwrap_err(), entry_limit);
+        assert_contains(&server.call(&too_large_for_message).unwrap_err(), entry_limit);
+        let error = client.call(&too_large_for_message).unwrap_err();
+        assert_contains(&error, "tcp.max_message_bytes is 16777216");
+        assert_contains(&error, "raft.max_entry_bytes, which is lower");
+    });
+}
+
 /// Has the commands of [`Words`], and another type of replies.
 #[derive(Clone, Serialize, Deserialize)]
 struct OtherReplies;
