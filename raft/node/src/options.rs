@@ -41,11 +41,11 @@ pub struct Options {
     pub request_timeout: Option<Duration>,
 
     /// How long a command or query waits for a leader if none is known, before it is rejected with
-    /// [`NoLeader`](crate::RejectionReason::NoLeader). Set this if clients cannot retry on another node. A
+    /// [`NoLeader`](crate::RejectionReason::NoLeader). Lower this if clients can retry on another node. A
     /// query never waits longer than [`request_timeout`](Self::request_timeout).
     ///
-    /// With the default of `None`, a query waits for the full [`request_timeout`](Self::request_timeout). A
-    /// command waits for a fifth of `request_timeout` if that is set, and is otherwise rejected immediately.
+    /// With the default of `None`, both wait for the full [`request_timeout`](Self::request_timeout). A
+    /// `Server` rejects commands sooner, because its clients retry them.
     pub leader_timeout: Option<Duration>,
 
     /// The maximum number of ticks that a [stopping](crate::Node::stop) node spends transferring leadership
@@ -126,7 +126,7 @@ pub struct Options {
     pub overrides: Overrides,
 }
 
-/// Internal limits that tests override in order to exercise them.
+/// Internal settings that tests or a `Server` override.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Overrides {
     /// The maximum number of peer messages in a node's queue. Further ones are dropped, and retransmitted later.
@@ -139,6 +139,8 @@ pub struct Overrides {
     /// After a large snapshot, the next one waits until the applied entries reach this multiple of the large
     /// snapshot's size (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
+    /// Whether clients look for the leader and retry, so that commands need not wait out an election here.
+    pub clients_retry: bool,
 }
 
 impl Default for Overrides {
@@ -148,6 +150,7 @@ impl Default for Overrides {
             max_events_per_iteration: 1_024,
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 2,
+            clients_retry: false,
         }
     }
 }
@@ -199,10 +202,13 @@ impl Options {
     }
 
     /// Returns how long a command waits for a leader if none is known.
-    pub(crate) fn leader_timeout_ticks(&self) -> u64 {
+    pub(crate) fn leader_timeout_ticks(&self, election_ticks: u64) -> u64 {
         match self.leader_timeout {
             Some(timeout) => self.ticks_of(timeout),
-            None => self.request_timeout.map_or(0, |timeout| self.ticks_of(timeout) / 5),
+            None if self.overrides.clients_retry => {
+                self.request_timeout.map_or(0, |timeout| self.ticks_of(timeout) / 5)
+            }
+            None => self.request_timeout_ticks(election_ticks),
         }
     }
 
@@ -232,8 +238,11 @@ mod tests {
     #[test]
     fn request_timeout_decides_how_long_commands_and_queries_wait() {
         let ticks = |request_timeout, election_ticks| {
-            let options = Options { request_timeout, ..Options::default() };
-            (options.leader_timeout_ticks(), options.request_timeout_ticks(election_ticks))
+            let mut options = Options { request_timeout, ..Options::default() };
+            let request_ticks = options.request_timeout_ticks(election_ticks);
+            assert_eq!(options.leader_timeout_ticks(election_ticks), request_ticks);
+            options.overrides.clients_retry = true;
+            (options.leader_timeout_ticks(election_ticks), request_ticks)
         };
         assert_eq!(ticks(None, 10), (0, 100));
         assert_eq!(ticks(None, 30), (0, 300));

@@ -58,6 +58,11 @@ impl Context {
         self.counters.ticks
     }
 
+    /// Returns how many ticks a command waits for a leader if none is known.
+    pub(crate) fn leader_timeout(&self) -> u64 {
+        self.options.leader_timeout_ticks(self.election_ticks)
+    }
+
     /// Returns how many ticks a request waits while the cluster makes no progress.
     pub(crate) fn request_timeout(&self) -> u64 {
         self.options.request_timeout_ticks(self.election_ticks)

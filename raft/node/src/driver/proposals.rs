@@ -104,7 +104,7 @@ impl Proposals {
             return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
-        self.queue.push_back((proposal, context.now() + context.options.leader_timeout_ticks()));
+        self.queue.push_back((proposal, context.now() + context.leader_timeout()));
     }
 
     /// Like `admit`, but for independent commands that share a batch. A batch is rejected as a whole, so the

@@ -196,7 +196,7 @@ impl Reads {
             }
             let needs_leader = matches!(stage, Stage::NeedsIndex { .. }) && leader.is_none();
             if needs_leader && context.options.leader_timeout.is_some() {
-                let timeout = context.options.leader_timeout_ticks();
+                let timeout = context.leader_timeout();
                 for waiting in reads.extract_if(.., |waiting| now >= waiting.since + timeout) {
                     self.waiting -= 1;
                     waiting.read.waiter.fail(Outcome::rejected(RejectionReason::NoLeader, None));

@@ -57,7 +57,7 @@ pub struct Handle<S> {
 impl<S: StateMachine> Handle<S> {
     /// Proposes a command. A follower forwards it to the leader.
     ///
-    /// If no leader is known, the command is either rejected immediately or waits for one, depending on
+    /// If no leader is known, the command waits for one for up to
     /// [`Options::leader_timeout`](crate::Options::leader_timeout). As long as the leader does not change, a
     /// caller's commands are applied in the order proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {

@@ -45,8 +45,7 @@
 //! let storage = MemStorage::with_voters([id]);
 //! let transport = MemNetwork::new().transport(id);
 //! let logger = Logger::root(Discard, o!());
-//! let mut options = Options::default();
-//! options.request_timeout = Some(Duration::from_secs(10)); // commands wait for the first election
+//! let options = Options::default();
 //! let node = Node::start(Config::new(id, 1), options, state_machine, storage, transport, logger)?;
 //!
 //! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));

@@ -87,7 +87,7 @@ macro_rules! settings {
             /// Returns the runtime's options, which are the same for all nodes.
             #[must_use]
             pub fn options(&self) -> Options {
-                let overrides = Overrides { $($runtime: self.$runtime.into(),)* };
+                let overrides = Overrides { clients_retry: false, $($runtime: self.$runtime.into(),)* };
                 Options {
                     overrides,
                     leader_timeout: None,

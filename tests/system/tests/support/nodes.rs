@@ -478,7 +478,10 @@ impl Nodes {
     pub(crate) fn apply_everywhere(&self, command: &str) {
         let handle = self.handle(self.ids().next().unwrap());
         eventually("the command is applied", || {
-            handle.propose(command.to_owned()).wait(ELECTION_TIMEOUT).ok()?.applied()
+            // A command that is waiting for a leader would be applied in addition to its retry.
+            let timeout =
+                if handle.status().core.leader.is_some() { ELECTION_TIMEOUT } else { super::TIMEOUT };
+            handle.propose(command.to_owned()).wait(timeout).ok()?.applied()
         });
         self.agree();
     }

@@ -58,7 +58,9 @@ struct Cluster {
 
 /// Returns options with a request timeout of 100 ticks, where commands do not wait for a leader.
 fn options() -> Options {
-    Options::default()
+    let mut options = Options::default();
+    options.overrides.clients_retry = true;
+    options
 }
 
 fn with_request_timeout(ticks: u32) -> Options {

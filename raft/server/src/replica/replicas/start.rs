@@ -113,6 +113,7 @@ impl Replicas {
         let host = if is_main { &host.without_quiescence() } else { host };
         options.monitor_state_machine = false;
         options.monitor_members = is_main;
+        options.overrides.clients_retry = true;
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {
             Some(tcp) => {

@@ -284,3 +284,24 @@ fn versioned_state_machine_is_rejected() {
         assert!(started.unwrap_err().to_string().contains("VERSION 2"));
     });
 }
+
+/// Follows sections 3 and 4 of `docs/guide/nodes.md`: start the nodes and propose, without waiting or retrying.
+#[test]
+fn first_proposal_with_default_options_waits_for_the_first_election() {
+    simulate_seeds(10, || {
+        let voters = [1, 2, 3].map(NodeId);
+        let network = MemNetwork::new();
+        let nodes = voters.map(|id| {
+            let config = Config::with_random_seed(id);
+            let state = Typed::<Words>::default();
+            let storage = MemStorage::with_voters(voters);
+            let logger = quorate::logging::discard();
+            let node = Node::start(config, Options::default(), state, storage, network.transport(id), logger);
+            let node = node.unwrap();
+            network.attach(id, node.handle());
+            node
+        });
+        let ticket = nodes[0].handle().propose(encode(&add("a")).unwrap());
+        assert_eq!(ticket.wait(TIMEOUT).unwrap().into_result(), Ok(1));
+    });
+}

@@ -82,7 +82,8 @@ impl Servers {
         self.lives += 1;
         let mut config = Config::new(NodeId(server as u64 + 1), self.lives);
         (self.config)(&mut config);
-        let options = Options { tick: TICK, ..Options::default() };
+        let mut options = Options { tick: TICK, ..Options::default() };
+        options.overrides.clients_retry = true;
         let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now);
         let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
         let to_loop = bench.handle.shared.to_loop.clone();
