@@ -458,7 +458,7 @@ impl<S: StateMachine> Applier<S> {
         self.state_machine.end_batch().map_err(StateError::new)?;
         report.batches += 1;
         if let Some(index) = self.failure().map(|failure| failure.index) {
-            // A failed commit also rolls back commands whose `apply` succeeded.
+            // A failed transaction also rolls back commands whose `apply` succeeded.
             for (_, outcome) in self.outcomes.iter_mut().filter(|(entry, _)| *entry >= index) {
                 *outcome = Outcome::Unknown(UnknownReason::StateMachineFailed { index });
             }

@@ -59,7 +59,7 @@ pub enum FailureCause {
     Abort,
     /// The replica promised not to apply the command until the cluster has decided whether to skip it.
     Promise,
-    /// A transaction with several entries failed to commit, and the index refers to its first entry. The
+    /// A transaction with several entries failed before or in its commit, and the index refers to its first entry. The
     /// replica restarts automatically and commits these entries one at a time to find the cause.
     BatchCommit,
 }
@@ -88,7 +88,7 @@ impl fmt::Display for Failure {
                 write!(f, "{message}; it resumes automatically once a majority of the servers is running")
             }
             FailureCause::BatchCommit => {
-                write!(f, "a batch commit failed ({message}); retrying its commands one at a time")
+                write!(f, "a batch was not committed ({message}); retrying its commands one at a time")
             }
             FailureCause::Panic | FailureCause::Error | FailureCause::Abort => {
                 write!(f, "`{method}` failed (")?;

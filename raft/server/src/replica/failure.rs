@@ -9,8 +9,9 @@
 //! A halt is not persisted. After a restart, the replica retries the call, so a fixed application simply
 //! continues.
 //!
-//! If committing a batch fails, any of its commands may be the cause. The replica halts at the first one and
-//! acknowledges none. It is then restarted, and commits these commands one at a time.
+//! If a transaction with several entries fails, in a call or in its commit, none of them is committed, and it is
+//! unknown whether the earlier ones can be. The replica halts at the first one and acknowledges none. It is
+//! then restarted, and commits these entries one at a time.
 //!
 //! # Skipping a command
 //! Each group's [placement](crate::metadata::Placement) has a list of skipped indexes and a **round** number.
@@ -231,7 +232,7 @@ impl ApplyGuard {
     ) -> Result<T, DatabaseError> {
         let last_call = self.uncommitted.take();
         self.current = match self.batch_start {
-            Some(_) => Some((Method::Apply, Some(FailureCause::BatchCommit))),
+            Some(_) => Some((Method::Apply, None)),
             None => last_call.map(|method| (method, None)),
         };
         let result = commit()?;
@@ -241,9 +242,10 @@ impl ApplyGuard {
     }
 
     /// Halts the replica after an error or panic. Returns `false` if the application's state machine was not
-    /// the cause.
+    /// the cause. Only an on-disk state machine loses the earlier entries of its batch.
     pub(super) fn halt(
         &mut self,
+        is_on_disk: bool,
         failed: &Result<DatabaseError, Box<dyn Any + Send>>,
         show_command: impl FnOnce() -> String,
     ) -> bool {
@@ -266,11 +268,10 @@ impl ApplyGuard {
             message: shorten(message),
             command: (method == Method::Apply).then(show_command).map(shorten),
         };
-        if rejection == Some(FailureCause::BatchCommit)
-            && let Some(first) = self.batch_start
-        {
+        if is_on_disk && let Some(first) = self.batch_start {
             failure = Failure {
                 index: LogIndex(first),
+                method: Method::Apply,
                 cause: FailureCause::BatchCommit,
                 command: None,
                 ..failure

@@ -158,7 +158,7 @@ impl ReplicaMachine {
             Ok(Err(error)) => Ok(error),
             Err(payload) => Err(payload),
         };
-        if self.state.guard.halt(&failed, || (self.state.state_type.show)(data)) {
+        if self.state.guard.halt(self.journal.is_some(), &failed, || (self.state.state_type.show)(data)) {
             return Err("the replica has halted".into());
         }
         // Either the library itself failed or the application is too old. An operator cannot resolve that by

@@ -96,9 +96,11 @@ fn fail() {
 
 /// Returns whether a planted bug explains this failure.
 pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
+    // The retry of a failed batch reports the actual cause.
+    let is_temporary = matches!(failure.cause, FailureCause::Promise | FailureCause::BatchCommit);
     failure.message == MESSAGE
         || (failure.cause == FailureCause::Abort && number_in(failure).is_some())
-        || (failure.cause == FailureCause::Promise && PLANTED.with_borrow(|planted| !planted.is_empty()))
+        || (is_temporary && PLANTED.with_borrow(|planted| !planted.is_empty()))
 }
 
 /// Returns the number of the planted command that a failure shows.

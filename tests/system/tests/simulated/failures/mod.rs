@@ -126,9 +126,12 @@ fn skip<S: State>(server: &Server<S>, index: LogIndex) -> Operation {
     server.admin().group("main").skip(index)
 }
 
-/// Waits until the replica has failed.
+/// Waits until the replica has failed, and is not about to retry a batch.
 fn failure_of<S: State>(group: &LocalGroup<S>) -> Failure {
-    Failure::clone(&eventually("the replica has failed", || group.status()?.failure))
+    let failure = eventually("the replica has failed", || {
+        group.status()?.failure.filter(|failure| failure.cause != FailureCause::BatchCommit)
+    });
+    Failure::clone(&failure)
 }
 
 /// Waits until the replica works, and returns the result of a linearizable read.

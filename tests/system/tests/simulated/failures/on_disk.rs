@@ -99,7 +99,11 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         server.call(Push(0)).unwrap();
         let mut calls = [row, *number].map(|number| server.call_async(Push(number)));
         rows.extend([0, row]);
-        assert_eq!(calls[0].wait(TIMEOUT), Ok(rows.len()), "even in the batch that fails");
+        match calls[0].wait(TIMEOUT) {
+            // The command shared the transaction that failed, so it is committed only by the retry.
+            Err(error) if BATCHES => assert!(error.may_have_taken_effect(), "{error}"),
+            reply => assert_eq!(reply, Ok(rows.len())),
+        }
         let failure = failure_of(&server);
         assert_eq!((failure.method, &failure.message[..]), (Method::Apply, *message));
         assert!(!failure.to_string().contains("disk"), "{failure}");
@@ -170,6 +174,26 @@ fn command_that_fails_a_batch_commit_is_named_and_can_be_skipped() {
             assert_eq!(read_when_healed(server, Vec::clone), [0, 1, 2, 3, 4]);
         }
     });
+}
+
+#[test]
+fn command_is_not_acknowledged_if_a_later_one_fails_its_batch() {
+    for later in [DUPLICATE, POISON] {
+        simulate_with_panics(|| {
+            let server = lone_server().start(OnDisk::new(Table::<true>::open)).unwrap();
+            server.call(Push(0)).unwrap();
+            let mut calls = [1, DANGLING, later].map(|number| server.call_async(Push(number)));
+            assert!(calls[1].wait(TIMEOUT).unwrap_err().may_have_taken_effect());
+            for number in [DANGLING, later] {
+                let command = format!(r#"{{"Push":{number}}}"#);
+                let failure = eventually("the command is named", || {
+                    server.status()?.failure.filter(|failure| failure.command.as_ref() == Some(&command))
+                });
+                skip(&server, failure.index).wait(TIMEOUT).unwrap();
+            }
+            assert_eq!(read_when_healed(&server, Vec::clone), [0, 1]);
+        });
+    }
 }
 
 #[test]
