@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::client::CallError;
+use crate::{client::CallError, task::retry_spawn};
 
 /// The pending result of a command, a read or an [operation](crate::admin::Operation), returned by the
 /// `*_async` methods.
@@ -58,6 +58,8 @@ impl<T, E> Pending<T, E> {
     /// again after a timeout. Waiting again on a rejected command retries it, and it still takes effect at
     /// most once. A reply is returned only once; later calls fail with [`CallError::AlreadyReturned`].
     pub fn wait(&mut self, timeout: Duration) -> Result<T, E> {
+        // Without the timer thread, this wait still ends at its timeout.
+        retry_spawn();
         self.0.wait(timeout)
     }
 }
@@ -66,7 +68,12 @@ impl<T, E> Future for Pending<T, E> {
     type Output = Result<T, E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.get_mut().0.poll(context)
+        let result = self.get_mut().0.poll(context);
+        if result.is_pending() && !retry_spawn() {
+            // Without the timer thread, nothing would retry the request or wake this task.
+            context.waker().wake_by_ref();
+        }
+        result
     }
 }
 

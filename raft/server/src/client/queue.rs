@@ -40,7 +40,7 @@ use crate::{
     node::{Outcome, RejectionReason, Ticket, WakeUp},
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions},
-    task::wake_after,
+    task::{TimerGuard, wake_after},
     util::{
         backoff::Backoff,
         latch::{Latch, LatchGuard},
@@ -88,6 +88,8 @@ pub(super) struct RequestQueue {
     /// See [`CloseBarrier`].
     barrier: Weak<LatchGuard>,
     state: Mutex<QueueState>,
+    /// Retries depend on the timer thread.
+    _timer: TimerGuard,
 }
 
 pub(super) struct QueueState {
@@ -133,7 +135,12 @@ impl RequestQueue {
             timer: None,
         });
         let token = barrier.and_then(|barrier| barrier.token.as_ref());
-        Arc::new(Self { route, barrier: token.map(Arc::downgrade).unwrap_or_default(), state })
+        Arc::new(Self {
+            route,
+            barrier: token.map(Arc::downgrade).unwrap_or_default(),
+            state,
+            _timer: TimerGuard::new(),
+        })
     }
 
     /// Applies `change` to the state, and then does all work that has become due. The result of `change` is
@@ -230,12 +237,6 @@ impl RequestQueue {
     }
 
     fn on_timer(self: &Arc<Self>, time: Instant) {
-        if Instant::now() < time {
-            // The timer thread could not be started. Setting the timer again now would recurse, so leave that to
-            // the next update.
-            self.state.lock().timer = None;
-            return;
-        }
         self.update(|state| state.on_timer(time));
     }
 }

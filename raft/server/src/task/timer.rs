@@ -1,6 +1,9 @@
 //! Timers for futures, without an async runtime. One thread per process wakes tasks when their deadlines
 //! pass.
 //!
+//! A process may reach its thread limit at any time, so a [`TimerGuard`] keeps the thread from exiting. If the
+//! thread cannot be spawned at all, timers stay registered, and waiting futures [retry the spawn](retry_spawn).
+//!
 //! The `futures-timer` crate does the same, but it is barely maintained and panics if it cannot spawn a
 //! thread.
 
@@ -10,7 +13,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
     time::Duration,
@@ -32,7 +35,10 @@ pub(crate) struct Sleep {
     timer: Option<Arc<Timer>>,
 }
 
-/// The timer thread exits after being idle for this long.
+/// Keeps the timer thread running, so that setting a timer does not depend on spawning a thread.
+pub(crate) struct TimerGuard(Arc<Timer>);
+
+/// Without a [`TimerGuard`], the timer thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// A deadline and a unique tie-breaker.
@@ -40,10 +46,13 @@ type End = (Instant, u64);
 
 static TIMER: PerProcess<Timer> = PerProcess::new();
 
+/// Whether spawning the timer thread has ever failed. Until then, [`retry_spawn`] takes no lock.
+static HAS_SPAWN_FAILED: AtomicBool = AtomicBool::new(false);
+
 #[derive(Default)]
 struct Timer {
     state: Mutex<TimerState>,
-    /// Notified when a new earliest deadline is added, and when the last one is removed.
+    /// Notified when a new earliest deadline is added, and when the last deadline or guard is removed.
     sooner: IdleThreads,
 }
 
@@ -51,11 +60,52 @@ struct Timer {
 struct TimerState {
     /// The task to wake at each deadline.
     tasks: BTreeMap<End, Waker>,
-    /// Whether the timer thread is running. It exits when there are no tasks to wake.
+    /// The number of [`TimerGuard`]s.
+    guards: usize,
+    /// Whether the timer thread is running. It exits when there are neither tasks nor guards.
     is_running: bool,
 }
 
-/// Calls `wake` after `length`.
+impl TimerState {
+    fn needs_thread(&self) -> bool {
+        !self.tasks.is_empty() || self.guards > 0
+    }
+}
+
+impl TimerGuard {
+    pub(crate) fn new() -> Self {
+        let timer = TIMER.get();
+        let mut state = timer.state.lock();
+        state.guards += 1;
+        timer.spawn_if_needed(&mut state);
+        drop(state);
+        Self(timer)
+    }
+}
+
+impl Drop for TimerGuard {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.guards -= 1;
+        if !state.needs_thread() {
+            self.0.sooner.notify_one();
+        }
+    }
+}
+
+/// Spawns the timer thread if it is needed and an earlier attempt has failed. Returns `false` if that fails
+/// again, in which case no timer fires, and a future must fall back to busy polling.
+pub(crate) fn retry_spawn() -> bool {
+    if !HAS_SPAWN_FAILED.load(Ordering::Relaxed) {
+        return true;
+    }
+    let timer = TIMER.get();
+    let mut state = timer.state.lock();
+    timer.spawn_if_needed(&mut state);
+    state.is_running || !state.needs_thread()
+}
+
+/// Calls `wake` after `length`, and never earlier.
 pub(crate) fn wake_after(length: Duration, wake: impl Fn() + Send + Sync + 'static) {
     TIMER.get().wake_at(sleep(length).end, super::waker_of(wake));
 }
@@ -76,6 +126,9 @@ impl Future for Sleep {
         }
         let end = self.end;
         self.timer.get_or_insert_with(|| TIMER.get()).wake_at(end, context.waker().clone());
+        if !retry_spawn() {
+            context.waker().wake_by_ref();
+        }
         Poll::Pending
     }
 }
@@ -105,23 +158,29 @@ impl Timer {
             }
             return;
         }
+        self.spawn_if_needed(&mut state);
+    }
+
+    fn spawn_if_needed(self: &Arc<Self>, state: &mut TimerState) {
+        if state.is_running || !state.needs_thread() {
+            return;
+        }
         let own = Arc::clone(self);
         state.is_running = thread::spawn("quorate-timer", move || own.run()).is_ok();
         if !state.is_running {
-            // Spawning failed, so fall back to busy polling: wake the task now. It will check the time and
-            // come back here until the deadline passes or a thread can be spawned.
-            let task = state.tasks.remove(&end);
-            drop(state);
-            if let Some(task) = task {
-                task.wake();
-            }
+            HAS_SPAWN_FAILED.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Wakes tasks at their deadlines until none are left.
+    /// Wakes tasks at their deadlines until neither tasks nor guards are left.
     fn run(&self) {
         let mut state = self.state.lock();
-        while let Some((&end, _)) = state.tasks.first_key_value() {
+        while state.needs_thread() {
+            let Some((&end, _)) = state.tasks.first_key_value() else {
+                let is_idle = |state: &TimerState| state.tasks.is_empty() && state.guards > 0;
+                self.sooner.wait_while_for(&mut state, is_idle, WAIT_MAX);
+                continue;
+            };
             if end.0 > Instant::now() {
                 let is_next = |state: &TimerState| state.tasks.keys().next() == Some(&end);
                 self.sooner.wait_while_for(&mut state, is_next, end.0 - Instant::now());

@@ -72,9 +72,11 @@ impl Env for Calls {
     }
 
     fn spawn(&self, name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<u64> {
-        Ok(kernel::with(|kernel| {
-            kernel.add_thread(kernel.current_process(), &name, Owner::Library, Some(body))
-        }))
+        let process = kernel::with(|kernel| kernel.current_process());
+        if kernel::with(|kernel| kernel.processes[process].is_at_thread_limit) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(kernel::with(|kernel| kernel.add_thread(process, &name, Owner::Library, Some(body))))
     }
 
     fn current_thread(&self) -> u64 {

@@ -277,6 +277,11 @@ impl Process {
         kernel::with(|kernel| kernel.processes[self.0].allows_panics = true);
     }
 
+    /// Sets whether the process is at its thread limit, so that the library cannot spawn threads.
+    pub fn withhold_threads(&self, is_withheld: bool) {
+        kernel::with(|kernel| kernel.processes[self.0].is_at_thread_limit = is_withheld);
+    }
+
     /// Registers `observer` to be called for each node that the process starts.
     pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
         kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));

@@ -83,6 +83,7 @@ pub(super) struct ProcessState {
     pub(super) is_killed: bool,
     pub(super) is_paused: bool,
     pub(super) allows_panics: bool,
+    pub(super) is_at_thread_limit: bool,
     /// The current heap size. The peak is sampled whenever one of the process's threads blocks.
     pub(super) heap_bytes: i64,
     pub(super) peak_heap_bytes: i64,

@@ -275,13 +275,9 @@ impl Router {
     /// Periodically [checks for stalls](Self::check_stalls) while requests are in flight.
     fn start_stall_timer(self: &Arc<Self>) {
         let router = Arc::downgrade(self);
-        let started = Instant::now();
         wake_after(PONG_INTERVAL, move || {
             let Some(router) = router.upgrade() else { return };
-            if started.elapsed() < PONG_INTERVAL {
-                // The timer thread could not be spawned. The next request tries again.
-                router.state.lock().has_timer = false;
-            } else if router.check_stalls() {
+            if router.check_stalls() {
                 router.start_stall_timer();
             }
         });

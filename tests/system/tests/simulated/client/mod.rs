@@ -13,6 +13,7 @@ mod overload;
 mod raw;
 mod reads;
 mod sessions;
+mod thread_limit;
 mod throughput;
 mod types;
 mod waiting;
