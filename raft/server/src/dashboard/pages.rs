@@ -63,11 +63,14 @@ impl Pages {
     }
 
     fn select(&mut self, request: &Request) -> Response {
-        // Probes skip the host check: load balancers send arbitrary host names, and condition names are not
-        // sensitive.
+        // Probes and metrics skip the host check, because load balancers and scrapers use arbitrary host names.
         match request.path.as_str() {
             "/livez" => return probe(self.reporter.server_status().liveness_failures()),
             "/readyz" => return probe(self.reporter.server_status().readiness_failures()),
+            "/metrics" => {
+                let response = Response::text("200 OK", self.metrics.render());
+                return Response { content_type: metrics::CONTENT_TYPE, ..response };
+            }
             _ => {}
         }
         if !self.is_own_name(&request.host) {
@@ -84,10 +87,6 @@ impl Pages {
             "/status.json" => {
                 json(serde_json::to_vec(&view::status(&self.reporter)).unwrap_or_default().into())
             }
-            "/metrics" => Response {
-                content_type: metrics::CONTENT_TYPE,
-                ..Response::text("200 OK", self.metrics.render())
-            },
             _ => Response::text(
                 "404 Not Found",
                 "Page not found. Available pages: /, /metrics, /status.json, /livez and /readyz.\n",

@@ -125,6 +125,17 @@ fn dns_rebinding_is_rejected() {
 }
 
 #[test]
+fn only_metrics_and_probes_are_served_under_any_host_name() {
+    let (_data, _server, page) = server_with_page("127.0.0.1:0");
+    let get = |path: &str| say(page, &format!("GET {path} HTTP/1.1\r\nHost: jobs-1.internal:8080\r\n\r\n"));
+    let metrics = get("/metrics");
+    assert!(metrics.starts_with("HTTP/1.1 200 ") && metrics.contains("quorate_"), "{metrics}");
+    for path in ["/", "/view.json", "/status.json"] {
+        assert!(get(path).starts_with("HTTP/1.1 421 "), "{path}");
+    }
+}
+
+#[test]
 fn dashboard_is_read_only() {
     let (_data, _server, page) = server_with_page("127.0.0.1:0");
     for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
