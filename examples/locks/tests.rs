@@ -13,7 +13,7 @@ use std::{
 
 use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
-    Random, Simulation,
+    Faults, Random, Simulation,
     typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
@@ -175,8 +175,9 @@ fn processes<S>(state: S, fencing: Fencing, totals: &Arc<Totals>) -> Processes<S
     }
 }
 
+/// Enables all faults, because fencing must also work if a clock jump ends a lease early.
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).fault_phase(Duration::from_secs(3)).clients(3)
+    simulation.faults(Faults::all()).nodes(3).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
 #[test]

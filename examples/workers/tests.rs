@@ -16,7 +16,7 @@ use std::{
 
 use quorate::{FencingToken, NodeId, Replicated};
 use quorate_simulator::{
-    Leadership, Random, Simulation,
+    Faults, Leadership, Random, Simulation,
     plan::{Action, AdminOp, Planned, Target, Via},
     typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
@@ -211,7 +211,8 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for W
 /// Adds two leadership transfers to the generated fault plan, because short plans often have no leader
 /// change.
 fn short(simulation: Simulation) -> Simulation {
-    let simulation = simulation.nodes(SERVERS as u64);
+    // Fencing must also work if a clock error lets two servers hold a guard.
+    let simulation = simulation.faults(Faults::all()).nodes(SERVERS as u64);
     let simulation = simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len());
     let mut plan = simulation.to_plan();
     let transfer =

@@ -36,6 +36,9 @@ pub struct Failure {
     pub original: Plan,
     /// The smallest plan found that causes the violation.
     pub plan: Plan,
+    /// The assumptions of the library's guarantees that the shrunk plan breaks. If there are any, the workload
+    /// may be correct. Only a [`Simulation`](crate::Simulation) fills this in.
+    pub broken_assumptions: Vec<&'static str>,
     /// How many smaller plans were tried.
     pub runs: u64,
     /// Whether shrinking timed out, in which case a smaller plan may exist.
@@ -80,7 +83,17 @@ impl Failure {
         });
         let violation = violation.clone();
         let (plan, runs) = (shrunk.plan, shrunk.runs);
-        Self { violation, original, plan, runs, is_cut_short, is_repeatable, report, directory: None }
+        Self {
+            violation,
+            original,
+            plan,
+            broken_assumptions: Vec::new(),
+            runs,
+            is_cut_short,
+            is_repeatable,
+            report,
+            directory: None,
+        }
     }
 
     /// Stores the failure in Cargo's build directory. Errors are ignored.
@@ -160,6 +173,12 @@ impl fmt::Display for Failure {
         writeln!(f, "{}", self.violation)?;
         if !self.is_repeatable {
             writeln!(f, "  {NOT_REPRODUCIBLE}")?;
+        }
+        for assumption in &self.broken_assumptions {
+            writeln!(
+                f,
+                "  your code may be correct, because this run breaks an assumption of the guarantees: {assumption}"
+            )?;
         }
         // The trace of a run in which nothing went wrong would only mislead.
         if let Some(story) = self.report.trace.story().filter(|story| story.has_ended()) {

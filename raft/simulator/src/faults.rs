@@ -1,13 +1,20 @@
 //! Chooses which kinds of faults a plan may contain.
 
+use std::collections::BTreeSet;
+
 use super::plan::{Action, Fault, NetworkConditions, Plan};
 
-/// The fault categories to inject into a cluster. All are enabled by default:
+/// The largest clock drift that the guide's lease margin allows for, in parts per million.
+const DRIFT_MAX: i32 = 500;
+
+/// The fault categories to inject into a cluster. By default, all categories are enabled, but only with faults
+/// under which the guarantees in `docs/guide/guarantees.md` hold:
 ///
 /// ```
 /// # use quorate_simulator::Faults;
 /// let only_disks = Faults { disks: true, ..Faults::none() };
-/// let all_but_clocks = Faults { clocks: false, ..Faults::all() };
+/// let all_but_clocks = Faults { clocks: false, ..Faults::default() };
+/// let beyond_the_guarantees = Faults { broken_assumptions: true, ..Faults::default() };
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Faults {
@@ -15,30 +22,59 @@ pub struct Faults {
     pub network: bool,
     /// Process kills, power failures, pauses, file descriptor exhaustion, slow state machines, and upgrades.
     pub processes: bool,
-    /// Slow, full, lost, failing or corrupt disks, and restores from a stale backup.
+    /// Slow, full, lost, failing or corrupt disks.
     pub disks: bool,
-    /// Clock drift, clock jumps, and stopped clocks.
+    /// Clock drift of up to 0.05%.
     pub clocks: bool,
     /// Membership changes and leadership transfers at inconvenient times.
     pub operators: bool,
+    /// Adds the faults that break an assumption of the guarantees to the enabled categories. Correct code may
+    /// fail under them, and the report then names the assumption. Default: `false`.
+    ///
+    /// - `clocks`: jumps, stopped clocks, and drift of up to 40%.
+    /// - `disks`: a data directory is replaced with an older copy.
+    /// - `operators` and `processes`: a nondeterministic command makes a replica diverge.
+    pub broken_assumptions: bool,
 }
 
 impl Faults {
-    /// Enables all fault categories.
+    /// Enables all faults, including those that [break assumptions](Self::broken_assumptions).
     #[must_use]
     pub const fn all() -> Self {
-        Self { network: true, processes: true, disks: true, clocks: true, operators: true }
+        Self {
+            network: true,
+            processes: true,
+            disks: true,
+            clocks: true,
+            operators: true,
+            broken_assumptions: true,
+        }
     }
 
     /// Disables all fault categories.
     #[must_use]
     pub const fn none() -> Self {
-        Self { network: false, processes: false, disks: false, clocks: false, operators: false }
+        Self {
+            network: false,
+            processes: false,
+            disks: false,
+            clocks: false,
+            operators: false,
+            broken_assumptions: false,
+        }
     }
 
     /// Removes the faults that are not allowed from a plan.
     pub(super) fn restrict(self, plan: &mut Plan) {
         plan.actions.retain(|planned| self.has(&planned.action));
+        if !self.broken_assumptions {
+            for planned in &mut plan.actions {
+                if let Action::Fault { fault: Fault::ClockRate(rate), .. } = &mut planned.action {
+                    *rate = (*rate).clamp(-DRIFT_MAX, DRIFT_MAX);
+                }
+            }
+            plan.actions.retain(|planned| broken_assumption(&planned.action).is_none());
+        }
         if !self.network {
             let NetworkConditions { delay_min, delay_max, .. } = plan.network;
             plan.network = NetworkConditions { delay_min, delay_max, ..NetworkConditions::fair() };
@@ -111,6 +147,36 @@ impl Faults {
 
 impl Default for Faults {
     fn default() -> Self {
-        Self::all()
+        Self { broken_assumptions: false, ..Self::all() }
+    }
+}
+
+/// Returns the assumptions that a plan breaks when it runs with a user's workload, without duplicates.
+pub(super) fn broken_assumptions(plan: &Plan) -> Vec<&'static str> {
+    let mut broken = BTreeSet::new();
+    for planned in &plan.actions {
+        broken.extend(broken_assumption(&planned.action));
+        // Restores have their own opt-in, `Simulation::restores`. Other data loss never reaches a workload.
+        if plan.clients.expect_restores && matches!(planned.action, Action::RestoreBackup { .. }) {
+            broken.insert("no operator accepts data loss by restoring a backup");
+        }
+    }
+    broken.into_iter().collect()
+}
+
+/// Returns the assumption that an action breaks, if it needs [`Faults::broken_assumptions`].
+#[expect(clippy::wildcard_enum_match_arm, reason = "the guarantees allow any other fault")]
+const fn broken_assumption(action: &Action) -> Option<&'static str> {
+    match action {
+        Action::Fault { fault, .. } | Action::SustainedFault { fault, .. } => match fault {
+            Fault::ClockJump => Some("clocks do not jump"),
+            Fault::ClockRate(rate) if rate.unsigned_abs() > DRIFT_MAX.unsigned_abs() => {
+                Some("clocks do not stop, or drift by more than 0.05%")
+            }
+            Fault::RestoreDirectory => Some("no data directory is replaced with an older copy"),
+            _ => None,
+        },
+        Action::Diverge { .. } => Some("the state machine is deterministic"),
+        _ => None,
     }
 }

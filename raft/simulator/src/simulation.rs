@@ -5,7 +5,7 @@ use std::{env, panic::panic_any, time::Duration};
 use super::{
     counts::Counts,
     failure::Failure,
-    faults::Faults,
+    faults::{Faults, broken_assumptions},
     parallel::{Job, Progress, run_all},
     plan::{Plan, Profile, check_size, draw_for_workload},
     servers,
@@ -47,7 +47,7 @@ impl Simulation {
             seed,
             nodes: None,
             profile: Profile::Mixed,
-            faults: Faults::all(),
+            faults: Faults::default(),
             fault_phase: None,
             clients: None,
             groups: None,
@@ -70,7 +70,7 @@ impl Simulation {
         self
     }
 
-    /// Sets which fault categories are injected.
+    /// Sets which fault categories are injected. The default is all faults under which the guarantees hold.
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
@@ -254,7 +254,9 @@ fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> B
     let (_job, progress) = (Job::wait(), Progress::new());
     progress.show(&format!("seed {} failed; shrinking the plan", plan.seed));
     let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
-    Box::new(Failure::explain(plan, violation, &again).keep())
+    let mut failure = Failure::explain(plan, violation, &again);
+    failure.broken_assumptions = broken_assumptions(&failure.plan);
+    Box::new(failure.keep())
 }
 
 /// Fails the test at the caller's location. A closure would report this file instead.

@@ -182,7 +182,10 @@ impl Fault {
             Self::RestoreDirectory => {
                 format!("{server} is reverted to a stale copy of its directory and is down")
             }
-            Self::ClockRate(rate) => format!("the clock on {server} runs at {}% speed", 100 + rate / 10_000),
+            Self::ClockRate(rate) => {
+                let percent = (1_000_000.0 + f64::from(rate)) / 10_000.0;
+                format!("the clock on {server} runs at {percent}% speed")
+            }
             Self::ClockJump => return format!("the clock on {server} jumps forward by {lasts:?}"),
             Self::OmitInitialMember(other) => {
                 format!("the initial member list on {server} omits {}", peer(other))

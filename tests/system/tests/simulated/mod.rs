@@ -29,6 +29,7 @@ mod client;
 mod corruption;
 mod crashes;
 mod data_dirs;
+mod default_faults;
 mod digests;
 mod dns;
 mod ending;
