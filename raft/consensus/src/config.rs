@@ -73,8 +73,9 @@ pub struct Config {
     /// This node's election priority. A voter rejects a candidate with a lower priority than its own, unless
     /// the candidate's log is more up to date. Default: 0, so no node is preferred.
     ///
-    /// If the preferred nodes are down, the others still elect a leader. However, a high-priority node that
-    /// only some nodes can reach slows down elections.
+    /// With `pre_vote` and `check_quorum`, a voter that rejects a candidate for this reason campaigns in its
+    /// place. A voter ignores priorities if it cannot campaign, or if there is still no leader an election
+    /// timeout after its first such rejection, so priorities never prevent an election.
     pub election_priority: i64,
 
     /// Whether a follower forwards proposals to the leader instead of rejecting them. Default: true.

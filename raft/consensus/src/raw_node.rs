@@ -545,6 +545,13 @@ impl RawNode {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
+    /// Tells the node whether it would make a poor leader, for example because its state machine is stuck.
+    ///
+    /// An unfit node gives up the advantage of its [`Config::election_priority`]. It still votes and campaigns.
+    pub fn set_unfit(&mut self, is_unfit: bool) {
+        self.call(|raft| raft.is_unfit = is_unfit);
+    }
+
     /// Creates a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
     /// serialized state machine as of `index`. The node adds the term and membership at that index.
     ///

@@ -22,6 +22,9 @@ pub struct Status {
     pub role: StateRole,
     /// The current leader, if known.
     pub leader: Option<NodeId>,
+    /// On a leader that was elected in a failover, the leader that it replaced. `None` after a leadership
+    /// transfer.
+    pub replaced_leader: Option<NodeId>,
     /// The membership of the cluster.
     pub membership: Membership,
     /// The index of the last log entry.
@@ -218,6 +221,7 @@ impl RawNode {
             hard_state: raft.hard_state(),
             role: raft.role.kind(),
             leader: raft.leader(),
+            replaced_leader: if raft.is_leader() { raft.previous_leader } else { None },
             membership: raft.membership.clone(),
             last_index: raft.log.last_index(),
             durable: raft.log.durable(),

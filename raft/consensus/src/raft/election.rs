@@ -17,6 +17,16 @@
 //! The backoff resets when the node follows a leader. The winner keeps its backoff until one of its writes is
 //! fast, and in the meantime waits longer before declaring its disk stalled. None of this affects safety or
 //! lease timing.
+//!
+//! # Priorities
+//!
+//! Deviation: a voter **vetoes** a candidate with an equal log and a lower priority than its own. A veto must
+//! not leave the cluster without a leader, so:
+//!
+//! 1. A voter that cannot campaign, or that its driver reports as unfit, does not veto.
+//! 2. A voter that vetoes a pre-vote campaigns in the candidate's place: see `failover.rs`.
+//! 3. A voter stops vetoing if no leader has emerged an election timeout after its first veto. This covers
+//!    the obstacles that it cannot see, such as a partition.
 
 use alloc::vec::Vec;
 
@@ -27,7 +37,7 @@ use crate::{
     error::{CampaignError, StepError},
     message::Message,
     quorum::VoteResult,
-    types::{EntryId, LogIndex, NodeId, Term},
+    types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 
 /// The maximum election timeout multiplier.
@@ -93,6 +103,7 @@ impl Raft {
         if self.is_storage_full {
             return Err(CampaignError::StorageFull);
         }
+        self.previous_leader = None;
         self.ask_for_votes(true);
         Ok(())
     }
@@ -168,18 +179,51 @@ impl Raft {
 
     /// The effective election priority. A node with a full disk cannot accept proposals, so it gets the
     /// lowest. It can still win as a last resort, for example if all disks are full, which keeps reads
-    /// available.
-    fn priority(&self) -> i64 {
-        if self.is_storage_full { i64::MIN } else { self.config.election_priority }
+    /// available. An unfit node loses any advantage over the default priority.
+    pub(crate) fn priority(&self) -> i64 {
+        if self.is_storage_full {
+            i64::MIN
+        } else if self.is_unfit {
+            self.config.election_priority.min(0)
+        } else {
+            self.config.election_priority
+        }
     }
 
-    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. On a tie, the voter rejects
-    /// a candidate with a lower priority than its own. A node that considers itself a non-voter ignores
-    /// priorities, because it will never campaign.
+    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. On a tie, the voter may
+    /// veto a candidate with a lower priority than its own.
     pub(crate) fn accepts(&self, candidacy: Candidacy) -> bool {
         let own = self.log.last_id();
-        let is_preferred = candidacy.priority >= self.priority() || !self.membership.voters.contains(self.id);
+        let is_preferred = candidacy.priority >= self.priority() || !self.may_veto();
         candidacy.last > own || (candidacy.last == own && is_preferred)
+    }
+
+    /// Whether this node rejects a candidate only because of its priority.
+    fn vetoes(&self, candidacy: Candidacy) -> bool {
+        candidacy.last == self.log.last_id() && !self.accepts(candidacy)
+    }
+
+    /// Whether this node can expect to lead in place of a candidate that it rejects.
+    fn may_veto(&self) -> bool {
+        let can_lead = self.is_leader() || self.require_electable().is_ok();
+        let has_expired =
+            self.vetoing_since().is_some_and(|since| self.now >= since + self.config.election_ticks);
+        can_lead && !self.is_unfit && !has_expired
+    }
+
+    /// When this node first vetoed a candidate, unless it has heard from a leader since.
+    fn vetoing_since(&self) -> Option<Tick> {
+        self.first_veto.filter(|since| *since >= self.leader_heard)
+    }
+
+    /// Starts the time limit for vetoes. Returns `false` if it is already running, or if this node leads or
+    /// is about to.
+    fn begin_vetoing(&mut self) -> bool {
+        if self.vetoing_since().is_some() || matches!(self.role, Role::Candidate(_) | Role::Leader(_)) {
+            return false;
+        }
+        self.first_veto = Some(self.now);
+        true
     }
 
     /// Whether this node requested pre-votes in the same tick as `candidate`, and wins the tie by having the
@@ -261,7 +305,11 @@ impl Raft {
             self.explain_rejection(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
-            self.on_pre_vote_rejected(candidate, term, candidacy);
+            if vote_is_free && may_vote && self.vetoes(candidacy) && self.begin_vetoing() {
+                self.campaign_in_place_of(candidate);
+            } else {
+                self.on_pre_vote_rejected(candidate, term, candidacy);
+            }
         }
         is_granted
     }
@@ -300,6 +348,9 @@ impl Raft {
             self.vote_for(candidate);
         } else {
             self.explain_rejection(candidate, candidacy);
+            if vote_is_free && may_vote && self.vetoes(candidacy) {
+                self.begin_vetoing();
+            }
         }
         let committed = if granted { None } else { self.last_committed() };
         self.send_after_write(candidate, Message::VoteResponse { granted, committed });
@@ -462,7 +513,11 @@ impl Raft {
     pub(crate) fn recount_votes(&mut self) {
         match &self.role {
             Role::PreCandidate(ballot) => match ballot.result(&self.membership.voters) {
-                VoteResult::Won => self.ask_for_votes(false),
+                VoteResult::Won => {
+                    // This node reaches a quorum, so it keeps its veto even if the vote is split.
+                    self.first_veto = None;
+                    self.ask_for_votes(false);
+                }
                 VoteResult::Lost => self.on_election_lost(),
                 VoteResult::Pending => {}
             },

@@ -32,6 +32,10 @@
 //!   it, and responds again when the hint arrives. The pre-candidate therefore does not count rejections.
 //! - A voter takes its turn immediately if it rejects a request because its own log is longer, and no quorum
 //!   is possible without its vote.
+//! - A voter with a positive priority does not wait at all if no quorum is possible without its vote. It
+//!   cannot split the vote, because no rival gets enough pre-votes while it is asking.
+//! - A voter that vetoes a candidate because of its priority skips that candidate's turn. If there was no hint,
+//!   the veto starts the turns, so the candidate's election timeout is not wasted.
 //!
 //! If no leader is elected in this way, the random election timeouts apply as usual.
 
@@ -55,8 +59,8 @@ pub(crate) enum Failover {
     /// This node has not yet received a report that the leader is down. It rejected a pre-vote from a voter
     /// that may already have that report, and will respond again if the report arrives.
     Rejected { candidate: NodeId, candidacy: Candidacy, at: Tick },
-    /// The leader `down` was reported as down, and the node waits for its turn.
-    Waiting { down: NodeId, turn: Tick },
+    /// The node waits for its turn to replace the leader `down`, if it knew one.
+    Waiting { down: Option<NodeId>, turn: Tick },
     /// The node has taken its turn, and waits for pre-votes.
     Asking,
 }
@@ -86,18 +90,55 @@ impl Raft {
         }
         debug!(self.logger, "the leader {down} seems to be down -> forget it");
         self.forget_leader();
-        if !(self.config.pre_vote && self.config.check_quorum) {
+        if !self.may_campaign_early() {
             return;
         }
-        let earlier = self.membership.voters.nodes().filter(|voter| *voter != down && *voter > self.id);
-        let ticks = u32::try_from(earlier.count()).unwrap_or(u32::MAX).saturating_mul(TURN_TICKS);
-        let before = self.failover.replace(Box::new(Failover::Waiting { down, turn: self.now + ticks }));
+        let down = Some(down);
+        let turn = self.turn(down, None);
+        let before = self.failover.replace(Box::new(Failover::Waiting { down, turn }));
         if let Some(Failover::Rejected { candidate, candidacy, at }) = before.as_deref().copied()
             && self.now < at + self.config.election_ticks
         {
             self.answer_pre_vote(candidate, self.term.next(), candidacy);
         }
         self.take_turn_if_due();
+    }
+
+    /// Schedules this node's turn after it has vetoed `candidate`'s pre-vote.
+    pub(crate) fn campaign_in_place_of(&mut self, candidate: NodeId) {
+        if !self.may_campaign_early() {
+            return;
+        }
+        let (down, latest) = match self.failover.as_deref() {
+            Some(&Failover::Waiting { down, turn }) => (down, turn),
+            // Ask again, because the candidate may have rejected the request while it still had a leader.
+            Some(Failover::Asking) => (None, self.now),
+            Some(Failover::Rejected { .. }) | None => (self.leader(), self.now + self.config.election_ticks),
+        };
+        self.forget_leader();
+        let turn = self.turn(down, Some(candidate)).min(latest);
+        self.failover = Some(Box::new(Failover::Waiting { down, turn }));
+        self.take_turn_if_due();
+    }
+
+    /// Whether a healthy leader is protected from a node that campaigns before its election timeout.
+    fn may_campaign_early(&self) -> bool {
+        self.config.pre_vote && self.config.check_quorum
+    }
+
+    /// Returns when this node's turn comes if the turns start now, without the nodes `down` and `vetoed`.
+    fn turn(&self, down: Option<NodeId>, vetoed: Option<NodeId>) -> Tick {
+        if self.priority() > 0 && self.is_needed_without(down) {
+            return self.now;
+        }
+        let is_earlier = |voter: &NodeId| *voter > self.id && ![down, vetoed].contains(&Some(*voter));
+        let earlier = self.membership.voters.nodes().filter(is_earlier).count();
+        self.now + u32::try_from(earlier).unwrap_or(u32::MAX).saturating_mul(TURN_TICKS)
+    }
+
+    /// Whether every quorum that lacks `down` includes this node.
+    fn is_needed_without(&self, down: Option<NodeId>) -> bool {
+        !self.membership.voters.is_quorum(|voter| Some(voter) != down && voter != self.id)
     }
 
     /// Requests pre-votes if it is now this node's turn in a failover.
@@ -130,13 +171,11 @@ impl Raft {
 
     /// Updates the failover state after rejecting a pre-vote for `term`.
     pub(crate) fn on_pre_vote_rejected(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) {
-        let voters = &self.membership.voters;
-        if term != self.term.next() || !voters.contains(candidate) {
+        if term != self.term.next() || !self.membership.voters.contains(candidate) {
             return;
         }
         if let Some(&Failover::Waiting { down, .. }) = self.failover.as_deref() {
-            let is_needed = !voters.is_quorum(|voter| voter != down && voter != self.id);
-            if is_needed && !self.accepts(candidacy) {
+            if self.is_needed_without(down) && !self.accepts(candidacy) {
                 self.take_turn();
             }
         } else if matches!(self.role, Role::Follower { leader: Some(_) }) {

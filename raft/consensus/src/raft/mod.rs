@@ -93,6 +93,12 @@ pub(super) struct Raft {
     /// leader again.
     pub(super) awaited_transfer: Option<PendingTransfer>,
     pub(super) failover: Option<Box<Failover>>,
+    /// See [`RawNode::set_unfit`](super::RawNode::set_unfit).
+    pub(super) is_unfit: bool,
+    /// When this node began to veto candidates of a lower priority: see `election.rs`.
+    pub(super) first_veto: Option<Tick>,
+    /// The last leader that this node followed, unless this node has since led or been asked to take over.
+    pub(super) previous_leader: Option<NodeId>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,
     /// The number of stale messages ignored.
@@ -147,6 +153,9 @@ impl Raft {
             reads: PendingReads::starting_at(random.random()),
             awaited_transfer: None,
             failover: None,
+            is_unfit: false,
+            first_veto: None,
+            previous_leader: None,
             transfers: Vec::new(),
             outbox: Outbox::default(),
             config,

@@ -150,6 +150,7 @@ impl Raft {
         }
         if leader.is_some() || self.is_leader() {
             self.election_backoff = 1;
+            self.previous_leader = leader;
         }
         self.leave_role();
         self.role = Role::Follower { leader };
@@ -262,6 +263,7 @@ impl Raft {
             last_index_at_tick: last.index,
         }));
         self.elections.won += 1;
+        self.first_veto = None;
         self.conclude_transfer();
         self.restart_election_timer();
         info!(self.logger, # "election", "elected leader in term {}", self.term; "last" => %last);

@@ -3,6 +3,7 @@
 pub(crate) mod failover;
 pub(crate) mod non_members;
 pub(crate) mod pre_votes;
+pub(crate) mod priorities;
 pub(crate) mod transfers;
 pub(crate) mod votes;
 

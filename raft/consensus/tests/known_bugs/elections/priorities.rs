@@ -1,0 +1,121 @@
+//! Elections with a tiebreaker: a voter whose priority is lower than that of all others.
+
+use harness::Cluster;
+use quorate_consensus::{NodeId, RawNode, StateRole};
+
+const ELECTION: u32 = 10;
+
+/// Returns a cluster that n1 leads in term 1.
+fn led_by_n1(nodes: u64, tiebreaker: u64) -> Cluster {
+    let mut cluster = Cluster::with_config(nodes, |config| {
+        config.election_priority = if config.id == NodeId(tiebreaker) { 0 } else { 10 };
+    });
+    cluster.elect(1);
+    cluster.pass(1);
+    cluster
+}
+
+fn report_n1(cluster: &mut Cluster, at: u64) {
+    cluster.on(at, |raw| raw.report_down(NodeId(1)));
+}
+
+/// Lets n1 fail without a hint, so that the others have forgotten it but have not campaigned yet.
+fn lose_n1(cluster: &mut Cluster) {
+    cluster.crash(1);
+    for id in cluster.ids().skip(1) {
+        cluster.on(id, RawNode::forget_leader);
+    }
+}
+
+fn campaign(cluster: &mut Cluster, id: u64) {
+    cluster.on(id, RawNode::campaign).unwrap();
+    cluster.settle();
+}
+
+#[test]
+fn vetoed_tiebreaker_uses_no_turn() {
+    for (nodes, tiebreaker, winner) in [(3, 3, 2), (3, 2, 3), (5, 5, 4), (5, 4, 5), (5, 2, 5)] {
+        for is_reversed in [false, true] {
+            let mut cluster = led_by_n1(nodes, tiebreaker);
+            cluster.crash(1);
+            let mut order = Vec::from_iter(2..=nodes);
+            if is_reversed {
+                order.reverse();
+            }
+            for id in order {
+                report_n1(&mut cluster, id);
+                cluster.settle();
+            }
+            assert_eq!((cluster.leader(), cluster.term(winner)), (Some(winner), 2), "{nodes}, {tiebreaker}");
+        }
+    }
+}
+
+#[test]
+fn preferred_voter_of_three_does_not_wait_for_the_tiebreaker() {
+    let mut cluster = led_by_n1(3, 3);
+    cluster.crash(1);
+    report_n1(&mut cluster, 2);
+    assert_eq!(cluster.role(2), StateRole::PreCandidate);
+}
+
+#[test]
+fn timeout_of_tiebreaker_elects_a_preferred_voter() {
+    for nodes in [3, 5] {
+        let mut cluster = led_by_n1(nodes, 2);
+        lose_n1(&mut cluster);
+        campaign(&mut cluster, 2);
+        assert_eq!((cluster.leader(), cluster.term(nodes)), (Some(nodes), 2));
+    }
+}
+
+#[test]
+fn unfit_voter_does_not_veto() {
+    let mut cluster = led_by_n1(3, 3);
+    cluster.on(2, |raw| raw.set_unfit(true));
+    cluster.crash(1);
+    report_n1(&mut cluster, 2);
+    report_n1(&mut cluster, 3);
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(3));
+}
+
+#[test]
+fn veto_expires_if_the_voter_reaches_only_the_tiebreaker() {
+    let mut cluster = led_by_n1(5, 5);
+    lose_n1(&mut cluster);
+    cluster.on(5, RawNode::campaign).unwrap();
+    for _ in 0..=2 * ELECTION {
+        while cluster.deliver(|message| message.from.0 == 5 || message.to.0 == 5) > 0 {}
+        cluster.lose_in_flight();
+        for id in 2..=5 {
+            cluster.tick(id, 1);
+        }
+    }
+    assert_eq!(cluster.leader(), Some(5));
+}
+
+#[test]
+fn veto_is_renewed_by_each_leader() {
+    let mut cluster = led_by_n1(5, 5);
+    lose_n1(&mut cluster);
+    campaign(&mut cluster, 5);
+    cluster.pass(2 * ELECTION);
+    cluster.crash(4);
+    for id in [2, 3, 5] {
+        cluster.on(id, |raw| raw.report_down(NodeId(4)));
+    }
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(3));
+}
+
+#[test]
+fn status_names_the_replaced_leader_only_after_a_failover() {
+    let mut cluster = led_by_n1(3, 3);
+    lose_n1(&mut cluster);
+    campaign(&mut cluster, 2);
+    assert_eq!(cluster.status(2).replaced_leader, Some(NodeId(1)));
+    cluster.on(2, |raw| raw.transfer_leader(NodeId(3))).unwrap();
+    cluster.settle();
+    assert_eq!((cluster.leader(), cluster.status(3).replaced_leader), (Some(3), None));
+}
