@@ -178,6 +178,20 @@ impl Driver {
         {
             clock.on_tick(raw, self.dispatch.applied);
         }
+        self.dispatch.measure_lag(raw.hard_state().commit, context);
+        self.report_fitness();
+    }
+
+    /// Whether this node could not serve clients as the leader.
+    fn cannot_serve(&self) -> bool {
+        let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
+        is_stuck || self.dispatch.failure.is_some() || self.writes.is_full() || self.transfers.is_stopping()
+    }
+
+    /// Suspends this node's election priority while it would make a poor leader.
+    fn report_fitness(&mut self) {
+        let is_slow = self.dispatch.is_lagging || self.writes.is_stalled(&self.context);
+        self.raw.set_unfit(is_slow || self.cannot_serve());
     }
 
     /// Starts an election if this node is the only voter. No other node can win one, so waiting for the election
@@ -217,12 +231,7 @@ impl Driver {
     /// the applied index, so that the leader prefers another successor.
     pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
         self.outbox.append(messages);
-        let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
-        if is_stuck
-            || self.dispatch.failure.is_some()
-            || self.writes.is_full()
-            || self.transfers.is_stopping()
-        {
+        if self.cannot_serve() {
             for envelope in &mut self.outbox {
                 if let Message::HeartbeatResponse { applied, .. } = &mut envelope.message {
                     *applied = None;
@@ -303,6 +312,7 @@ impl Driver {
             log_clock.before_stop(&mut self.raw);
         }
         self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
+        self.report_fitness();
     }
 
     /// Handles a change of this node's leader or role.

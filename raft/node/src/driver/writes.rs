@@ -127,6 +127,11 @@ impl Writes {
         Some(last)
     }
 
+    /// Returns whether the write in progress is taking so long that a leader would step down.
+    pub(super) const fn is_stalled(&self, context: &Context) -> bool {
+        self.current_write_ticks >= context.stall_ticks()
+    }
+
     /// Updates the counters from a writer report, and records whether the storage is full.
     pub(crate) fn on_report(&mut self, report: &mut WriteReport, raw: &mut RawNode, context: &mut Context) {
         context.counters.readys_written += report.readys;
