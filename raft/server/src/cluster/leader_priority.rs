@@ -1,17 +1,24 @@
 //! Moves leadership to the servers with the highest [priority](crate::ServerBuilder::leader_priority).
 //!
-//! Elections ignore priorities, so a preferred server that is down or partitioned never delays one. Instead,
+//! Elections favor these servers, but another one wins if they are down or lack the newest entries. So
 //! a leader monitors higher-priority voters and transfers leadership (thesis §3.10) to one that has been
 //! healthy and caught up for a while. The required time doubles with each attempt, so a server that keeps
 //! crashing, or keeps giving up leadership because it is slow, soon has to stay healthy for minutes before it
 //! is tried again.
+//!
+//! After a failover, a voter other than the failed leader was probably only a few entries behind. Its uptime
+//! counts as healthy time for one attempt, so it takes over as soon as it has caught up.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{MetadataStore, PROBE_TIMEOUT, Peers, membership::desired_members};
 use crate::{
     admin::{VoterHealth, rpc},
-    consensus::NodeId,
+    consensus::{NodeId, Term},
     env::Instant,
     group::{GroupId, server_of},
     metadata::ServerId,
@@ -51,6 +58,8 @@ struct Candidate {
     applied: u64,
     /// Uptime of the candidate's server, if the check found it healthy and caught up.
     ready_uptime: Option<Duration>,
+    /// The leader's term, if the leader was elected because a voter other than the candidate failed.
+    failover: Option<Term>,
 }
 
 /// Per-candidate backoff state, kept by the leader.
@@ -59,6 +68,8 @@ struct TransferBackoff {
     /// How long the candidate has been continuously ready while this server was the leader.
     ready_for: Duration,
     backoff: Duration,
+    /// The last failover after which a transfer was attempted.
+    failover: Option<Term>,
 }
 
 impl PriorityController {
@@ -69,12 +80,13 @@ impl PriorityController {
     pub(crate) async fn run(self) {
         let mut histories = BTreeMap::new();
         loop {
-            let candidates = self.candidates(self.metadata.priority);
+            let mut candidates = self.candidates(self.metadata.priority);
             sleep(INTERVAL).await;
+            self.add_failovers(&mut candidates);
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
             candidates.retain(|candidate| {
-                let new = TransferBackoff { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.min };
+                let new = TransferBackoff::new(now);
                 histories.entry((candidate.group, candidate.node)).or_insert(new).update(candidate, now)
             });
             histories.retain(|_, history| {
@@ -103,6 +115,20 @@ impl PriorityController {
         block_on_timeout(attempt, STOP_TIMEOUT);
     }
 
+    /// Adds the candidates of groups that have failed over to this server since `candidates` were listed, so
+    /// that they need not wait for another interval.
+    fn add_failovers(&self, candidates: &mut BTreeMap<ServerId, Vec<Candidate>>) {
+        for (server, current) in self.candidates(self.metadata.priority) {
+            let listed = candidates.get(&server).into_iter().flatten();
+            let listed: BTreeSet<_> = listed.map(|candidate| candidate.group).collect();
+            for candidate in current {
+                if candidate.failover.is_some() && !listed.contains(&candidate.group) {
+                    candidates.entry(server).or_default().push(candidate);
+                }
+            }
+        }
+    }
+
     /// Returns the remote voters whose priority exceeds `above`, for all groups that this server leads.
     fn candidates(&self, above: u32) -> BTreeMap<ServerId, Vec<Candidate>> {
         let metadata = self.metadata.snapshot();
@@ -114,12 +140,15 @@ impl PriorityController {
             for replica in self.replicas.all().iter().filter(|replica| replica.leads()) {
                 let desired = desired_members(&metadata, replica.group).unwrap_or_default();
                 if let Some(node) = desired.wanted().find(|node| ServerId::of(*node) == server) {
+                    let status = replica.node.status().core;
+                    let is_survivor = status.replaced_leader.is_some_and(|failed| failed != node);
                     candidates.entry(server).or_default().push(Candidate {
                         group: replica.group,
                         node,
                         priority: member.priority,
                         applied: replica.node.last_applied().0,
                         ready_uptime: None,
+                        failover: is_survivor.then_some(status.hard_state.term),
                     });
                 }
             }
@@ -170,13 +199,21 @@ impl PriorityController {
 }
 
 impl TransferBackoff {
+    const fn new(now: Instant) -> Self {
+        Self { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.min, failover: None }
+    }
+
     /// Records the result of a check. Returns whether a transfer attempt is due.
     fn update(&mut self, candidate: &Candidate, now: Instant) -> bool {
         self.checked = now;
         // Cap the ready time at the server's uptime, because the server may have restarted between checks.
-        self.ready_for = candidate.ready_uptime.unwrap_or_default().min(self.ready_for + INTERVAL);
-        let is_due = self.ready_for >= self.backoff;
+        let uptime = candidate.ready_uptime.unwrap_or_default();
+        self.ready_for = uptime.min(self.ready_for + INTERVAL);
+        let is_new_failover = candidate.failover > self.failover;
+        let healthy_for = if is_new_failover { uptime } else { self.ready_for };
+        let is_due = healthy_for >= self.backoff;
         if is_due {
+            self.failover = candidate.failover;
             self.ready_for = Duration::ZERO;
             self.backoff = (2 * self.backoff).min(BACKOFF.max);
         }

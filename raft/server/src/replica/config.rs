@@ -11,7 +11,7 @@ use crate::{consensus::Config, node::Options};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupConfig {
-    /// The Raft configuration. The server sets the node ID and the random seed itself.
+    /// The Raft configuration. The server sets the node ID, the election priority and the random seed itself.
     pub raft: Config,
     /// The node's runtime options.
     pub node: Options,

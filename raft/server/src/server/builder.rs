@@ -61,7 +61,8 @@ pub(super) struct Settings {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerConfig {
-    /// The Raft configuration. The server chooses the node ID and the random seed itself. It always [forwards
+    /// The Raft configuration. The server chooses the node ID and the random seed itself, and derives the
+    /// election priority from [`ServerBuilder::leader_priority`]. It always [forwards
     /// proposals](Config::forward_proposals), because any server accepts commands.
     pub raft: Config,
     /// Node runtime options.
@@ -278,9 +279,10 @@ impl<R: State> ServerBuilder<R> {
     /// Sets this server's priority for becoming leader, for example to prefer a server near the clients. The
     /// priority may change between restarts. Default: 0.
     ///
-    /// Each group's leader transfers leadership (thesis §3.10) to a higher-priority voter once that voter has
-    /// been healthy and caught up for 5 seconds. The delay doubles with each attempt, up to 320 seconds.
-    /// Unlike [`Config::election_priority`], this does not affect voting.
+    /// In every group, a healthy voter campaigns itself instead of voting for a server with a lower priority,
+    /// unless that server has a newer log. A server that is elected anyway transfers leadership (thesis §3.10)
+    /// to a higher-priority voter that has caught up. A voter that has failed must first stay healthy for
+    /// 5 seconds. This delay doubles with each attempt, up to 320 seconds.
     pub fn leader_priority(mut self, priority: u32) -> Self {
         self.settings.priority = priority;
         self

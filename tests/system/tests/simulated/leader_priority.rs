@@ -20,6 +20,8 @@ fn manual_transfer_warns_and_leadership_returns() {
         let servers = cluster_of([0, 0, 7]);
         assert_eq!(servers[2].server_status().priority, 7);
         wait_until("the preferred server leads", || leads(&servers[2]));
+        // The warning needs the priorities, which reach the metadata after the first election.
+        sleep(2 * SECOND);
         servers[0].admin().group("main").transfer("n2").wait(TIMEOUT).unwrap();
         let events = servers[0].server_status().events;
         assert!(events.iter().any(|event| event.text.contains("leadership will return")), "{events:?}");
@@ -73,6 +75,26 @@ fn leadership_does_not_follow_a_server_that_keeps_crashing() {
         // Each of the others tries it after 5 and after 10 seconds.
         assert!(terms[0] < terms[4] && terms[4] == terms[9], "{terms:?}");
         wait_until("it leads when it stays up", || preferred.run(leads));
+    });
+}
+
+#[test]
+fn failed_leader_meets_the_backoff_despite_a_long_uptime() {
+    simulate(|| {
+        let start = |number| {
+            start_on_machine::<Words>(&machine(number), move |it| {
+                it.cluster(ON_MACHINES).leader_priority((number == 3).into())
+            })
+        };
+        let [one, two, preferred] = [1, 2, 3].map(start).map(|start| start.join().unwrap().unwrap());
+        sleep(3 * TIMEOUT);
+        assert!(preferred.run(leads));
+        preferred.process.pause();
+        wait_until("another server leads", || one.run(leads) || two.run(leads));
+        preferred.process.resume();
+        sleep(4 * SECOND);
+        assert!(!preferred.run(leads));
+        wait_until("leadership has returned", || preferred.run(leads));
     });
 }
 

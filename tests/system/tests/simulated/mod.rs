@@ -57,4 +57,5 @@ mod rivals;
 mod rolling_upgrades;
 mod slow_disks;
 mod tcp;
+mod tiebreaker;
 mod time;

@@ -102,6 +102,7 @@ impl Replicas {
             machine.sessions.set_limits(limits);
         }
         raft.id = spec.node;
+        raft.election_priority = self.metadata.priority.into();
         // A server proposes through its own replica. Without this, calls and operations on a follower would
         // never succeed.
         raft.forward_proposals = true;
