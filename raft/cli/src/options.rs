@@ -144,7 +144,7 @@ pub(crate) enum Command {
         file: PathBuf,
         /// New data directory, which must be empty or not exist
         directory: PathBuf,
-        /// Create the cluster even if groups are missing from the backup. Those groups start empty
+        /// Create the cluster even if groups are missing from the backup. Those groups are created anew
         #[arg(long)]
         accept_loss: bool,
     },

@@ -147,7 +147,8 @@ impl Faults {
 
 impl Default for Faults {
     fn default() -> Self {
-        Self { broken_assumptions: false, ..Self::all() }
+        let all = Self::all();
+        Self { broken_assumptions: false, ..all }
     }
 }
 

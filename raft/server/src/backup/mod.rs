@@ -114,7 +114,7 @@ impl Backup {
         if !missing.is_empty() && !self.accepts_loss {
             return Err(RecoveryError::LossNotAccepted(format!(
                 "cannot finish the restore because the backup lacks groups; use another backup, unless you \
-                 accept that these groups start empty:{missing}"
+                 accept that these groups are created anew:{missing}"
             )));
         }
         restored.finish(predecessor)?;
