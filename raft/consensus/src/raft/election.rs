@@ -23,7 +23,7 @@
 //! Deviation: a voter **vetoes** a candidate with an equal log and a lower priority than its own. A veto must
 //! not leave the cluster without a leader, so:
 //!
-//! 1. A voter that cannot campaign, or that its driver reports as unfit, does not veto.
+//! 1. A voter that cannot campaign does not veto. One that its driver reports as unfit has at most priority 0.
 //! 2. A voter that vetoes a pre-vote campaigns in the candidate's place: see `failover.rs`.
 //! 3. A voter stops vetoing if no leader has emerged an election timeout after its first veto. This covers
 //!    the obstacles that it cannot see, such as a partition.
@@ -141,13 +141,16 @@ impl Raft {
             "election timer started at {:?}, not in the current tick",
             self.election_timer
         );
-        let Candidacy { last, priority, committed } = self.candidacy();
-        // The request carries the term of the election that this node would start.
-        let term = self.term.next();
         for voter in self.other_voters() {
-            self.send_in_term(voter, term, Message::PreVoteRequest { last, priority, committed });
+            self.request_pre_vote(voter);
         }
         self.count_pre_vote(self.id, true);
+    }
+
+    pub(crate) fn request_pre_vote(&mut self, voter: NodeId) {
+        let Candidacy { last, priority, committed } = self.candidacy();
+        // The request carries the term of the election that this node would start.
+        self.send_in_term(voter, self.term.next(), Message::PreVoteRequest { last, priority, committed });
     }
 
     fn ask_for_votes(&mut self, transfer: bool) {
@@ -208,7 +211,7 @@ impl Raft {
         let can_lead = self.is_leader() || self.require_electable().is_ok();
         let has_expired =
             self.vetoing_since().is_some_and(|since| self.now >= since + self.config.election_ticks);
-        can_lead && !self.is_unfit && !has_expired
+        can_lead && !has_expired
     }
 
     /// When this node first vetoed a candidate, unless it has heard from a leader since.
@@ -236,7 +239,7 @@ impl Raft {
     /// Precedence lasts only for the current tick. Otherwise, a node whose requests are lost could block
     /// other candidates. During a failover, precedence lasts until the election timeout, because the next
     /// voter campaigns only a few ticks later.
-    fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
+    pub(crate) fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
         let is_caught_up = candidacy.last == self.log.last_id() && candidacy.priority == self.priority();
         (asks_now || self.is_taking_turn()) && is_caught_up && self.id > candidate

@@ -28,14 +28,16 @@
 //! others follow at intervals of [`TURN_TICKS`].
 //!
 //! - A voter that grants a pre-vote gives up its turn.
-//! - A pre-vote request may reach a voter before the hint does. The voter rejects the request but remembers
-//!   it, and responds again when the hint arrives. The pre-candidate therefore does not count rejections.
+//! - Pre-vote requests may reach a voter before the hint does. The voter rejects them but remembers the best
+//!   one, and responds again when the hint arrives. The pre-candidate therefore does not count rejections.
+//! - A voter that rejects a rival during its turn repeats its request to that rival, which may still have had
+//!   a leader the first time.
 //! - A voter takes its turn immediately if it rejects a request because its own log is longer, and no quorum
 //!   is possible without its vote.
 //! - A voter with a positive priority does not wait at all if no quorum is possible without its vote. It
-//!   cannot split the vote, because no rival gets enough pre-votes while it is asking.
-//! - A voter that vetoes a candidate because of its priority skips that candidate's turn. If there was no hint,
-//!   the veto starts the turns, so the candidate's election timeout is not wasted.
+//!   cannot split the vote, because every rival needs its pre-vote, and it withdraws if it grants one.
+//! - A voter skips the turn of the first candidate that it vetoes because of its priority. If there was no
+//!   hint, the veto starts the turns, so the candidate's election timeout is not wasted.
 //!
 //! If no leader is elected in this way, the random election timeouts apply as usual.
 
@@ -59,8 +61,8 @@ pub(crate) enum Failover {
     /// This node has not yet received a report that the leader is down. It rejected a pre-vote from a voter
     /// that may already have that report, and will respond again if the report arrives.
     Rejected { candidate: NodeId, candidacy: Candidacy, at: Tick },
-    /// The node waits for its turn to replace the leader `down`, if it knew one.
-    Waiting { down: Option<NodeId>, turn: Tick },
+    /// The node waits for its turn to replace the previous leader.
+    Waiting { turn: Tick },
     /// The node has taken its turn, and waits for pre-votes.
     Asking,
 }
@@ -93,9 +95,8 @@ impl Raft {
         if !self.may_campaign_early() {
             return;
         }
-        let down = Some(down);
-        let turn = self.turn(down, None);
-        let before = self.failover.replace(Box::new(Failover::Waiting { down, turn }));
+        let turn = self.turn(None);
+        let before = self.failover.replace(Box::new(Failover::Waiting { turn }));
         if let Some(Failover::Rejected { candidate, candidacy, at }) = before.as_deref().copied()
             && self.now < at + self.config.election_ticks
         {
@@ -109,15 +110,14 @@ impl Raft {
         if !self.may_campaign_early() {
             return;
         }
-        let (down, latest) = match self.failover.as_deref() {
-            Some(&Failover::Waiting { down, turn }) => (down, turn),
+        let turn = match self.failover.as_deref() {
+            Some(&Failover::Waiting { turn }) => turn.min(self.turn(Some(candidate))),
             // Ask again, because the candidate may have rejected the request while it still had a leader.
-            Some(Failover::Asking) => (None, self.now),
-            Some(Failover::Rejected { .. }) | None => (self.leader(), self.now + self.config.election_ticks),
+            Some(Failover::Asking) => self.now,
+            Some(Failover::Rejected { .. }) | None => self.turn(Some(candidate)),
         };
         self.forget_leader();
-        let turn = self.turn(down, Some(candidate)).min(latest);
-        self.failover = Some(Box::new(Failover::Waiting { down, turn }));
+        self.failover = Some(Box::new(Failover::Waiting { turn }));
         self.take_turn_if_due();
     }
 
@@ -126,25 +126,26 @@ impl Raft {
         self.config.pre_vote && self.config.check_quorum
     }
 
-    /// Returns when this node's turn comes if the turns start now, without the nodes `down` and `vetoed`.
-    fn turn(&self, down: Option<NodeId>, vetoed: Option<NodeId>) -> Tick {
-        if self.priority() > 0 && self.is_needed_without(down) {
+    /// Returns when this node's turn comes if the turns start now, without the previous leader and `vetoed`.
+    fn turn(&self, vetoed: Option<NodeId>) -> Tick {
+        if self.priority() > 0 && self.is_needed() {
             return self.now;
         }
-        let is_earlier = |voter: &NodeId| *voter > self.id && ![down, vetoed].contains(&Some(*voter));
+        let skipped = [self.previous_leader, vetoed];
+        let is_earlier = |voter: &NodeId| *voter > self.id && !skipped.contains(&Some(*voter));
         let earlier = self.membership.voters.nodes().filter(is_earlier).count();
         self.now + u32::try_from(earlier).unwrap_or(u32::MAX).saturating_mul(TURN_TICKS)
     }
 
-    /// Whether every quorum that lacks `down` includes this node.
-    fn is_needed_without(&self, down: Option<NodeId>) -> bool {
-        !self.membership.voters.is_quorum(|voter| Some(voter) != down && voter != self.id)
+    /// Whether every quorum that lacks the previous leader includes this node.
+    fn is_needed(&self) -> bool {
+        !self.membership.voters.is_quorum(|voter| Some(voter) != self.previous_leader && voter != self.id)
     }
 
     /// Requests pre-votes if it is now this node's turn in a failover.
     #[inline]
     pub(crate) fn take_turn_if_due(&mut self) {
-        if matches!(self.failover.as_deref(), Some(Failover::Waiting { turn, .. }) if self.now >= *turn) {
+        if matches!(self.failover.as_deref(), Some(Failover::Waiting { turn }) if self.now >= *turn) {
             self.take_turn();
         }
     }
@@ -174,12 +175,24 @@ impl Raft {
         if term != self.term.next() || !self.membership.voters.contains(candidate) {
             return;
         }
-        if let Some(&Failover::Waiting { down, .. }) = self.failover.as_deref() {
-            if self.is_needed_without(down) && !self.accepts(candidacy) {
-                self.take_turn();
+        match self.failover.as_deref().copied() {
+            Some(Failover::Waiting { .. }) => {
+                if self.is_needed() && !self.accepts(candidacy) {
+                    self.take_turn();
+                }
             }
-        } else if matches!(self.role, Role::Follower { leader: Some(_) }) {
-            self.failover = Some(Box::new(Failover::Rejected { candidate, candidacy, at: self.now }));
+            Some(Failover::Asking) => {
+                if self.has_precedence(candidate, candidacy) {
+                    self.request_pre_vote(candidate);
+                }
+            }
+            Some(Failover::Rejected { candidate: earlier, candidacy: best, .. })
+                if (best.last, best.priority, earlier) > (candidacy.last, candidacy.priority, candidate) => {}
+            Some(Failover::Rejected { .. }) | None => {
+                if matches!(self.role, Role::Follower { leader: Some(_) }) {
+                    self.failover = Some(Box::new(Failover::Rejected { candidate, candidacy, at: self.now }));
+                }
+            }
         }
     }
 }

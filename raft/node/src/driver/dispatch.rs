@@ -40,10 +40,6 @@ pub(crate) struct Dispatch {
     call: Option<(Call, u64)>,
     /// Number of ticks since `call` last changed.
     stalled_ticks: u64,
-    /// A sample of the commit index that the applier has yet to reach, and the tick at which it was taken.
-    lag_sample: (LogIndex, u64),
-    /// Whether the applier needed too long to reach the latest sample.
-    pub(super) is_lagging: bool,
     /// Approximate size of the log after `last`. Tracked while the applier cannot keep up with the committed
     /// entries.
     pub(super) backlog_bytes: u64,
@@ -66,8 +62,6 @@ impl Dispatch {
             activity: Arc::clone(&applier.activity),
             call: None,
             stalled_ticks: 0,
-            lag_sample: (LogIndex::ZERO, 0),
-            is_lagging: false,
             backlog_bytes: 0,
         }
     }
@@ -134,18 +128,6 @@ impl Dispatch {
     /// log would otherwise grow without bound. If it does not catch up, it receives a snapshot instead.
     pub(crate) fn is_backlog_full(&self, context: &Context) -> bool {
         self.backlog_bytes > context.max_backlog_bytes
-    }
-
-    /// Measures how long committed entries wait until they are applied. Call this once per tick.
-    pub(super) fn measure_lag(&mut self, commit: LogIndex, context: &Context) {
-        let (index, since) = self.lag_sample;
-        let is_overdue = context.now() >= since + context.stall_ticks();
-        if self.applied >= index {
-            self.is_lagging = is_overdue;
-            self.lag_sample = (commit, context.now());
-        } else if is_overdue {
-            self.is_lagging = true;
-        }
     }
 
     /// Returns how many ticks the state machine has been stuck in a call or a background sync.

@@ -178,7 +178,6 @@ impl Driver {
         {
             clock.on_tick(raw, self.dispatch.applied);
         }
-        self.dispatch.measure_lag(raw.hard_state().commit, context);
         self.report_fitness();
     }
 
@@ -190,8 +189,7 @@ impl Driver {
 
     /// Suspends this node's election priority while it would make a poor leader.
     fn report_fitness(&mut self) {
-        let is_slow = self.dispatch.is_lagging || self.writes.is_stalled(&self.context);
-        self.raw.set_unfit(is_slow || self.cannot_serve());
+        self.raw.set_unfit(self.cannot_serve() || self.writes.is_stalled(&self.context));
     }
 
     /// Starts an election if this node is the only voter. No other node can win one, so waiting for the election

@@ -59,8 +59,8 @@ pub enum FailureCause {
     Abort,
     /// The replica promised not to apply the command until the cluster has decided whether to skip it.
     Promise,
-    /// A transaction with several entries failed before or in its commit, and the index refers to its first entry. The
-    /// replica restarts automatically and commits these entries one at a time to find the cause.
+    /// A transaction with several entries failed before or in its commit, and the index refers to its first
+    /// entry. The replica restarts automatically and commits these entries one at a time to find the cause.
     BatchCommit,
 }
 

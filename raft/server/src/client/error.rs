@@ -110,9 +110,7 @@ pub enum CallError {
     Skipped,
     /// The servers do not recognize the command, or sent a kind of response that the client does not expect.
     /// The command may have taken effect.
-    #[error(
-        "the client and the servers use different command or reply types; run versions with matching types"
-    )]
+    #[error("the client and the servers use different command types; run versions with matching types")]
     TypeMismatch,
     /// The awaited state change did not happen before the timeout. Retry, or increase the timeout.
     #[error("timed out waiting for the state to change; retry to keep waiting")]

@@ -163,6 +163,10 @@ impl PriorityController {
     }
 
     async fn check_server(&self, server: ServerId, candidates: &mut [Candidate]) -> Option<()> {
+        // A server that failed before the election would delay the check of the others by the probe timeout.
+        if !candidates.iter().any(|candidate| self.has_responded(candidate)) {
+            return None;
+        }
         let groups = candidates.iter().map(|candidate| candidate.group).collect();
         let progress = self.peers.call(server, rpc::GetProgress(groups), PROBE_TIMEOUT).await.ok()?;
         let status = self.peers.call(server, rpc::GetServerStatus, PROBE_TIMEOUT).await.ok()?;
@@ -182,6 +186,13 @@ impl PriorityController {
             }
         }
         Some(())
+    }
+
+    /// Whether the candidate has acknowledged an entry since this server became the leader.
+    fn has_responded(&self, candidate: &Candidate) -> bool {
+        let Some(replica) = self.replicas.get(candidate.group) else { return false };
+        let progress = replica.node.status().core.progress;
+        progress.iter().any(|(node, progress)| *node == candidate.node && progress.matched.0 > 0)
     }
 
     /// Attempts one leadership transfer per group, to its best ready candidate.

@@ -85,8 +85,8 @@ impl<R> Commit<R> {
 /// # Errors
 /// If a command, a timer, a migration or the subsequent commit returns an error, the replica [stops
 /// applying](crate::node::Failure) and reports the log index. If this happens in a
-/// [batch](Self::BATCH_COMMITS), the replica first reopens the database and commits those commands one at a time to find that
-/// index.
+/// [batch](Self::BATCH_COMMITS), the replica first reopens the database and commits those commands one at a
+/// time to find that index.
 ///
 /// Any other error stops the server or the group with [`StopReason::State`](crate::node::StopReason::State).
 /// No data is lost: after a restart, the state machine resumes from its last commit, and the log has all

@@ -180,13 +180,15 @@ fn killed_leader_is_replaced_as_fast_as_without_priorities() {
     }
 }
 
+/// The ways in which a site fails: its processes exit, or it goes silent.
+const SITE_FAILURES: [fn(&Sites, &str); 2] = [
+    |sites, site| sites.at(site).iter().for_each(|member| member.server.process.kill()),
+    |sites, site| sites.cut(site, "ABT".replace(site, "").as_str()),
+];
+
 #[test]
 fn other_data_center_takes_over_from_a_failed_one() {
-    let failures: [fn(&Sites, &str); 2] = [
-        |sites, site| sites.at(site).iter().for_each(|member| member.server.process.kill()),
-        |sites, site| sites.cut(site, "ABT".replace(site, "").as_str()),
-    ];
-    for fail in failures {
+    for fail in SITE_FAILURES {
         in_each_layout(|sites| {
             let (active, standby) = sites.active_and_standby();
             fail(sites, active);
@@ -231,17 +233,17 @@ fn leaders_stay_when_the_link_between_the_data_centers_fails() {
 
 #[test]
 fn tiebreaker_with_the_newest_entries_transfers_leadership_promptly() {
-    in_each_layout(|sites| {
-        let (active, standby) = sites.active_and_standby();
-        sites.cut("A", "B");
-        sites.at(active)[0].server.run(|server| server.call(add("last")).unwrap());
-        for member in sites.at(active) {
-            member.server.process.kill();
-        }
-        wait_until("the tiebreaker leads", || sites.tiebreaker().server.run(leads));
-        within(2 * SECOND, "it has transferred", || sites.lead_all_groups(standby).then_some(()));
-        assert_eq!(sites.client.query(count("last")), Ok(1));
-    });
+    for fail in SITE_FAILURES {
+        in_each_layout(|sites| {
+            let (active, standby) = sites.active_and_standby();
+            sites.cut("A", "B");
+            sites.at(active)[0].server.run(|server| server.call(add("last")).unwrap());
+            fail(sites, active);
+            wait_until("the tiebreaker leads", || sites.tiebreaker().server.run(leads));
+            within(2 * SECOND, "it has transferred", || sites.lead_all_groups(standby).then_some(()));
+            assert_eq!(sites.client.query(count("last")), Ok(1));
+        });
+    }
 }
 
 #[test]

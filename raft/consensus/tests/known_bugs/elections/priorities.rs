@@ -70,6 +70,44 @@ fn timeout_of_tiebreaker_elects_a_preferred_voter() {
 }
 
 #[test]
+fn voter_that_asked_too_early_does_not_block_the_next_one() {
+    let mut cluster = led_by_n1(5, 2);
+    cluster.crash(1);
+    cluster.crash(5);
+    cluster.on(4, RawNode::forget_leader);
+    campaign(&mut cluster, 2);
+    cluster.tick(4, 2);
+    cluster.settle();
+    assert_eq!(cluster.role(4), StateRole::PreCandidate, "n3 still follows n1");
+    campaign(&mut cluster, 3);
+    assert_eq!(cluster.leader(), Some(4));
+}
+
+#[test]
+fn late_hint_grants_the_best_of_the_rejected_candidates() {
+    let mut cluster = Cluster::with_config(4, |config| config.election_priority = 10);
+    cluster.elect(1);
+    cluster.pass(1);
+    cluster.crash(1);
+    report_n1(&mut cluster, 3);
+    report_n1(&mut cluster, 2);
+    cluster.settle();
+    report_n1(&mut cluster, 4);
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(3));
+}
+
+#[test]
+fn unfit_voter_is_still_preferred_to_one_with_a_full_disk() {
+    let mut cluster = led_by_n1(3, 3);
+    cluster.on(2, |raw| raw.set_unfit(true));
+    cluster.on(3, |raw| raw.set_storage_full(true));
+    lose_n1(&mut cluster);
+    campaign(&mut cluster, 3);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
 fn unfit_voter_does_not_veto() {
     let mut cluster = led_by_n1(3, 3);
     cluster.on(2, |raw| raw.set_unfit(true));
