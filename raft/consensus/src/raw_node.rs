@@ -547,7 +547,8 @@ impl RawNode {
 
     /// Tells the node whether it would make a poor leader, for example because its state machine is stuck.
     ///
-    /// An unfit node gives up the advantage of its [`Config::election_priority`]. It still votes and campaigns.
+    /// An unfit node ranks below all fit ones, regardless of [`Config::election_priority`]. It still votes and
+    /// campaigns, so it can win as a last resort.
     pub fn set_unfit(&mut self, is_unfit: bool) {
         self.call(|raft| raft.is_unfit = is_unfit);
     }

@@ -22,8 +22,7 @@ pub struct Status {
     pub role: StateRole,
     /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// On a leader that was elected in a failover, the leader that it replaced. `None` after a leadership
-    /// transfer.
+    /// On a leader, the leader that it followed before its election, if any.
     pub replaced_leader: Option<NodeId>,
     /// The membership of the cluster.
     pub membership: Membership,

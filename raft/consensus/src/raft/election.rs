@@ -23,7 +23,7 @@
 //! Deviation: a voter **vetoes** a candidate with an equal log and a lower priority than its own. A veto must
 //! not leave the cluster without a leader, so:
 //!
-//! 1. A voter that cannot campaign does not veto. One that its driver reports as unfit has at most priority 0.
+//! 1. A voter that cannot campaign does not veto. One that its driver reports as unfit yields to all fit ones.
 //! 2. A voter that vetoes a pre-vote campaigns in the candidate's place: see `failover.rs`.
 //! 3. A voter stops vetoing if no leader has emerged an election timeout after its first veto. This covers
 //!    the obstacles that it cannot see, such as a partition.
@@ -103,7 +103,6 @@ impl Raft {
         if self.is_storage_full {
             return Err(CampaignError::StorageFull);
         }
-        self.previous_leader = None;
         self.ask_for_votes(true);
         Ok(())
     }
@@ -182,12 +181,12 @@ impl Raft {
 
     /// The effective election priority. A node with a full disk cannot accept proposals, so it gets the
     /// lowest. It can still win as a last resort, for example if all disks are full, which keeps reads
-    /// available. An unfit node loses any advantage over the default priority.
+    /// available. An unfit node ranks just above it.
     pub(crate) fn priority(&self) -> i64 {
         if self.is_storage_full {
             i64::MIN
         } else if self.is_unfit {
-            self.config.election_priority.min(0)
+            i64::MIN + 1
         } else {
             self.config.election_priority
         }

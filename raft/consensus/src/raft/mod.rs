@@ -97,7 +97,7 @@ pub(super) struct Raft {
     pub(super) is_unfit: bool,
     /// When this node began to veto candidates of a lower priority: see `election.rs`.
     pub(super) first_veto: Option<Tick>,
-    /// The last leader that this node followed, unless this node has since led or been asked to take over.
+    /// The last leader that this node followed, unless this node has since led and stepped down.
     pub(super) previous_leader: Option<NodeId>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,

@@ -187,7 +187,7 @@ impl Driver {
         is_stuck || self.dispatch.failure.is_some() || self.writes.is_full() || self.transfers.is_stopping()
     }
 
-    /// Suspends this node's election priority while it would make a poor leader.
+    /// Lowers this node's election priority while it would make a poor leader.
     fn report_fitness(&mut self) {
         self.raw.set_unfit(self.cannot_serve() || self.writes.is_stalled(&self.context));
     }

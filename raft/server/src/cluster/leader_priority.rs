@@ -6,8 +6,8 @@
 //! crashing, or keeps giving up leadership because it is slow, soon has to stay healthy for minutes before it
 //! is tried again.
 //!
-//! After a failover, a voter other than the failed leader was probably only a few entries behind. Its uptime
-//! counts as healthy time for one attempt, so it takes over as soon as it has caught up.
+//! A voter other than the replaced leader did not cause the leader change, and was probably only a few entries
+//! behind. Its uptime since the last attempt counts as healthy time, so it takes over once it has caught up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use std::{
 use super::{MetadataStore, PROBE_TIMEOUT, Peers, membership::desired_members};
 use crate::{
     admin::{VoterHealth, rpc},
-    consensus::{NodeId, Term},
+    consensus::NodeId,
     env::Instant,
     group::{GroupId, server_of},
     metadata::ServerId,
@@ -58,8 +58,8 @@ struct Candidate {
     applied: u64,
     /// Uptime of the candidate's server, if the check found it healthy and caught up.
     ready_uptime: Option<Duration>,
-    /// The leader's term, if the leader was elected because a voter other than the candidate failed.
-    failover: Option<Term>,
+    /// Whether the leader replaced a voter other than the candidate.
+    is_survivor: bool,
 }
 
 /// Per-candidate backoff state, kept by the leader.
@@ -68,8 +68,7 @@ struct TransferBackoff {
     /// How long the candidate has been continuously ready while this server was the leader.
     ready_for: Duration,
     backoff: Duration,
-    /// The last failover after which a transfer was attempted.
-    failover: Option<Term>,
+    last_attempt: Option<Instant>,
 }
 
 impl PriorityController {
@@ -82,7 +81,7 @@ impl PriorityController {
         loop {
             let mut candidates = self.candidates(self.metadata.priority);
             sleep(INTERVAL).await;
-            self.add_failovers(&mut candidates);
+            self.add_survivors(&mut candidates);
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
             candidates.retain(|candidate| {
@@ -117,12 +116,12 @@ impl PriorityController {
 
     /// Adds the candidates of groups that have failed over to this server since `candidates` were listed, so
     /// that they need not wait for another interval.
-    fn add_failovers(&self, candidates: &mut BTreeMap<ServerId, Vec<Candidate>>) {
+    fn add_survivors(&self, candidates: &mut BTreeMap<ServerId, Vec<Candidate>>) {
         for (server, current) in self.candidates(self.metadata.priority) {
             let listed = candidates.get(&server).into_iter().flatten();
             let listed: BTreeSet<_> = listed.map(|candidate| candidate.group).collect();
             for candidate in current {
-                if candidate.failover.is_some() && !listed.contains(&candidate.group) {
+                if candidate.is_survivor && !listed.contains(&candidate.group) {
                     candidates.entry(server).or_default().push(candidate);
                 }
             }
@@ -140,15 +139,14 @@ impl PriorityController {
             for replica in self.replicas.all().iter().filter(|replica| replica.leads()) {
                 let desired = desired_members(&metadata, replica.group).unwrap_or_default();
                 if let Some(node) = desired.wanted().find(|node| ServerId::of(*node) == server) {
-                    let status = replica.node.status().core;
-                    let is_survivor = status.replaced_leader.is_some_and(|failed| failed != node);
+                    let replaced = replica.node.status().core.replaced_leader;
                     candidates.entry(server).or_default().push(Candidate {
                         group: replica.group,
                         node,
                         priority: member.priority,
                         applied: replica.node.last_applied().0,
                         ready_uptime: None,
-                        failover: is_survivor.then_some(status.hard_state.term),
+                        is_survivor: replaced.is_some_and(|replaced| replaced != node),
                     });
                 }
             }
@@ -211,7 +209,7 @@ impl PriorityController {
 
 impl TransferBackoff {
     const fn new(now: Instant) -> Self {
-        Self { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.min, failover: None }
+        Self { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.min, last_attempt: None }
     }
 
     /// Records the result of a check. Returns whether a transfer attempt is due.
@@ -220,11 +218,11 @@ impl TransferBackoff {
         // Cap the ready time at the server's uptime, because the server may have restarted between checks.
         let uptime = candidate.ready_uptime.unwrap_or_default();
         self.ready_for = uptime.min(self.ready_for + INTERVAL);
-        let is_new_failover = candidate.failover > self.failover;
-        let healthy_for = if is_new_failover { uptime } else { self.ready_for };
+        let since_attempt = self.last_attempt.map_or(Duration::MAX, |attempt| now - attempt);
+        let healthy_for = if candidate.is_survivor { uptime.min(since_attempt) } else { self.ready_for };
         let is_due = healthy_for >= self.backoff;
         if is_due {
-            self.failover = candidate.failover;
+            self.last_attempt = Some(now);
             self.ready_for = Duration::ZERO;
             self.backoff = (2 * self.backoff).min(BACKOFF.max);
         }

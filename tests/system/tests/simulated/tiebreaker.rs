@@ -247,6 +247,20 @@ fn tiebreaker_with_the_newest_entries_transfers_leadership_promptly() {
 }
 
 #[test]
+fn stuck_leader_does_not_leave_the_leadership_with_the_tiebreaker() {
+    in_each_layout(|sites| {
+        let leader = sites.main_leader();
+        let _stuck = leader.server.spawn(|server| drop(server.read(|_| sleep(20 * SECOND))));
+        let others = sites.members.iter().filter(|it| it.machine.host() != leader.machine.host());
+        let others: Vec<_> = others.collect();
+        wait_until("another server leads", || others.iter().any(|it| it.server.run(leads)));
+        within(2 * SECOND, "a preferred server leads", || {
+            others.iter().any(|it| it.site != 'T' && it.server.run(leads)).then_some(())
+        });
+    });
+}
+
+#[test]
 fn tiebreaker_leads_if_the_others_reach_only_the_tiebreaker() {
     simulate(|| {
         let sites = Sites::start("AABBT");

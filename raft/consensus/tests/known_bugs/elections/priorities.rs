@@ -108,6 +108,15 @@ fn unfit_voter_is_still_preferred_to_one_with_a_full_disk() {
 }
 
 #[test]
+fn tiebreaker_vetoes_an_unfit_voter() {
+    let mut cluster = led_by_n1(3, 2);
+    cluster.on(3, |raw| raw.set_unfit(true));
+    lose_n1(&mut cluster);
+    campaign(&mut cluster, 3);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
 fn unfit_voter_does_not_veto() {
     let mut cluster = led_by_n1(3, 3);
     cluster.on(2, |raw| raw.set_unfit(true));
@@ -148,12 +157,13 @@ fn veto_is_renewed_by_each_leader() {
 }
 
 #[test]
-fn status_names_the_replaced_leader_only_after_a_failover() {
+fn status_of_a_leader_names_the_replaced_leader() {
     let mut cluster = led_by_n1(3, 3);
     lose_n1(&mut cluster);
     campaign(&mut cluster, 2);
     assert_eq!(cluster.status(2).replaced_leader, Some(NodeId(1)));
     cluster.on(2, |raw| raw.transfer_leader(NodeId(3))).unwrap();
     cluster.settle();
-    assert_eq!((cluster.leader(), cluster.status(3).replaced_leader), (Some(3), None));
+    assert_eq!(cluster.status(2).replaced_leader, None);
+    assert_eq!(cluster.status(3).replaced_leader, Some(NodeId(2)));
 }
