@@ -97,24 +97,12 @@ impl Replicas {
             is_digest_due: false,
             _alive: alive,
         });
-        let GroupConfig { mut raft, node: mut options } = GroupConfig::clone(&slot.config);
         if let Some(limits) = *session_limits {
             machine.sessions.set_limits(limits);
         }
-        raft.id = spec.node;
-        raft.election_priority = self.metadata.priority.into();
-        // A server proposes through its own replica. Without this, calls and operations on a follower would
-        // never succeed.
-        raft.forward_proposals = true;
-        // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
-        raft.overrides.learners_need_snapshot = matches!(spec.initial_state, Some(InitialState::OnDisk(_)));
-        // The main group's status doubles as the server's, so that group must detect unresponsive members
-        // immediately. It therefore never quiesces.
-        let is_main = group == GroupId::MAIN;
-        let host = if is_main { &host.without_quiescence() } else { host };
-        options.monitor_state_machine = false;
-        options.monitor_members = is_main;
-        options.overrides.clients_retry = true;
+        let GroupConfig { raft, node: options } = self.config_of(slot, spec);
+        // A quiesced group would not detect unresponsive members immediately.
+        let host = if options.monitor_members { &host.without_quiescence() } else { host };
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {
             Some(tcp) => {
@@ -140,6 +128,23 @@ impl Replicas {
             earlier_evictions: slot.latest().map_or(0, |earlier| earlier.session_usage().evictions),
         });
         Ok(RunningReplica { replica, node, transport: self.transport.clone(), state })
+    }
+
+    /// Returns the group's configuration, with the settings that the server chooses itself.
+    fn config_of(&self, slot: &ReplicaSlot, spec: &ReplicaSpec) -> GroupConfig {
+        let GroupConfig { mut raft, node: mut options } = GroupConfig::clone(&slot.config);
+        raft.id = spec.node;
+        raft.election_priority = self.metadata.priority.into();
+        // A server proposes through its own replica. Without this, calls and operations on a follower would
+        // never succeed.
+        raft.forward_proposals = true;
+        // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
+        raft.overrides.learners_need_snapshot = matches!(spec.initial_state, Some(InitialState::OnDisk(_)));
+        options.monitor_state_machine = false;
+        // The main group's status doubles as the server's.
+        options.monitor_members = slot.group == GroupId::MAIN;
+        options.overrides.clients_retry = true;
+        GroupConfig { raft, node: options }
     }
 }
 

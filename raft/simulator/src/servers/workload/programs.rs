@@ -165,7 +165,8 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
     let needed = get(group).map(|workload| {
         let needed =
             (workload.introduced_in(command).saturating_sub(first_version(&*workload)) + 1).min(LATEST);
-        match workload.earlier().filter(|_| needed == 1).map(|earlier| earlier.decode_command(command)) {
+        let earlier = if needed == 1 { workload.earlier() } else { None };
+        match earlier.map(|earlier| earlier.decode_command(command)) {
             None | Some(Ok(())) => Ok(needed),
             Some(Err(error)) => Err(format!(
                 "the previous application version cannot decode a command; increase `VERSION` and return \
