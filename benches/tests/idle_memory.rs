@@ -25,18 +25,18 @@ const MORE: usize = 170;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 12,200 bytes,
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 12,500 bytes,
 /// and runs differ by a few hundred. According to `heaptrack`, the bytes are for about these parts:
 ///
-/// - 3,400: the `RunningNode`, which contains the core, the driver and the main loop;
+/// - 3,500: the `RunningNode`, which contains the core, the driver and the main loop;
 /// - 1,800: the applier, the queue for the thread that writes the log, and how the workers report;
 /// - 1,200: what the node shares with its handles, and the smaller parts of the driver;
 /// - 1,100: the server's `ReplicaSlot`, its conditions, and what the watchdog knows about it;
-/// - 1,000: the group in the log's index and in the placement table;
+/// - 1,200: the group in the log's index and in the placement table, and its initial state;
 /// - 700: the `LocalGroup` that the program holds, with its session and its reads;
 /// - 3,000: many small allocations, such as the first entries, and the growth of buffers that all groups
 ///   share.
-const BYTES_MAX: usize = 12_500;
+const BYTES_MAX: usize = 12_800;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -67,6 +67,16 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a cluster of one server that others can join, which requires a restart with `join`.
+    fn growable() -> Self {
+        let mut cluster = Self::of(1);
+        cluster.servers.clear();
+        let address = &cluster.addresses[0];
+        cluster.servers.push(cluster.builder(address).join(address).start(()).unwrap());
+        cluster.wait_until_healthy();
+        cluster
+    }
+
     fn builder(&self, address: &str) -> ServerBuilder<()> {
         let builder = Server::builder(self.directory(address)).listen(address).timeout(TIMEOUT);
         builder.secret_file(self.secret_file()).unwrap().configure(|config| {

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn servers_join_and_are_replaced_and_removed() {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::growable();
     let newcomers = free_addresses(2);
     let join = |address| cluster.builder(address).join(&cluster.addresses[0]);
     let voter = join(&newcomers[0]).start(()).unwrap();
@@ -58,7 +58,7 @@ fn servers_join_and_are_replaced_and_removed() {
 
 #[test]
 fn read_replica_is_promoted_and_demoted() {
-    let (cluster, newcomers) = (Cluster::of(1), free_addresses(1));
+    let (cluster, newcomers) = (Cluster::growable(), free_addresses(1));
     let replica = cluster.builder(&newcomers[0]).join(&cluster.addresses[0]).learner().start(()).unwrap();
     wait_until("the new server is a learner", || {
         replica.server_status().main.role == quorate::admin::ReplicaRole::Learner
