@@ -21,6 +21,9 @@ struct Operations;
 #[doc = include_str!("../../../docs/guide/raw_node.md")]
 struct RawNode;
 
+#[doc = include_str!("../../../docs/guide/state_machines.md")]
+struct StateMachines;
+
 #[doc = include_str!("../../../docs/guide/testing.md")]
 struct Testing;
 

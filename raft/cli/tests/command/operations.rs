@@ -80,7 +80,9 @@ fn read_replica_is_promoted_and_demoted() {
 fn transfer_to_lower_priority_server_warns() {
     let mut cluster = Cluster::of(3);
     drop(cluster.servers.pop());
-    cluster.servers.push(cluster.builder(&cluster.addresses[2]).leader_priority(4).start(()).unwrap());
+    let preferred =
+        cluster.builder(&cluster.addresses[2]).cluster(cluster.addresses.clone()).leader_priority(4);
+    cluster.servers.push(preferred.start(()).unwrap());
     cluster.wait_until_healthy();
     assert_eq!(cluster.run(&["status"]).output.matches("(priority 4)").count(), 1);
     for (target, warns) in [(0, true), (2, false)] {

@@ -51,6 +51,7 @@ const PEER_REQUESTS: Variants = &[
     ("entries", SERVER),
     ("state", SERVER),
     ("progress", SERVER),
+    ("stop removed", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
