@@ -129,12 +129,13 @@ impl Raft {
                 let needs_snapshot = progress.next == LogIndex(1)
                     && self.config.overrides.learners_need_snapshot
                     && !self.membership.voters.contains(to);
-                let message = if needs_snapshot {
-                    snapshot_for(progress, progress.next, &self.log, now)?
-                } else {
-                    next_append(progress, &mut batch, &mut self.log, &self.config, now)?
-                };
-                match message {
+                if needs_snapshot {
+                    if let Some(message) = snapshot_for(progress, progress.next, &self.log, now)? {
+                        self.outbox.immediate.push(Envelope { from, to, term, message });
+                    }
+                    break;
+                }
+                match next_append(progress, &mut batch, &mut self.log, &self.config, now)? {
                     Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }
