@@ -8,6 +8,11 @@
 //! window does not help. So if acknowledgments stay late, the window shrinks to its minimum, and if they are
 //! still late, their delay becomes the new base latency. All servers that share a link do the same, so their
 //! queues drain before any of them can mistake the others' queuing delay for base latency.
+//!
+//! Round-trip times report a queue only after it has formed, and not at all if the base latency is
+//! overestimated. The window can therefore be far too large when a message ends. The next message would send it
+//! in one burst, so the unused part of the window is limited to what the link has been seen to deliver in less
+//! than an election timeout.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -26,6 +31,9 @@ const DRAIN_ROUND_TRIPS: u32 = 4;
 /// If acknowledgments stay late for this long after the window has started to drain, the delay is not caused
 /// by this connection. Must be long enough for other servers on the link to drain their queues.
 const FOREIGN_DELAY_TIME: Duration = Duration::from_secs(1);
+/// The period over which delivered data is counted, from sending to acknowledgment. It is below the default
+/// election timeout. A high-latency link gets two round trips instead, so that it can fill its window.
+const DELIVERY_PERIOD: Duration = Duration::from_millis(400);
 /// The window is reset after being idle for this long, because the link may have become slower.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
@@ -43,6 +51,10 @@ pub(crate) struct FlowControl {
     pub(crate) sent: u64,
     pub(crate) arrived: u64,
     unanswered: VecDeque<Piece>,
+    /// The send times and start positions of recently acknowledged pieces.
+    delivered: VecDeque<(Instant, u64)>,
+    /// The most data that was delivered within one [`DELIVERY_PERIOD`] since the last idle period.
+    max_delivered: u64,
     /// When a piece containing more than a few heartbeats was last acknowledged.
     used_at: Instant,
 }
@@ -69,6 +81,8 @@ impl FlowControl {
             sent: position,
             arrived: position,
             unanswered: VecDeque::new(),
+            delivered: VecDeque::new(),
+            max_delivered: 0,
             used_at: Instant::now(),
         }
     }
@@ -106,6 +120,7 @@ impl FlowControl {
         {
             let bytes = piece.end - self.arrived;
             let time = now - piece.sent_at;
+            self.delivered.push_back((piece.sent_at, self.arrived));
             self.arrived = piece.end;
             round_trip = Some(time);
             if bytes >= self.min_window() || piece.fills_window {
@@ -113,6 +128,7 @@ impl FlowControl {
             } else if now - self.used_at > IDLE_TIME {
                 self.window = self.initial_window;
                 self.quickest = time;
+                self.max_delivered = 0;
             }
             self.quickest = self.quickest.min(time);
             if time - self.quickest >= self.delay_limit() / 2 {
@@ -125,7 +141,24 @@ impl FlowControl {
                 self.window = MAX_WINDOW.min(self.window + bytes);
             }
         }
+        if round_trip.is_some() {
+            self.limit_burst(now);
+        }
         round_trip
+    }
+
+    /// Limits how much data can be sent at once. A window that stays full is not affected, because
+    /// acknowledgments already spread its data over the round trip.
+    fn limit_burst(&mut self, now: Instant) {
+        let period = DELIVERY_PERIOD.max(self.quickest * 2);
+        while self.delivered.front().is_some_and(|(sent_at, _)| now - *sent_at > period) {
+            self.delivered.pop_front();
+        }
+        if let Some((_, start)) = self.delivered.front() {
+            self.max_delivered = self.max_delivered.max(self.arrived - start);
+        }
+        let in_flight = self.sent - self.arrived;
+        self.window = self.window.min(in_flight + self.initial_window + self.max_delivered);
     }
 
     /// Handles a late acknowledgment for a piece of `bytes`, which suggests queuing.
@@ -237,16 +270,18 @@ mod tests {
         transmission_time(flow.window)
     }
 
-    /// A known limitation (`docs/guide/limits.md`). If a message ends right after the window has doubled, no
-    /// late acknowledgment shrinks the window before the next message uses it.
+    /// If a message ends right after the window has grown, no late acknowledgment shrinks the window before the
+    /// next message uses it.
     #[test]
-    fn overestimated_base_latency_allows_a_burst_longer_than_the_election_timeout() {
+    fn burst_is_shorter_than_the_election_timeout_even_if_the_base_latency_is_overestimated() {
         let longest_burst = |base_millis| {
             let sizes = (100_000..=2_000_000).step_by(100_000);
             sizes.map(|bytes| burst_after(bytes, Duration::from_millis(base_millis))).max().unwrap()
         };
         let election_timeout = Duration::from_millis(500);
-        assert!(longest_burst(95) < election_timeout, "{:?}", longest_burst(95));
-        assert!(longest_burst(190) > election_timeout, "{:?}", longest_burst(190));
+        for base_millis in [95, 130, 165, 190] {
+            let burst = longest_burst(base_millis);
+            assert!(burst < election_timeout - Duration::from_millis(50), "{burst:?} at {base_millis} ms");
+        }
     }
 }
