@@ -69,7 +69,7 @@
 //! Client commands enter as **proposals**. A leader appends them, and a follower forwards them to the leader.
 //! Reads bypass the log: the leader records its commit index, and confirms with a heartbeat round that it is
 //! still the leader. The read can then be served by any state machine that has applied that index (thesis
-//! §6.4).
+//! §6.4). A follower retransmits both kinds of request if the leader does not respond (`retransmission.rs`).
 //!
 //! # Membership changes and leadership transfer: `conf_change.rs`, `leader_transfer.rs`
 //!

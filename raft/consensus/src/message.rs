@@ -146,7 +146,8 @@ pub enum Message {
         /// The commit index, capped at the follower's match index.
         commit: LogIndex,
         /// The leader's own commit index, or 0 if not provided. A new leader raises the value to cover all
-        /// entries from earlier terms, since they may be committed (§8). Used only to measure follower lag.
+        /// entries from earlier terms, since they may be committed (§8). Used to measure follower lag. Other
+        /// Raft libraries do not provide it, so it also shows that the leader ignores duplicate proposals.
         leader_commit: LogIndex,
         /// Identifies the heartbeat round. The follower echoes it, so that a stale response cannot confirm a
         /// newer read (thesis §6.4).
@@ -170,7 +171,8 @@ pub enum Message {
         /// The commit index, capped at the follower's match index.
         commit: LogIndex,
     },
-    /// *Follower → leader.* Forwards client proposals. The receiver never forwards them again.
+    /// *Follower → leader.* Forwards client proposals. The receiver never forwards them again. The follower
+    /// may retransmit them in the same term, and the leader appends each at most once.
     Propose {
         /// The proposals, in the order in which they are to be appended.
         proposals: Vec<Proposal>,
@@ -201,7 +203,7 @@ pub enum Message {
     /// *Follower → leader.* Requests the index that the follower must apply before serving a read that starts
     /// now.
     ReadIndex {
-        /// Identifies the read. Echoed in the response.
+        /// Identifies the request. Echoed in the response.
         token: Bytes,
     },
     /// *Leader → follower.* Responds to [`ReadIndex`](Self::ReadIndex).

@@ -409,6 +409,12 @@ impl Node {
         self.writes.len()
     }
 
+    /// Returns whether an unfinished write needs an fsync.
+    #[must_use]
+    pub fn waits_for_sync(&self) -> bool {
+        self.writes.iter().any(|ready| ready.must_sync)
+    }
+
     /// Returns how many jobs of the state machine are not finished.
     #[must_use]
     pub fn waiting_applies(&self) -> usize {

@@ -50,6 +50,20 @@ fn duplicate_forward_is_deduplicated_by_quorate_leader() {
     }
 }
 
+/// A leader of raft-rs would append a retransmission again, so only a leader of ours gets one.
+#[test]
+fn lost_forward_is_retransmitted_only_to_quorate_leader() {
+    for (mixture, times) in [("oot", 1), ("too", 0)] {
+        let mut cluster = Cluster::with_program(mixture, Program::ANY_CONTEXT);
+        cluster.elect(1);
+        cluster.pass(2);
+        cluster.on(2, |node| node.propose("a"));
+        cluster.network.in_flight.clear();
+        cluster.pass(30);
+        assert_eq!(cluster.machine(1).commands().len(), times, "{mixture}");
+    }
+}
+
 /// If a forwarded proposal arrives after its leader was replaced, nodes of either kind drop it.
 #[test]
 fn late_forward_is_dropped() {

@@ -12,7 +12,8 @@
 //! 2. Meanwhile the node rejects pre-votes, so that no rival disrupts the election in progress. If its disk
 //!    hangs, the rejections cost other candidates nothing, because the node could not vote for them anyway.
 //! 3. A candidate backs off if its own vote was slow, or if votes arrive after it has given up. A timeout
-//!    alone causes no backoff, so partitions and split votes do not slow down later elections.
+//!    alone causes no backoff, so partitions and split votes do not slow down later elections. While it
+//!    backs off, it retransmits its vote requests after each ordinary timeout, in case they were lost.
 //!
 //! The backoff resets when the node follows a leader. The winner keeps its backoff until one of its writes is
 //! fast, and in the meantime waits longer before declaring its disk stalled. None of this affects safety or
@@ -62,7 +63,14 @@ impl Raft {
         self.take_turn_if_due();
         let factor = if self.would_disrupt_election() { self.election_backoff } else { 1 };
         let deadline = self.election_timer + self.election_timeout.saturating_mul(factor);
-        if self.now < deadline || self.is_writing_vote() {
+        if self.is_writing_vote() {
+            return;
+        }
+        if self.now < deadline {
+            let waited = self.now.0 - self.election_timer.0;
+            if waited.is_multiple_of(self.election_timeout.into()) {
+                self.request_missing_votes();
+            }
             return;
         }
         if let Err(error) = self.campaign() {
@@ -153,12 +161,21 @@ impl Raft {
     }
 
     fn ask_for_votes(&mut self, transfer: bool) {
-        self.become_candidate();
+        self.become_candidate(transfer);
+        self.request_missing_votes();
+    }
+
+    /// If this node is a candidate, requests the votes of all voters that have not responded.
+    fn request_missing_votes(&mut self) {
+        let Role::Candidate(ballot) = &self.role else { return };
+        let transfer = ballot.is_transfer;
+        let mut voters = self.other_voters();
+        voters.retain(|voter| ballot.answer(*voter).is_none());
         let Candidacy { last, priority, committed } = self.candidacy();
         // The leader has chosen this node as its successor, so its priority must not matter.
         let priority = if transfer { i64::MAX } else { priority };
         debug_assert!(self.vote == Some(self.id), "requesting votes after voting for {:?}", self.vote);
-        for voter in self.other_voters() {
+        for voter in voters {
             // The requests wait until this node's vote for itself is durable. Otherwise, it could crash,
             // forget that vote, and vote for another candidate in the same term.
             let request = Message::VoteRequest { last, priority, committed, transfer };
@@ -347,7 +364,11 @@ impl Raft {
                 "voting for {candidate}, whose last entry {} is behind the local last entry {own}",
                 candidacy.last
             );
-            self.vote_for(candidate);
+            // A retransmission does not restart the election timer. Otherwise, a candidate that cannot receive
+            // responses would keep this node from campaigning.
+            if self.vote.is_none() {
+                self.vote_for(candidate);
+            }
         } else {
             self.explain_rejection(candidate, candidacy);
             if vote_is_free && may_vote && self.vetoes(candidacy) {

@@ -11,6 +11,7 @@ pub(crate) mod proposals;
 pub(crate) mod quiesce;
 pub(crate) mod read_index;
 pub(crate) mod replication;
+pub(crate) mod retransmission;
 pub(crate) mod role;
 pub(crate) mod snapshot;
 pub(crate) mod step;
@@ -236,7 +237,7 @@ impl Raft {
     pub(super) fn tick(&mut self) {
         self.now = self.now + 1;
         self.retry_storage();
-        self.forwards.tick(self.now, self.config.election_ticks);
+        self.tick_forwards();
         self.tick_reads();
         self.tick_awaited_transfer();
         if self.has_lost_entries() {

@@ -126,16 +126,9 @@ impl Raft {
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
             while progress.wants_append(last) {
-                let needs_snapshot = progress.next == LogIndex(1)
-                    && self.config.overrides.learners_need_snapshot
-                    && !self.membership.voters.contains(to);
-                if needs_snapshot {
-                    if let Some(message) = snapshot_for(progress, progress.next, &self.log, now)? {
-                        self.outbox.immediate.push(Envelope { from, to, term, message });
-                    }
-                    break;
-                }
-                match next_append(progress, &mut batch, &mut self.log, &self.config, now)? {
+                let needs_snapshot =
+                    || self.config.overrides.learners_need_snapshot && !self.membership.voters.contains(to);
+                match next_append(progress, &mut batch, &mut self.log, &self.config, needs_snapshot, now)? {
                     Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }
@@ -284,6 +277,7 @@ impl Raft {
         &mut self,
         leader: NodeId,
         commit: LogIndex,
+        leader_commit: LogIndex,
         echo: Bytes,
     ) -> Result<(), StepError> {
         debug_assert!(
@@ -295,6 +289,10 @@ impl Raft {
         // would reject.
         if let Some(&(_, theirs)) = self.divergence.as_deref().filter(|(term, _)| *term == self.term) {
             self.require_same_committed(leader, theirs)?;
+        }
+        // Only Quorate leaders provide `leader_commit`.
+        if leader_commit > LogIndex::ZERO {
+            self.forwards.allow_retransmission(self.term);
         }
         let learned = self.on_commit_notice(leader, commit);
         self.send(leader, Message::HeartbeatResponse { echo, applied: self.log.applied().non_zero() });
@@ -479,15 +477,20 @@ impl AppendBatch {
 /// Returns the next append for a follower, or a snapshot if the entries were compacted. Returns `None` if
 /// nothing can be sent yet.
 ///
-/// `latest` caches the most recent batch, since followers usually all need the same entries.
+/// `latest` caches the most recent batch, since followers usually all need the same entries. `needs_snapshot`
+/// tells whether the follower cannot start from the first entry.
 fn next_append(
     progress: &mut Progress,
     latest: &mut Option<AppendBatch>,
     log: &mut Log,
     config: &Config,
+    needs_snapshot: impl FnOnce() -> bool,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
     let index = progress.next.previous();
+    if index == LogIndex::ZERO && needs_snapshot() {
+        return snapshot_for(progress, progress.next, log, now);
+    }
     if latest.as_ref().is_none_or(|batch| batch.previous.index != index) {
         *latest = match batch_after(index, log, config.max_message_bytes) {
             Err(error) if error.is_temporary() => {

@@ -110,6 +110,8 @@ impl Role {
 #[derive(Default)]
 pub(crate) struct Ballot {
     answers: Vec<(NodeId, bool)>,
+    /// Whether the election is part of a leadership transfer.
+    pub(crate) is_transfer: bool,
 }
 
 impl Ballot {
@@ -120,7 +122,7 @@ impl Ballot {
         }
     }
 
-    fn answer(&self, node: NodeId) -> Option<bool> {
+    pub(crate) fn answer(&self, node: NodeId) -> Option<bool> {
         self.answers.iter().find(|(voter, _)| *voter == node).map(|(_, granted)| *granted)
     }
 
@@ -213,7 +215,7 @@ impl Raft {
     }
 
     /// §5.2: a candidate increments its term, votes for itself, and resets its election timer.
-    pub(crate) fn become_candidate(&mut self) {
+    pub(crate) fn become_candidate(&mut self, is_transfer: bool) {
         debug_assert!(!self.is_leader(), "leader of term {} cannot become a candidate", self.term);
         debug_assert!(self.term < Term::MAX, "term {} cannot be incremented", self.term);
         self.leave_role();
@@ -221,7 +223,7 @@ impl Raft {
         self.vote = Some(self.id);
         self.matched_prefix = MatchedPrefix::default();
         self.vote_write = Some(self.log.next_write());
-        self.role = Role::Candidate(Ballot::default());
+        self.role = Role::Candidate(Ballot { is_transfer, ..Ballot::default() });
         self.elections.started += 1;
         self.restart_election_timer();
         debug!(self.logger, "starting an election in term {}", self.term);

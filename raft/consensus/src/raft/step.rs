@@ -193,7 +193,9 @@ impl Raft {
             }
             (Message::VerifyMatch { matched, losses }, Follower) => return self.on_verify_match(from, matched, losses),
             (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
-            (Message::Heartbeat { commit, echo, .. }, Follower) => return self.on_heartbeat(from, commit, echo),
+            (Message::Heartbeat { commit, leader_commit, echo }, Follower) => {
+                return self.on_heartbeat(from, commit, leader_commit, echo);
+            }
             (Message::CommitNotice { commit }, Follower) => return self.on_commit_notice(from, commit),
 
             (Message::AppendAccepted { matched }, Leader) => return self.on_append_accepted(from, matched),

@@ -30,6 +30,7 @@ mod pipelined;
 mod reads;
 mod reordered_forwards;
 mod replication;
+mod retransmissions;
 mod slow_disks;
 mod snapshots;
 mod storage;

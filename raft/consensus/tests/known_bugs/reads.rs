@@ -212,10 +212,11 @@ fn every_read_completes_or_fails() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.on(1, RawNode::read_index), Err(ReadError::NoLeader));
     cluster.elect(1);
+    cluster.lose("read_index");
     cluster.read(3);
-    cluster.lose_in_flight();
     cluster.pass(25);
-    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::Lost], "the question was lost on its way");
+    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::Lost], "all requests were lost");
+    cluster.heal();
     cluster.read(3);
     cluster.settle();
     assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(1))]);
@@ -324,11 +325,9 @@ fn reads_beyond_the_bound_are_rejected() {
         assert_eq!(cluster.on(id, RawNode::read_index), Err(ReadError::Busy { pending: 3 }));
     }
     cluster.heal();
-    cluster.pass(3);
+    cluster.pass(6);
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
-    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(1)); 2]);
-    cluster.pass(25);
-    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::Lost], "it was not taken on, and is asked again");
+    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(1)); 3], "the third was retried");
     assert_eq!(cluster.status(1).pending_reads, 0);
     // Reads that wait for a round of heartbeats count too.
     cluster.isolate(1);

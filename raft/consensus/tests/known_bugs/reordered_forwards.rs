@@ -42,16 +42,16 @@ fn reordered_and_duplicated_proposals_are_applied_once_in_order() {
 }
 
 #[test]
-fn lost_proposal_delays_later_ones_by_one_election_timeout() {
+fn proposal_whose_retransmissions_are_lost_delays_later_ones_by_one_election_timeout() {
     let mut cluster = cluster_with_leader(|_| {});
-    let [lost, b, c] = forward(&mut cluster, ["lost", "b", "c"]);
+    let [lost, b, c, d] = forward(&mut cluster, ["lost", "b", "c", "d"]);
+    cluster.lose("propose");
     deliver(&mut cluster, [c]);
     cluster.pass(ELECTION - 1);
     deliver(&mut cluster, [b]);
     assert!(cluster.applied(1).is_empty());
     assert!(!cluster.node(1).raw().can_quiesce(|_| false), "the timeout needs ticks");
     cluster.pass(1);
-    let [d] = forward(&mut cluster, ["d"]);
     deliver(&mut cluster, [lost, d]);
     assert_eq!(cluster.applied(1), ["b", "c", "d"]);
 }

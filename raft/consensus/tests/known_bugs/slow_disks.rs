@@ -133,7 +133,7 @@ impl Disks {
                     cluster.finish_write(id);
                 }
                 *writes = cluster.node(id).waiting_writes();
-                *remaining = if *writes > 0 { *ticks } else { 0 };
+                *remaining = if cluster.node(id).waits_for_sync() { *ticks } else { 0 };
             }
         }
     }
@@ -213,9 +213,12 @@ fn election_backoff_is_bounded_and_ends_with_the_next_leader() {
 
     cluster.finish_writes(1);
     cluster.heal();
-    cluster.pass(8 * ELECTION);
+    // The first attempt only catches up with n1's term.
+    cluster.on(2, RawNode::campaign).unwrap();
+    cluster.settle();
+    cluster.elect(2);
     cluster.finish_writes(1);
-    assert!(cluster.status(1).leader.is_some());
+    assert_eq!(cluster.status(1).leader, Some(NodeId(2)));
     cluster.tick(1, 2 * ELECTION);
     assert_eq!(cluster.role(1), StateRole::Candidate);
 }

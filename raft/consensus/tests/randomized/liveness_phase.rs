@@ -1,7 +1,9 @@
 //! The liveness phase: faults stop, and the cluster must converge.
 
 use harness::Node;
-use quorate_consensus::{ChangeStep, ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
+use quorate_consensus::{
+    ChangeStep, ConfChange, Envelope, Membership, Message, NodeId, Proposed, RawNode, Status,
+};
 
 use crate::world::World;
 
@@ -54,6 +56,7 @@ impl World {
             (nobody_waits && world.leader_transfers.all_ended()).then_some(())
         });
         self.expect_reordering_to_drop_nothing();
+        self.expect_lost_requests_to_be_retried();
         self.oracle.check_end(self.members());
         self.expect_silence();
     }
@@ -112,11 +115,41 @@ impl World {
             }
         }
         self.wait_for("reordered proposals to be applied", |world| {
-            let last = world.nodes[world.leader()?].status().last_index;
-            let is_applied = world.members().all(|node| node.machine.index() == last);
-            (is_applied && world.clients.nobody_waits()).then_some(())
+            world.is_everything_applied().then_some(())
         });
         assert_eq!(self.clients.unknown_outcomes(), unknown_before, "reordering dropped a proposal");
+    }
+
+    /// Members propose and read while the network loses half of their first attempts. Retries must complete
+    /// all requests before they time out.
+    fn expect_lost_requests_to_be_retried(&mut self) {
+        let failures = |world: &Self| (world.clients.unknown_outcomes(), world.reads.lost());
+        let before = failures(self);
+        for _ in 0..12 {
+            let at = self.any_node();
+            if self.is_member(self.nodes[at].id()) {
+                self.propose(at, 1);
+                self.client_reads(at, false);
+                self.process_until_idle(at);
+            }
+        }
+        for message in self.network.take(|_| true) {
+            let is_request = matches!(message.message, Message::Propose { .. } | Message::ReadIndex { .. });
+            if !is_request || self.chance(50) {
+                self.network.in_flight.push_back(message);
+            }
+        }
+        self.wait_for("retried requests to complete", |world| {
+            (world.is_everything_applied() && world.reads.nobody_waits()).then_some(())
+        });
+        assert_eq!(failures(self), before, "a lost proposal or read was not retried");
+    }
+
+    /// Whether no proposal is being forwarded, and all members have applied the leader's log.
+    fn is_everything_applied(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let last = self.nodes[leader].status().last_index;
+        self.clients.nobody_waits() && self.members().all(|node| node.machine.index() == last)
     }
 
     /// Returns the leader with the highest term, if it is stable: it has applied its whole log and is a voter

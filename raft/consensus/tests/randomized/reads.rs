@@ -11,6 +11,7 @@ use crate::{counts::Counts, world::World};
 #[derive(Default)]
 pub(crate) struct Reads {
     waiting: BTreeMap<(NodeId, ReadId), Waiting>,
+    lost: u64,
 }
 
 struct Waiting {
@@ -56,6 +57,7 @@ impl Reads {
             };
             let (committed, by_lease) = (waiting.committed, waiting.kind == Kind::ByLease && waiting.is_new);
             let ReadOutcome::At(index) = read.outcome else {
+                self.lost += 1;
                 counts.count("reads lost");
                 continue;
             };
@@ -80,6 +82,11 @@ impl Reads {
     /// Drops the pending reads of a crashed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.waiting.retain(|(at, _), _| *at != node);
+    }
+
+    /// The number of reads that have failed.
+    pub(crate) fn lost(&self) -> u64 {
+        self.lost
     }
 
     pub(crate) fn nobody_waits(&self) -> bool {

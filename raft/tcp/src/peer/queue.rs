@@ -7,10 +7,11 @@
 //! If several groups are catching up, their combined windows exceed the queue's capacity and some appends are
 //! dropped, leaving a gap. The follower would reject the appends after the gap, and the leader's
 //! retransmissions would duplicate the appends still queued before it. This wasted traffic could use most of
-//! the bandwidth, so the queue allows neither gaps nor duplicates in a follower's appends.
+//! the bandwidth, so the queue allows neither gaps nor duplicates in a follower's appends. It also ignores the
+//! retransmission of proposals that are still queued, for example behind those of other groups.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
 };
 
@@ -53,6 +54,8 @@ pub(crate) struct Queue {
     proposals_ahead: usize,
     /// The index of the last queued entry for each follower.
     last_entries: BTreeMap<Follower, LogIndex>,
+    /// The sequence number of the last proposal in each queued message.
+    last_proposals: BTreeSet<(GroupId, u64)>,
 }
 
 /// An append's recipient and the leader's term.
@@ -67,12 +70,16 @@ struct Lane {
 
 impl Queue {
     /// Adds a message, or returns it if there is no room within `max_bytes`. An append is ignored unless it
-    /// extends those already queued for its follower.
+    /// extends those already queued for its follower, and so are proposals that are already queued.
     pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Option<Queued> {
         let append = queued.as_append();
         if let Some((follower, span)) = &append
             && self.last_entries.get(follower).is_some_and(|last| !span.contains(last))
         {
+            return None;
+        }
+        let last_proposal = queued.last_proposal();
+        if last_proposal.is_some_and(|last| self.last_proposals.contains(&last)) {
             return None;
         }
         let message = if let Queued::Message(it) = &queued { Some(&it.envelope.message) } else { None };
@@ -92,6 +99,9 @@ impl Queue {
         if let Some((follower, span)) = append {
             self.last_entries.insert(follower, span.end);
         }
+        if let Some(last) = last_proposal {
+            self.last_proposals.insert(last);
+        }
         None
     }
 
@@ -107,6 +117,9 @@ impl Queue {
             && let Some(queued) = self.proposals.pop()
         {
             self.proposals_ahead += queued.bytes();
+            if let Some(last) = queued.last_proposal() {
+                self.last_proposals.remove(&last);
+            }
             return Some(queued);
         }
         let queued = self.appends.pop()?;
@@ -139,6 +152,13 @@ impl Queued {
         let Self::Message(GroupMessage { group, envelope }) = self else { return None };
         let Message::AppendRequest { previous, entries, .. } = &envelope.message else { return None };
         Some(((*group, envelope.to, envelope.term), previous.index..entries.last_id()?.index))
+    }
+
+    /// If this message forwards proposals, returns their group and the last sequence number.
+    fn last_proposal(&self) -> Option<(GroupId, u64)> {
+        let Self::Message(GroupMessage { group, envelope }) = self else { return None };
+        let Message::Propose { order: Some(order), .. } = &envelope.message else { return None };
+        Some((*group, order.last))
     }
 
     fn bytes(&self) -> usize {

@@ -1,5 +1,6 @@
-//! Tracks forwarded proposals. A follower keeps each one until it knows the outcome. The leader records each
-//! follower's latest sequence number, so that it accepts proposals in order and at most once.
+//! Tracks forwarded proposals. A follower keeps each one until it knows the outcome, and retransmits it if the
+//! leader does not respond. The leader records each follower's latest sequence number, so that it accepts
+//! proposals in order and at most once.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -12,6 +13,7 @@ use crate::{
     entry::{ForwardId, Proposal},
     message::{ForwardOrder, Message},
     progress::Inflight,
+    raft::retransmission::RetransmissionTimer,
     ready::{Forward, ForwardOutcome},
     types::{NodeId, Term, Tick},
 };
@@ -31,6 +33,22 @@ pub(crate) struct PendingForwards {
     /// queues would drop messages under overload, leaving their outcomes unknown.
     window: Inflight<u64>,
     ended: Vec<Forward>,
+    /// The messages that the latest leader may not have received, oldest first.
+    unanswered: VecDeque<SentMessage>,
+    timer: RetransmissionTimer,
+    /// The latest term whose leader is known to deduplicate proposals. A raft-rs leader does not.
+    deduplicating_term: Term,
+}
+
+/// A copy of a `Propose` message, kept for retransmission.
+struct SentMessage {
+    proposals: Vec<Proposal>,
+    order: ForwardOrder,
+    bytes: usize,
+    /// The sequence number of the first proposal.
+    first: u64,
+    term: Term,
+    sent_at: Tick,
 }
 
 struct SentForward {
@@ -46,9 +64,11 @@ struct SentForward {
 impl PendingForwards {
     /// The number of election timeouts without a response before a proposal's outcome is reported as unknown.
     const TIMEOUT_FACTOR: u32 = 2;
-    /// The number of bytes that add one tick to the timeout. The timeout scales with the largest in-flight
-    /// message, whose data must cross the network twice: to the leader, and back in an append.
+    /// The number of bytes that add one tick to a timeout. A message's data must cross the network twice: to
+    /// the leader, and back in an append.
     const BYTES_PER_TICK: usize = 4 << 10;
+    /// The most data that is retransmitted at once, which limits the cost of an unnecessary retransmission.
+    const RETRANSMISSION_BYTES: usize = 64 << 10;
 
     /// `boot` derives from the seed, so that sequence numbers are not reused after a restart.
     pub(crate) fn new(config: &Config, boot: u32) -> Self {
@@ -59,6 +79,9 @@ impl PendingForwards {
             sent: VecDeque::new(),
             window: Inflight::new(config.max_inflight_messages, config.max_inflight_bytes),
             ended: Vec::new(),
+            unanswered: VecDeque::new(),
+            timer: RetransmissionTimer::default(),
+            deduplicating_term: Term::ZERO,
         }
     }
 
@@ -103,14 +126,53 @@ impl PendingForwards {
             self.unsent.pop_front();
         }
         self.unsent_bytes -= bytes;
+        let start = self.sent.len();
         for ForwardId { sequence, .. } in proposals.iter().filter_map(Proposal::forward_id) {
             self.sent.push_back(SentForward { sequence, term, since: now, may_be_in_snapshot: false });
         }
-        let order = self.sent.back().map(|last| ForwardOrder { previous, last: last.sequence });
-        if let Some(order) = order {
-            self.window.push(order.last, bytes);
+        let first = self.sent[start].sequence;
+        let order = ForwardOrder { previous, last: self.sent[self.sent.len() - 1].sequence };
+        self.window.push(order.last, bytes);
+        // A proposal is valid in one term only, so messages to earlier leaders are never retransmitted.
+        if previous.is_none() {
+            self.unanswered.clear();
         }
-        Message::Propose { proposals, order }
+        if self.unanswered.is_empty() {
+            self.timer.restart(now);
+        }
+        let copy = SentMessage { proposals: proposals.clone(), order, bytes, first, term, sent_at: now };
+        self.unanswered.push_back(copy);
+        Message::Propose { proposals, order: Some(order) }
+    }
+
+    /// Records that the leader of `term` ignores duplicate proposals.
+    pub(crate) fn allow_retransmission(&mut self, term: Term) {
+        self.deduplicating_term = term;
+    }
+
+    /// Returns the messages to retransmit to the leader of `term`, if the response to the oldest is overdue.
+    /// Later messages are included: they get no response before that one does, so they may be lost too.
+    pub(crate) fn take_retransmissions(&mut self, config: &Config, term: Term, now: Tick) -> Vec<Message> {
+        let mut messages = Vec::new();
+        let Some(oldest) = self.unanswered.front() else { return messages };
+        let is_safe = oldest.term == term && self.deduplicating_term == term;
+        if !is_safe || !self.timer.expire(now, config, Self::transfer_ticks(oldest.bytes)) {
+            return messages;
+        }
+        let mut bytes = 0;
+        for sent in &self.unanswered {
+            bytes += sent.bytes;
+            if bytes > Self::RETRANSMISSION_BYTES && !messages.is_empty() {
+                break;
+            }
+            messages.push(Message::Propose { proposals: sent.proposals.clone(), order: Some(sent.order) });
+        }
+        messages
+    }
+
+    /// The time that a slow link needs to carry `bytes` to the leader and back.
+    fn transfer_ticks(bytes: usize) -> u32 {
+        u32::try_from(bytes / Self::BYTES_PER_TICK).unwrap_or(u32::MAX)
     }
 
     /// Rejects all unsent proposals, which cannot be in any log.
@@ -144,6 +206,9 @@ impl PendingForwards {
         let mut later = self.sent.len();
         for (sequence, outcome) in outcomes {
             if let Ok(position) = self.sent.binary_search_by_key(&sequence, |sent| sent.sequence) {
+                if let Some(sent_at) = self.stop_retransmitting(sequence) {
+                    self.timer.on_response(sent_at, now);
+                }
                 self.end(position, outcome);
                 later = position;
             }
@@ -171,7 +236,7 @@ impl PendingForwards {
     }
 
     pub(crate) fn tick(&mut self, now: Tick, election_ticks: u32) {
-        let for_size = u32::try_from(self.window.largest() / Self::BYTES_PER_TICK).unwrap_or(u32::MAX);
+        let for_size = Self::transfer_ticks(self.window.largest());
         let timeout = election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(for_size);
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
             // Reject the batches queued behind the full window now. Otherwise, the last batch would wait
@@ -198,8 +263,16 @@ impl PendingForwards {
         ended.append(&mut self.ended);
     }
 
+    /// Drops the copy of the message that holds `sequence`, and all earlier ones: once the leader has handled a
+    /// message, it ignores those before it. Returns when that message was sent, if it was still unanswered.
+    fn stop_retransmitting(&mut self, sequence: u64) -> Option<Tick> {
+        let count = self.unanswered.partition_point(|message| message.first <= sequence);
+        self.unanswered.drain(..count).next_back().map(|message| message.sent_at)
+    }
+
     fn end(&mut self, position: usize, outcome: ForwardOutcome) {
         if let Some(SentForward { sequence, .. }) = self.sent.remove(position) {
+            self.stop_retransmitting(sequence);
             self.window.free_to(sequence);
             self.ended.push(Forward { id: ForwardId { sequence, ..self.next }, outcome });
         }

@@ -4,7 +4,7 @@
 //! and that leader accepts only increasing IDs, so proposals are never appended twice or out of order.
 //! Out-of-order messages wait in a [`reorder`] buffer. Commands proposed together form a **batch**, which
 //! travels in one message and is accepted atomically. The follower recognizes its proposals when they are
-//! replicated back to it.
+//! replicated back to it. Until then it retransmits them, and the leader silently ignores the duplicates.
 
 pub(crate) mod forwards;
 pub(crate) mod reorder;
@@ -168,6 +168,16 @@ impl Raft {
             self.send(leader, message);
         }
         Ok(())
+    }
+
+    /// Called once per tick. Times out forwarded proposals, and retransmits those that may have been lost.
+    pub(crate) fn tick_forwards(&mut self) {
+        self.forwards.tick(self.now, self.config.election_ticks);
+        let Role::Follower { leader: Some(leader) } = self.role else { return };
+        for message in self.forwards.take_retransmissions(&self.config, self.term, self.now) {
+            debug!(self.logger, "{leader} has not responded to forwarded proposals -> retransmit");
+            self.send(leader, message);
+        }
     }
 
     /// Handles proposals that a follower has forwarded to the leader of `term`.

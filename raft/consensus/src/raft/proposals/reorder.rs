@@ -2,8 +2,8 @@
 //!
 //! The leader accepts a follower's proposals only in increasing order, so accepting an out-of-order message
 //! would force it to drop the earlier one. Each message therefore names its predecessor, and is buffered
-//! until the predecessor arrives. In case the predecessor was lost, the wait is limited to an election
-//! timeout.
+//! until the predecessor arrives. In case the predecessor's retransmissions are lost too, the wait is limited
+//! to an election timeout.
 //!
 //! The buffer only delays messages, as a network may. Deduplication does not depend on it.
 

@@ -7,12 +7,17 @@
 //! leader, so the follower counts toward the confirming quorum. With three voters, the leader can therefore
 //! respond immediately.
 //!
+//! A response is also valid for all reads that started before its request was sent. If there is no response,
+//! the follower therefore sends one new request for all of its reads. It never reuses a token, because a
+//! raft-rs leader identifies heartbeat rounds by token, and would accept a delayed acknowledgment.
+//!
 //! A read is reported to the driver only after a `Ready` has dispatched the entry at its index, so the driver
 //! cannot serve it too early.
 
 pub(crate) mod pending;
 
 use bytes::Bytes;
+use slog::debug;
 
 use super::{Raft, role::Role};
 use crate::{
@@ -105,7 +110,7 @@ impl Raft {
     /// Handles a follower's request for a read index.
     pub(crate) fn on_read_index(&mut self, from: NodeId, term: Term, token: Bytes) {
         let is_ours = term == self.term || term == Term::ZERO;
-        // If the request is ignored, the read times out on the follower.
+        // If the request is ignored, the follower retries until the read times out.
         if !self.is_leader() || !is_ours {
             self.ignore(from, "read_index", "not the leader of that term");
         } else if self.check_read_limit().is_err() {
@@ -155,7 +160,8 @@ impl Raft {
         }
     }
 
-    /// Called once per tick. Times out pending reads on both followers and leaders.
+    /// Called once per tick. Times out pending reads on both followers and leaders, and retries a follower's
+    /// request if it may have been lost.
     ///
     /// Leaders need the timeout too: without CheckQuorum, a partitioned leader does not step down, so its
     /// reads would wait forever.
@@ -163,6 +169,12 @@ impl Raft {
         let now = self.now;
         let timeout = self.config.election_ticks.saturating_mul(READ_TIMEOUT);
         self.reads.tick(now, timeout);
+        if let Some(leader) = self.leader()
+            && let Some(request) = self.reads.take_retry(&self.config, now)
+        {
+            debug!(self.logger, "{leader} has not responded to a read -> retry");
+            self.send(leader, Message::ReadIndex { token: request.to_token() });
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
             self.reads.lose(&asked.reader);
@@ -212,11 +224,13 @@ impl Raft {
         }
     }
 
-    /// Handles the leader's response to a read: the read can be served once `index` is applied.
+    /// Handles the leader's response to a request: the reads that started before it can be served once `index`
+    /// is applied.
     pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
         // The read index is committed, so commit up to it, as far as this log is known to match the leader's.
         self.log.commit_to(index.min(self.matched_prefix.verified));
-        if let Some(id) = ReadId::from_token(token).filter(|id| self.reads.take_asked(*id)) {
+        let Some(request) = ReadId::from_token(token) else { return };
+        while let Some(id) = self.reads.take_answered(request, self.now) {
             self.reads.confirm(id, index, self.log.applying());
         }
     }

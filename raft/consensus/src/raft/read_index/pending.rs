@@ -5,6 +5,8 @@ use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
+    config::Config,
+    raft::retransmission::RetransmissionTimer,
     ready::{Read, ReadId, ReadOutcome, Ready, Verification},
     types::{LogIndex, NodeId, Tick},
 };
@@ -207,6 +209,7 @@ pub(crate) struct PendingReads {
     confirmed: VecDeque<(LogIndex, ReadId)>,
     ended: Vec<Read>,
     verifications: Vec<Verification>,
+    timer: RetransmissionTimer,
 }
 
 /// A read forwarded to the leader.
@@ -240,6 +243,8 @@ impl PendingReads {
                 "{id:?} started at {now:?}, before its predecessor {before:?} at {since:?}"
             );
             debug_assert!(*before != id, "duplicate read ID {id:?}");
+        } else {
+            self.timer.restart(now);
         }
         self.asked.push_back(AskedRead { id, since: now });
     }
@@ -249,11 +254,24 @@ impl PendingReads {
         self.confirmed.len()
     }
 
-    /// Removes a forwarded read when the leader responds. Returns whether it was pending.
-    pub(crate) fn take_asked(&mut self, id: ReadId) -> bool {
-        // Responses usually arrive in order, so the search is short.
-        let position = self.asked.iter().position(|read| read.id == id);
-        position.and_then(|position| self.asked.remove(position)).is_some()
+    /// Returns the ID for a new request on behalf of all forwarded reads, if the response is overdue.
+    pub(crate) fn take_retry(&mut self, config: &Config, now: Tick) -> Option<ReadId> {
+        let is_due = !self.asked.is_empty() && self.timer.expire(now, config, 0);
+        if is_due { Some(self.next_id()) } else { None }
+    }
+
+    /// Removes the oldest forwarded read, if it had started when `request` was sent.
+    pub(crate) fn take_answered(&mut self, request: ReadId, now: Tick) -> Option<ReadId> {
+        let AskedRead { id, since } = *self.asked.front()?;
+        // IDs wrap around, so compare their distances from the read. This also rules out requests from before
+        // a restart.
+        let is_answered = request.0.wrapping_sub(id.0) < self.next.wrapping_sub(id.0);
+        if !is_answered {
+            return None;
+        }
+        self.asked.pop_front();
+        self.timer.on_response(since, now);
+        Some(id)
     }
 
     /// Confirms a read at `index`. `dispatched` is the last entry that earlier `Ready`s passed to the state

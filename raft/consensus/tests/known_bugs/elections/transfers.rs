@@ -75,7 +75,10 @@ fn transfer_succeeds_while_clients_keep_writing() {
         let text = format!("during {number}");
         match cluster.on(1, |raw| raw.propose(command(&text))) {
             Ok(Proposed::Appended(_)) => taken.push(text),
-            Ok(Proposed::Forwarded(_)) => break,
+            Ok(Proposed::Forwarded(_)) => {
+                taken.push(text);
+                break;
+            }
             Err(_) => rejected += 1,
         }
         if number % 6 == 0 {

@@ -67,8 +67,8 @@ fn follower_learns_the_outcome_of_a_forwarded_proposal() {
 fn forwarded_proposal_times_out_with_an_unknown_outcome() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
+    cluster.lose("propose");
     cluster.propose(3, "a");
-    cluster.lose_in_flight();
     cluster.pass(5 * ELECTION);
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
 }

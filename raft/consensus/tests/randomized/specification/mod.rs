@@ -37,6 +37,7 @@
 //! 12. **A read index response carries the commit index**, like a heartbeat. The original has no reads.
 //! 13. **A change includes its base configuration**, for servers that do not know the initial one. In the
 //!     original, all servers know it.
+//! 14. **A vote request may be retransmitted,** as if the network had duplicated it.
 
 mod log;
 mod membership;

@@ -9,7 +9,7 @@
     reason = "the specification has no names for most kinds of messages"
 )]
 
-use std::fmt::Debug;
+use std::{collections::BTreeSet, fmt::Debug};
 
 use quorate_consensus::{
     Config, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, Ready, StateRole, Storage,
@@ -26,6 +26,8 @@ pub(crate) struct SpecificationTracer {
     leader: Option<NodeId>,
     /// The write with which a candidate's own vote becomes durable: amendment 5.
     vote_write: Option<u64>,
+    /// The receiver, term and last entry of each vote request so far: amendment 14.
+    vote_requests: BTreeSet<(NodeId, Term, EntryId)>,
     has_lease_reads: bool,
     priority: i64,
 }
@@ -53,6 +55,7 @@ impl SpecificationTracer {
             server: Server::restart(node.id(), node.hard_state(), log, node.membership().clone()),
             leader: None,
             vote_write: None,
+            vote_requests: BTreeSet::new(),
             has_lease_reads: config.lease_reads,
             priority: config.election_priority,
         }
@@ -258,7 +261,13 @@ impl SpecificationTracer {
         let is_promise = |(_, _, reply): &&(NodeId, Term, Reply)| {
             matches!(reply, Reply::VoteRequest { .. } | Reply::Vote { .. } | Reply::Accepted { .. })
         };
-        compare_replies(owed.iter().filter(is_promise), held.iter())?;
+        let is_first = |envelope: &&Envelope| match envelope.message {
+            Message::VoteRequest { last, .. } => {
+                self.vote_requests.insert((envelope.to, envelope.term, last))
+            }
+            _ => true,
+        };
+        compare_replies(owed.iter().filter(is_promise), held.iter().filter(is_first))?;
         let is_rejection = |envelope: &&Envelope| {
             matches!(envelope.message, Message::AppendRejected { .. } | Message::HeartbeatResponse { .. })
         };

@@ -6,6 +6,7 @@ mod forwards;
 mod host;
 mod imports;
 mod leadership;
+mod lossy_network;
 mod on_disk;
 mod pipeline;
 mod proposals;

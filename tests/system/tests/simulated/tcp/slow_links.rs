@@ -1,7 +1,7 @@
 //! Tests messages and snapshots on slow links.
 
 use quorate::{
-    consensus::{EntryId, LogIndex, Message, Proposal},
+    consensus::{EntryId, ForwardOrder, LogIndex, Message, Proposal},
     node::Outcome,
 };
 
@@ -107,6 +107,21 @@ fn proposals_and_appends_share_a_link() {
         let received = two.receive(8);
         let proposals_among = |first| received[..first].iter().filter(|it| **it == proposal).count();
         assert_eq!([1, 4].map(proposals_among), [1, 2]);
+    });
+}
+
+#[test]
+fn proposal_is_retransmitted_only_after_it_has_left_the_queue() {
+    simulate(|| {
+        let (one, two) = apart(defaults(), defaults());
+        let [first, second] = [1, 2].map(|last| {
+            let proposals = vec![Proposal::command("x".into())];
+            envelope(1, 2, Message::Propose { proposals, order: Some(ForwardOrder { previous: None, last }) })
+        });
+        one.send_all(vec![first.clone(), first.clone(), second.clone()]);
+        assert_eq!(two.receive(2), [first.clone(), second]);
+        one.send(first.clone());
+        assert_eq!(two.receive(1), [first]);
     });
 }
 

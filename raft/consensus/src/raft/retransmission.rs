@@ -1,0 +1,52 @@
+//! The timer that makes a follower retransmit its proposals and reads to the leader.
+//!
+//! The timer follows TCP's (RFC 6298): it runs for the oldest unanswered request, restarts on every response,
+//! and backs off exponentially. A slow link that keeps delivering responses therefore carries no duplicates.
+
+use crate::{config::Config, types::Tick};
+
+/// The minimum timeout, in heartbeat intervals. The next tick may be imminent, so two are needed to guarantee
+/// one full interval.
+const HEARTBEATS_MIN: u32 = 2;
+
+/// Decides when unanswered requests are presumed lost. Its owner ticks it only while there are such requests.
+#[derive(Default)]
+pub(crate) struct RetransmissionTimer {
+    /// The time of the last response or retransmission, or of the first request after an idle period.
+    since: Tick,
+    /// The number of retransmissions since the last restart.
+    retransmissions: u32,
+    /// The estimated round-trip time, in ticks.
+    round_trip: u32,
+}
+
+impl RetransmissionTimer {
+    /// Starts the timer, without backoff.
+    pub(crate) fn restart(&mut self, now: Tick) {
+        self.since = now;
+        self.retransmissions = 0;
+    }
+
+    /// Restarts the timer after the response to a request that was first sent at `sent`.
+    pub(crate) fn on_response(&mut self, sent: Tick, now: Tick) {
+        // A late response may be due to loss rather than latency, so the estimate rises by one tick at most.
+        let elapsed = u32::try_from(now.0 - sent.0).unwrap_or(u32::MAX);
+        self.round_trip = elapsed.min(self.round_trip.saturating_add(1));
+        self.restart(now);
+    }
+
+    /// Returns whether the caller must retransmit now, and if so, backs off. `transfer_ticks` is the time that
+    /// a slow link needs for the data of the oldest request.
+    pub(crate) fn expire(&mut self, now: Tick, config: &Config, transfer_ticks: u32) -> bool {
+        let heartbeats = HEARTBEATS_MIN.saturating_mul(2_u32.saturating_pow(self.retransmissions));
+        let backoff = config.heartbeat_ticks.saturating_mul(heartbeats).min(config.election_ticks);
+        // The cap leaves time for several attempts before the request times out.
+        let round_trip = self.round_trip.min(config.election_ticks / 3);
+        if now < self.since + backoff + round_trip + transfer_ticks {
+            return false;
+        }
+        self.since = now;
+        self.retransmissions = self.retransmissions.saturating_add(1);
+        true
+    }
+}
