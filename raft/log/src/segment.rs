@@ -183,8 +183,9 @@ impl Segment {
 }
 
 /// Spare files are zero-filled in writes of this size and fsynced every `BYTES_PER_FLUSH`, so that a commit
-/// never waits behind a large writeback.
-const FILLING: &[u8] = &[0; 256 << 10];
+/// never waits behind a large writeback. Linux caches each write in one folio, and a commit to a larger folio
+/// costs more CPU time.
+const FILLING: &[u8] = &[0; 16 << 10];
 const BYTES_PER_FLUSH: u64 = 4 << 20;
 
 impl SpareFile {
