@@ -43,6 +43,7 @@ use crate::{
     snapshotter::Snapshotter,
     state_machine::StateMachine,
     transport::{Transport, heartbeat::HeartbeatTransport},
+    typed::verify::Verifier,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
     writer::{Writer, thread::WriterThread},
 };
@@ -112,6 +113,8 @@ struct Inner {
     clock: SystemClock,
     metrics: Arc<NodeMetrics>,
     budget: MemoryBudget,
+    /// Keeps the thread that verifies snapshots running between them.
+    _verifier: Arc<Verifier>,
 }
 
 /// Limit on the total size of all nodes' uncommitted commands, in bytes.
@@ -217,7 +220,7 @@ impl Host {
     ) -> WriteMode {
         let sender = to_loop.clone();
         storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
-        if storage.waits_for_device() {
+        if storage.may_block() {
             WriteMode::Thread(self.inner.writer.task(
                 Box::new(Writer::new(storage)),
                 to_loop.reporter(Event::Written),
@@ -271,9 +274,18 @@ impl HostExt for Host {
             WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
         let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
         let budget = MemoryBudget::of(MAX_UNCOMMITTED_BYTES);
-        let started = AtomicU64::new(0);
-        let mut inner =
-            Inner { loops: Vec::new(), writer, snapshots, readers, syncers, started, clock, metrics, budget };
+        let mut inner = Inner {
+            loops: Vec::new(),
+            writer,
+            snapshots,
+            readers,
+            syncers,
+            started: AtomicU64::new(0),
+            clock,
+            metrics,
+            budget,
+            _verifier: Verifier::shared(),
+        };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
             let main_loop =
@@ -313,7 +325,7 @@ impl HostExt for Host {
         driver.proposals.budget = inner.budget.share();
         let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
-        if storage.waits_for_device() {
+        if storage.may_block() {
             let reader = Box::new(storage.reader());
             let report = to_loop.reporter(|report| Event::Control(Control::Fetched(report)));
             let fetcher = Fetcher::new(reader, Arc::clone(&inner.readers), report, reading.0);

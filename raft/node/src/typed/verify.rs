@@ -4,12 +4,68 @@
 //! unreadable snapshot would go unnoticed until it is needed. By then, every node would have compacted the
 //! log that it replaces, and the backups would be equally unreadable.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::{Arc, Weak},
+};
 
 use crate::{
-    env::thread,
+    env::{
+        PerProcess,
+        channel::{Sender, bounded},
+        sync::Mutex,
+        thread,
+    },
     util::{pipe::pipe, tap::Tap},
 };
+
+/// The verifier that the hosts of this process share.
+static SHARED: PerProcess<Mutex<Weak<Verifier>>> = PerProcess::new();
+
+/// A thread that verifies one snapshot at a time. It starts on first use, and exits when this value is dropped.
+///
+/// Verification decodes a whole copy of the state, and glibc keeps the freed memory in the arena of the thread
+/// that allocated it. With a new thread for each snapshot, a process would accumulate such copies.
+#[derive(Default)]
+pub(crate) struct Verifier(Mutex<Option<Sender<Task>>>);
+
+type Task = Box<dyn FnOnce() + Send>;
+
+impl Verifier {
+    /// Returns the process's verifier. Each host holds it, so that its thread outlives a single snapshot.
+    pub(crate) fn shared() -> Arc<Self> {
+        let shared = SHARED.get();
+        let mut shared = shared.lock();
+        let verifier = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&verifier);
+        verifier
+    }
+
+    /// Runs `task` on this verifier's thread, and `meanwhile` on the caller's. If the verifier is busy, the
+    /// task gets a temporary thread, so that one slow snapshot does not hold up others.
+    fn run<T>(&self, task: Task, meanwhile: impl FnOnce() -> T) -> io::Result<T> {
+        let mut own = self.0.try_lock();
+        let mut temporary = None;
+        let tasks = match own.as_deref_mut().unwrap_or(&mut temporary) {
+            Some(tasks) => tasks,
+            unstarted => unstarted.insert(start_thread()?),
+        };
+        // The thread outlives its sender, because tasks catch their panics.
+        let _sent = tasks.send(task);
+        Ok(meanwhile())
+    }
+}
+
+fn start_thread() -> io::Result<Sender<Task>> {
+    let (sender, tasks) = bounded::<Task>(1);
+    thread::spawn("quorate-verify", move || {
+        while let Ok(task) = tasks.recv() {
+            task();
+        }
+    })?;
+    Ok(sender)
+}
 
 /// Calls `write` with `output` and returns the result of `verify`. `verify` reads the bytes on another thread
 /// as they are written, so they are never all in memory at once. If `verify` fails, the output may be
@@ -30,12 +86,41 @@ pub fn write_and_verify<T: Send + 'static, E: Send + 'static>(
         let _rest = io::copy(&mut source, &mut io::sink());
         Ok(verified)
     };
-    let verifier = thread::JoinGuard::new(thread::spawn("quorate-verify", verify)?);
+    let (sender, result) = bounded(1);
+    let task = move || drop(sender.send(catch_unwind(AssertUnwindSafe(verify))));
     let mut has_verifier_failed = false;
     let failed = &mut has_verifier_failed;
-    // The closure owns the pipe, so the pipe is closed before the verifier is joined, even if `write` panics.
+    // The closure owns the pipe, so the verifier finishes when `write` does, even if `write` panics.
     let on_written = move |bytes: &[u8]| pipe.write_all(bytes).inspect_err(|_| *failed = true);
-    let written = write(&mut Tap { output, on_written });
-    let verified = verifier.join().ok_or_else(|| io::Error::other("snapshot verification panicked"));
+    let (written, verified) = Verifier::shared().run(Box::new(task), || {
+        let written = catch_unwind(AssertUnwindSafe(|| write(&mut Tap { output, on_written })));
+        (written, result.recv())
+    })?;
+    let written = written.unwrap_or_else(|panic| resume_unwind(panic));
+    let verified = match verified {
+        Ok(Ok(verified)) => Ok(verified),
+        Ok(Err(_)) | Err(_) => Err(io::Error::other("snapshot verification panicked")),
+    };
     if has_verifier_failed { verified } else { written.and(verified) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a task, and `meanwhile` before the task is done with `verifier`. Returns the task's thread.
+    fn thread_of(verifier: &Verifier, meanwhile: impl FnOnce()) -> thread::ThreadId {
+        let (sender, id) = bounded(1);
+        let task = move || sender.send(thread::current().id()).unwrap();
+        verifier.run(Box::new(task), meanwhile).unwrap();
+        id.recv().unwrap()
+    }
+
+    #[test]
+    fn verifier_reuses_its_thread_unless_it_is_busy() {
+        let verifier = Verifier::default();
+        let own = thread_of(&verifier, || {});
+        assert_eq!(thread_of(&verifier, || assert_ne!(thread_of(&verifier, || {}), own)), own);
+        assert_eq!(thread_of(&verifier, || {}), own);
+    }
 }
