@@ -104,6 +104,10 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         Ok(())
     }
 
+    fn may_block(&self) -> bool {
+        self.state.may_block()
+    }
+
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         Some(self)
     }

@@ -56,6 +56,9 @@ impl Replicated for Store {
     type Query = Query;
     type Answer = Result<Value>;
 
+    // Commands are quick, so they need no thread of their own.
+    const MAY_BLOCK: bool = false;
+
     fn apply(&mut self, command: Command) -> Self::Reply {
         match command {
             Command::Write { key, value } => {

@@ -25,6 +25,11 @@ impl ThreadRole {
         own == Self::Loop || (own == self && own != Self::None)
     }
 
+    /// Returns whether this thread is a main loop.
+    pub fn is_loop() -> bool {
+        THREAD_ROLE.get() == Self::Loop
+    }
+
     /// Returns whether this thread is a main loop or applier of any node. Such a thread must not block on an
     /// operation that involves multiple groups.
     pub fn is_any() -> bool {

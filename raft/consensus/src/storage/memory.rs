@@ -199,7 +199,7 @@ impl StorageWriter for MemStorage {
         Ok(())
     }
 
-    fn waits_for_device(&self) -> bool {
+    fn may_block(&self) -> bool {
         false
     }
 

@@ -84,8 +84,8 @@ pub struct RaftState {
 /// so far. The core caches recent entries, so it reads from storage mainly at startup and for followers that
 /// are far behind.
 ///
-/// A `Node` calls [`entries`](Self::entries) on another thread if the storage [waits for a
-/// device](StorageWriter::waits_for_device). It calls the other methods on its main loop, so they must be
+/// A `Node` calls [`entries`](Self::entries) on another thread if the storage [may
+/// block](StorageWriter::may_block). It calls the other methods on its main loop, so they must be
 /// fast: return a large snapshot as a streaming [source](SnapshotData) instead of reading it eagerly.
 pub trait Storage: Send {
     /// Returns the most recently written hard state, snapshot index and snapshot membership. Called at

@@ -50,9 +50,9 @@ pub trait StorageWriter: Send {
         if ready.must_sync { self.sync() } else { Ok(()) }
     }
 
-    /// Whether [`sync`](Self::sync) blocks on device I/O. If so, the runtime calls it on a separate thread,
+    /// Whether [`sync`](Self::sync) may block on device I/O. If so, the runtime calls it on a separate thread,
     /// so that the node keeps processing messages. If not, a separate thread would cost more than it saves.
-    fn waits_for_device(&self) -> bool {
+    fn may_block(&self) -> bool {
         true
     }
 

@@ -94,6 +94,8 @@ pub(crate) struct ApplyReport {
     pub(crate) apply_time: Duration,
     pub(crate) copy_time: Duration,
     pub(crate) snapshot_task: Option<SnapshotTask>,
+    /// The duration of this run, if it was so slow that the state machine must leave the main loop.
+    pub(crate) slow_on_loop: Option<Duration>,
 }
 
 /// The clients waiting for jobs that the applier has dequeued. Shared so that another thread can respond to
@@ -134,6 +136,8 @@ pub(crate) struct Applier<S: StateMachine> {
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
+    /// Whether a run has failed. The state machine is not called again.
+    has_failed: bool,
 }
 
 /// An [`Applier`] with its state machine type erased.
@@ -143,7 +147,7 @@ pub(crate) trait AnyApplier: Send {
     ///
     /// # Errors
     /// Returns a [`StopReason`] if the state machine cannot be restored, does not recognize a command,
-    /// returns an error, or panics. The applier must not be run again afterwards.
+    /// returns an error, or panics. Later runs do nothing.
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason>;
 
     /// Returns whether there is work left for another run.
@@ -152,8 +156,12 @@ pub(crate) trait AnyApplier: Send {
 
 impl<S: StateMachine> AnyApplier for Applier<S> {
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
+        if self.has_failed {
+            return Ok(ApplyReport::default());
+        }
         let end = catch_unwind(AssertUnwindSafe(|| self.run_slice(queue, slice)));
         self.activity.end();
+        self.has_failed = !matches!(end, Ok(Ok(_)));
         end.unwrap_or_else(|payload| match self.applying {
             Some(index) => {
                 Err(StopReason::CommandPanicked { index, message: panic_message(&*payload).into() })
@@ -163,7 +171,7 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
     }
 
     fn has_backlog(&self) -> bool {
-        !self.backlog.is_empty() || !self.waiters.lock().queries.is_empty()
+        !self.has_failed && (!self.backlog.is_empty() || !self.waiters.lock().queries.is_empty())
     }
 }
 
@@ -183,6 +191,7 @@ impl<S: StateMachine> Applier<S> {
             epoch,
             activity: Arc::default(),
             is_in_batch: false,
+            has_failed: false,
         }
     }
 

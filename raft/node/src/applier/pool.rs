@@ -1,5 +1,5 @@
-//! The thread pool that runs a host's state machines. Main loops never call a state machine, so a slow call
-//! cannot trigger an election.
+//! The thread pool that runs a host's state machines, so that a slow call cannot trigger an election. Only a
+//! state machine that [does not block](StateMachine::may_block) applies its commands on the main loop.
 //!
 //! Tasks are scheduled round-robin, one time slice each. Concurrency is limited to about the number of CPUs,
 //! to avoid starving the main loops. A task whose current or previous run took longer than [`SLOW`] does not
@@ -22,7 +22,7 @@ use crate::{
         Instant,
         sync::{Condvar, Mutex, unlocked},
         thread,
-        thread_role::THREAD_ROLE,
+        thread_role::{THREAD_ROLE, ThreadRole},
     },
     group::GroupId,
     job_queue::{JobQueue, Next},
@@ -54,6 +54,8 @@ pub(crate) struct ApplyTask {
     group: GroupId,
     /// Whether the last run was [slow](SLOW).
     was_slow: AtomicBool,
+    /// Whether commands may be applied on the main loop.
+    is_inline: AtomicBool,
 }
 
 /// Schedules tasks on the applier threads. Once the pool is dropped, the threads exit after the last task.
@@ -89,6 +91,7 @@ impl ApplyTask {
     ) -> Arc<Self> {
         let waiters = Arc::clone(&applier.waiters);
         let activity = Arc::clone(&applier.activity);
+        let is_inline = AtomicBool::new(!applier.state_machine.may_block());
         let applier: Box<dyn AnyApplier> = Box::new(applier);
         Arc::new(Self {
             queue: JobQueue::new(),
@@ -99,6 +102,7 @@ impl ApplyTask {
             metrics,
             group,
             was_slow: AtomicBool::new(false),
+            is_inline,
         })
     }
 
@@ -139,14 +143,27 @@ impl ApplyTask {
         Waiters { commands, queries, current: None }
     }
 
+    /// Whether the main loop may execute the queued jobs. Anything but applying commands may be slow, including
+    /// dropping the state machine once the queue is empty.
+    fn may_run_inline(&self) -> bool {
+        let is_apply = |job: &ApplyJob| matches!(job, ApplyJob::Apply { .. });
+        self.is_inline.load(Ordering::Relaxed)
+            && self.queue.with_jobs(|jobs| !jobs.is_empty() && jobs.iter().all(is_apply))
+    }
+
     /// Runs the applier for one time slice and reports the result. Returns whether work remains.
     pub(crate) fn run(&self) -> bool {
         let mut applier = self.applier.lock();
         let begin = Instant::now();
         match applier.as_mut().map(|(applier, _)| applier.run(&self.queue, SLICE)) {
-            Some(Ok(report)) => {
+            Some(Ok(mut report)) => {
+                let took = begin.elapsed();
                 if report.batches > 0 {
-                    self.metrics.applies.record(begin.elapsed(), report.entries);
+                    self.metrics.applies.record(took, report.entries);
+                }
+                if took >= SLOW && ThreadRole::is_loop() {
+                    self.is_inline.store(false, Ordering::Relaxed);
+                    report.slow_on_loop = Some(took);
                 }
                 if self.group.is_named() {
                     self.metrics.group_entries.fetch_add(report.entries, Ordering::Relaxed);
@@ -156,7 +173,6 @@ impl ApplyTask {
             Some(Err(reason)) => {
                 (self.report)(Err(reason));
                 self.give_up();
-                call(drop, applier.take());
             }
             None => self.give_up(),
         }
@@ -180,7 +196,26 @@ impl ApplierPool {
         Ok(Self(pool))
     }
 
-    pub(crate) fn schedule(&self, tasks: Vec<Arc<ApplyTask>>) {
+    /// Runs the tasks. The calling main loop spends about one time slice on those that may run inline, and leaves
+    /// all remaining work to the pool.
+    pub(crate) fn schedule(&self, mut tasks: Vec<Arc<ApplyTask>>) {
+        let inline: Vec<_> = tasks.extract_if(.., |task| task.may_run_inline()).collect();
+        self.enqueue(tasks);
+        if inline.is_empty() {
+            return;
+        }
+        let begin = Instant::now();
+        let mut unfinished = Vec::new();
+        for task in inline {
+            let has_time = begin.elapsed() < SLICE;
+            if !has_time || task.run() {
+                unfinished.push(task);
+            }
+        }
+        self.enqueue(unfinished);
+    }
+
+    fn enqueue(&self, tasks: Vec<Arc<ApplyTask>>) {
         if !tasks.is_empty() {
             let mut state = self.0.state.lock();
             state.waiting.extend(tasks);

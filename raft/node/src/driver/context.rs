@@ -121,6 +121,17 @@ impl Context {
         }
     }
 
+    /// Warns that the state machine has left the main loop, because one run `took` too long.
+    pub(super) fn warn_of_slow_apply(&self, took: Duration) {
+        event!(
+            self.conditions,
+            "slow_apply_on_loop",
+            "applying commands blocked the main loop for {} ms, so the state machine now runs on a separate \
+             thread; return `true` from `may_block` if `apply` or a callback can be slow",
+            took.as_millis()
+        );
+    }
+
     fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
         let mut silent = Vec::new();
         for member in contacts.unresponsive_members(raw, self) {

@@ -133,7 +133,7 @@ impl Driver {
         compaction.replay_end = if dispatch.is_durable { index } else { commit };
         let driver = Self {
             outbox: Vec::new(),
-            writes: Writes::new(storage.waits_for_device(), context.options.sync_commit_index),
+            writes: Writes::new(storage.may_block(), context.options.sync_commit_index),
             dispatch,
             proposals: Proposals::new(applied, setup.check.unwrap_or(S::check)),
             reads: Reads::default(),
@@ -330,6 +330,9 @@ impl Driver {
         let counters = &mut self.context.counters;
         counters.entries_applied += report.entries;
         counters.snapshots_restored += report.restored;
+        if let Some(took) = report.slow_on_loop {
+            self.context.warn_of_slow_apply(took);
+        }
         self.guards.learn_epoch(report.status.epoch);
         self.proposals.dispatched -= report.responses;
         self.reads.dispatched -= report.answers;

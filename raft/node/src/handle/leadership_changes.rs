@@ -4,6 +4,7 @@ use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
 use crate::{
     clock::{Clock as _, SystemClock},
+    env::thread_role::ThreadRole,
     leadership::{LeadershipChange, LeadershipGuard, guard::SharedGuard},
     main_loop::shared::Shared,
 };
@@ -31,6 +32,8 @@ use crate::{
 ///
 /// A thread receives `Ended` only when it polls for the next change. If the same thread does the leader's
 /// work, it must check the [guard](LeadershipGuard) between steps to notice the loss of leadership in time.
+///
+/// A [callback](crate::Ticket::on_done) must not block a main loop, so there the iterator ends instead of waiting.
 ///
 /// [`Handle::leadership`]: crate::Handle::leadership
 pub struct LeadershipChanges {
@@ -72,6 +75,7 @@ impl Iterator for LeadershipChanges {
                 return ControlFlow::Break(Some(change));
             }
             match &self.held {
+                _ if ThreadRole::is_loop() => ControlFlow::Break(None),
                 // Guard expiry triggers no notification, so wait no longer than the guard's remaining time.
                 Some(held) => {
                     let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.node.clock };

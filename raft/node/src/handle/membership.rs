@@ -83,6 +83,7 @@ impl<S> Handle<S> {
     /// given membership.
     fn reach(&self, timeout: Duration, plan: impl Fn(&Membership) -> Vec<ChangeStep>) -> Outcome<Membership> {
         let begin = Instant::now();
+        let timeout = if self.would_deadlock() { Duration::ZERO } else { timeout };
         let time_left = || timeout.saturating_sub(begin.elapsed());
         loop {
             let core = self.status().core;

@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
-use crate::{main_loop::shared::Shared, status::NodeStatus};
+use crate::{env::thread_role::ThreadRole, main_loop::shared::Shared, status::NodeStatus};
 
 /// An iterator that yields a node's status whenever one of the following changes: the leader, this node's
 /// role, the membership, the set of unresponsive members, the state machine failure, whether the storage is
@@ -11,7 +11,8 @@ use crate::{main_loop::shared::Shared, status::NodeStatus};
 ///
 /// The first call to [`next`](Iterator::next) returns the current status, and later calls block until it
 /// changes. If it changed several times since the last call, only the latest status is returned. The final
-/// item contains the reason why the node [stopped](NodeStatus::stopped).
+/// item contains the reason why the node [stopped](NodeStatus::stopped). A
+/// [callback](crate::Ticket::on_done) must not block a main loop, so there the iterator ends after one item.
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine};
@@ -37,7 +38,7 @@ impl Iterator for StatusChanges {
 
     fn next(&mut self) -> Option<NodeStatus> {
         let last = self.last.as_ref();
-        if last.is_some_and(|last| last.stopped.is_some()) {
+        if last.is_some_and(|last| last.stopped.is_some() || ThreadRole::is_loop()) {
             return None;
         }
         self.last = Some(self.node.notifier.wait_for(|| match self.node.status() {

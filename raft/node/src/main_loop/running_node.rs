@@ -59,7 +59,7 @@ pub(crate) struct Tasks {
 /// Where a node's writes are executed.
 pub(crate) enum WriteMode {
     Thread(Arc<WriteTask>),
-    /// The storage [does not block on I/O](crate::consensus::StorageWriter::waits_for_device), so waking a
+    /// The storage [does not block on I/O](crate::consensus::StorageWriter::may_block), so waking a
     /// thread would take longer than the write itself.
     Inline(Box<dyn AnyWriter>),
 }

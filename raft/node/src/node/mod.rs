@@ -31,8 +31,7 @@ use crate::{
 /// A node has its own threads, unless it shares those of a [`Host`]. For node 1, they are:
 ///
 /// - `quorate-n1-loop`, the main loop;
-/// - `quorate-n1-writer`, which writes the log if the storage [waits for a
-///   device](StorageWriter::waits_for_device);
+/// - `quorate-n1-writer`, which writes the log if the storage [may block](StorageWriter::may_block);
 /// - `quorate-n1-applier`, which calls the state machine;
 /// - `quorate-n1-reader`, which exists only while old log entries are being read from a device;
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;

@@ -22,8 +22,8 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// files, generate random numbers, or depend on hash map iteration order. If a command needs the time, its
 /// proposer should include it in the command.
 ///
-/// The node calls one method at a time, and never on the main loop's thread, so a slow call does not delay
-/// heartbeats. If a method panics, this node stops while other nodes in the process continue. If
+/// The node calls one method at a time, and [by default](Self::may_block) never on the main loop's thread, so a
+/// slow call does not delay heartbeats. If a method panics, this node stops while other nodes in the process continue. If
 /// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) reports
 /// the command's index, and the node will stop at the same command after every restart. To recover, deploy a
 /// new state machine version on all nodes that either applies the command without panicking or ignores that
@@ -181,6 +181,21 @@ pub trait StateMachine: Send + 'static {
     /// An error from this method or from the returned function stops the node.
     fn begin_sync(&mut self) -> Result<Option<SyncFn>, BoxError> {
         Ok(None)
+    }
+
+    /// Whether [`apply`](Self::apply) or [`end_batch`](Self::end_batch) may block or take more than a few
+    /// microseconds. The default is `true`. The node asks once, when it starts.
+    ///
+    /// If this returns `false`, the node usually calls these two methods on its main loop, which saves two thread
+    /// wakeups per batch. The [callbacks](crate::Ticket::on_done) of the commands run there too. All other methods
+    /// still run on a separate thread. [`StorageWriter::may_block`](crate::consensus::StorageWriter::may_block) is
+    /// the same option for the storage.
+    ///
+    /// A slow call on the main loop delays the heartbeats of all its nodes. If a batch and its callbacks take
+    /// 25 ms, the node logs the event `slow_apply_on_loop`, and uses the separate thread until it restarts. It
+    /// cannot interrupt a call that hangs.
+    fn may_block(&self) -> bool {
+        true
     }
 
     /// Returns the extra hooks used by `Server` and [`Typed`](crate::typed::Typed). Implement this only to

@@ -153,6 +153,10 @@ impl<R: Replicated> StateMachine for Typed<R> {
         }
     }
 
+    fn may_block(&self) -> bool {
+        R::MAY_BLOCK
+    }
+
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         Some(self)
     }

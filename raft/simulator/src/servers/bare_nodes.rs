@@ -50,6 +50,8 @@ struct Ledger {
     last: EntryId,
     /// The database of an on-disk state machine, stored in the root directory.
     database: Option<Database<1>>,
+    /// Whether commands are applied on the main loop.
+    is_inline: bool,
 }
 
 /// Encodes the command with this number. The command `after` must be applied before it, and the command
@@ -99,6 +101,10 @@ impl StateMachine for Ledger {
     fn end_batch(&mut self) -> Result<(), BoxError> {
         let Some(database) = &mut self.database else { return Ok(()) };
         database.store(&self.contents, &state::encode(&self.last)?)
+    }
+
+    fn may_block(&self) -> bool {
+        !self.is_inline
     }
 
     fn recover(&mut self) -> Result<Option<EntryId>, BoxError> {
@@ -288,7 +294,8 @@ impl Program {
         // The program does not bother to choose a new seed for each start.
         let config = plan.nodes.config(id, id.0);
         let database = plan.on_disk.then(|| Database::open(Path::new("/"))).transpose()?;
-        let ledger = Ledger { database, ..Ledger::default() };
+        let is_inline = !plan.on_disk && self.world.lock().random.per_mille(500);
+        let ledger = Ledger { database, is_inline, ..Ledger::default() };
         let node = Node::start(config, plan.nodes.options(), ledger, storage, self.clone(), logger)?;
         for (name, body) in
             [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]

@@ -154,7 +154,7 @@ impl StateMachine for Journal {
 pub(crate) struct Disk<W = MemStorage> {
     pub(crate) gate: Gate,
     inner: W,
-    waits_for_device: bool,
+    may_block: bool,
     faults: Faults,
 }
 
@@ -239,12 +239,7 @@ type Fault = fn() -> StorageError;
 
 impl<W: StorageWriter> Disk<W> {
     pub(crate) fn new(inner: W) -> Self {
-        Self {
-            gate: Gate::default(),
-            waits_for_device: inner.waits_for_device(),
-            inner,
-            faults: Faults::default(),
-        }
+        Self { gate: Gate::default(), may_block: inner.may_block(), inner, faults: Faults::default() }
     }
 
     pub(crate) fn fail_with(&self, fault: Fault) {
@@ -282,8 +277,8 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
         self.inner.sync()
     }
 
-    fn waits_for_device(&self) -> bool {
-        self.waits_for_device
+    fn may_block(&self) -> bool {
+        self.may_block
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
@@ -401,7 +396,7 @@ impl Nodes {
     /// Starts a node with any state machine, and leaves it to the caller.
     pub(crate) fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
         let config = Config { id, seed: id.0, ..self.config.clone() };
-        let disk = Disk { waits_for_device: self.has_writer, ..self.disks[&id].clone() };
+        let disk = Disk { may_block: self.has_writer, ..self.disks[&id].clone() };
         let (options, group, logger) = (self.options.clone(), self.group, endpoints::quiet_logger());
         if let Some(site) = self.sites.get(&id) {
             return site.run(move |Site { host, transport, .. }| {

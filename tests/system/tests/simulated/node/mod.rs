@@ -5,6 +5,7 @@ mod errors;
 mod forwards;
 mod host;
 mod imports;
+mod inline;
 mod leadership;
 mod lossy_network;
 mod on_disk;
