@@ -12,26 +12,28 @@ use std::{
 };
 
 use clap::Subcommand;
+use imbl::{OrdMap, OrdSet};
 use quorate::Replicated;
-use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 /// A key-value store with optional key expiration.
 ///
-/// The maps are persistent data structures: clones share data, so taking a snapshot of a large store is
-/// cheap.
+/// The maps are persistent B-trees: clones share data, so taking a snapshot of a large store is cheap. The first
+/// write to a shared tree node copies its entries, so they must be cheap to clone too. A `SmolStr` is, and it stores
+/// short keys in the node itself, which avoids a cache miss for each comparison.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
-    entries: RedBlackTreeMapSync<String, Entry>,
+    entries: OrdMap<SmolStr, Entry>,
     /// Key expiration times, earliest first.
-    deadlines: RedBlackTreeSetSync<(Duration, String)>,
+    deadlines: OrdSet<(Duration, SmolStr)>,
     /// Current log time.
     now: Duration,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Entry {
-    value: String,
+    value: SmolStr,
     expires: Option<Duration>,
 }
 
@@ -93,16 +95,16 @@ impl Replicated for Store {
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
-            Command::Put { key, value, expires } => self.put(key, value, expires),
+            Command::Put { key, value, expires } => self.put(&key, &value, expires),
             Command::Swap { key, value, old } => {
                 let current = self.get(&key);
                 if current != old {
                     return Reply::NotSwapped(current);
                 }
-                self.put(key, value, None);
+                self.put(&key, &value, None);
             }
             Command::Delete { key } => {
-                self.entries.remove_mut(&key);
+                self.entries.remove(key.as_str());
             }
         }
         Reply::Done
@@ -110,27 +112,29 @@ impl Replicated for Store {
 
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
-        while let Some(deadline) = self.deadlines.first().filter(|(time, _)| *time <= self.now).cloned() {
-            self.deadlines.remove_mut(&deadline);
+        while let Some(deadline) = self.deadlines.get_min().filter(|(time, _)| *time <= self.now).cloned() {
+            self.deadlines.remove(&deadline);
             let (time, key) = deadline;
             // The key may have been overwritten since this deadline was set.
             if self.entries.get(&key).is_some_and(|entry| entry.expires == Some(time)) {
-                self.entries.remove_mut(&key);
+                self.entries.remove(&key);
             }
         }
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
-        self.deadlines.first().map(|(time, _)| time.saturating_sub(self.now))
+        self.deadlines.get_min().map(|(time, _)| time.saturating_sub(self.now))
     }
 
     fn query(&self, query: Query) -> Answer {
         match query {
             Query::Get { key } => Answer::Value(self.get(&key)),
             Query::List { prefix } => {
-                let entries = self.entries.range::<str, _>((Included(prefix.as_str()), Unbounded));
+                let entries = self.entries.range::<_, str>((Included(prefix.as_str()), Unbounded));
                 let matching = entries.take_while(|(key, _)| key.starts_with(&prefix));
-                Answer::Entries(matching.map(|(key, entry)| (key.clone(), entry.value.clone())).collect())
+                Answer::Entries(
+                    matching.map(|(key, entry)| (key.to_string(), entry.value.to_string())).collect(),
+                )
             }
         }
     }
@@ -138,15 +142,15 @@ impl Replicated for Store {
 
 impl Store {
     fn get(&self, key: &str) -> Option<String> {
-        self.entries.get(key).map(|entry| entry.value.clone())
+        self.entries.get(key).map(|entry| entry.value.to_string())
     }
 
-    fn put(&mut self, key: String, value: String, expires: Option<u64>) {
+    fn put(&mut self, key: &str, value: &str, expires: Option<u64>) {
         let expires = expires.map(|seconds| self.now.saturating_add(Duration::from_secs(seconds)));
         if let Some(time) = expires {
-            self.deadlines.insert_mut((time, key.clone()));
+            self.deadlines.insert((time, key.into()));
         }
-        self.entries.insert_mut(key, Entry { value, expires });
+        self.entries.insert(key.into(), Entry { value: value.into(), expires });
     }
 }
 
@@ -179,7 +183,7 @@ mod tests {
     fn store(entries: &[(&str, &str)]) -> Store {
         let mut store = Store::default();
         for (key, value) in entries {
-            store.put((*key).to_owned(), (*value).to_owned(), None);
+            store.put(key, value, None);
         }
         store
     }
@@ -201,12 +205,12 @@ mod tests {
         let mut store = store(&[("kept", "red")]);
         let second = Duration::from_secs(1);
         for key in ["gone", "renewed", "settled"] {
-            store.put(key.into(), "red".into(), Some(10));
+            store.put(key, "red", Some(10));
         }
         store.advance_time(second * 9);
-        store.put("renewed".into(), "blue".into(), Some(10));
-        store.put("settled".into(), "blue".into(), None);
-        assert_eq!(store.entries.size(), 4);
+        store.put("renewed", "blue", Some(10));
+        store.put("settled", "blue", None);
+        assert_eq!(store.entries.len(), 4);
         store.advance_time(second);
         assert_eq!(store.entries.keys().collect::<Vec<_>>(), ["kept", "renewed", "settled"]);
         store.advance_time(second * 9);

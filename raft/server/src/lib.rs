@@ -78,6 +78,7 @@
 //! | feature | what it adds |
 //! |---|---|
 //! | `dashboard` | A server can serve a web dashboard with the cluster status (`docs/guide/operations.md`) |
+//! | `ring` (default) | Connections with a shared secret are encrypted with `ring`, which is faster but contains C and assembly |
 //! | `test-cluster` | `TestCluster` runs real servers in one process, for integration tests (`docs/guide/testing.md`) |
 //! | `tls` | Servers and clients can use certificates instead of a secret |
 //! | `tracing` | Log messages can be forwarded to `tracing`, and through it to `log` |

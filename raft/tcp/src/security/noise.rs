@@ -153,12 +153,14 @@ impl Codec for NoiseCodec {
             if record.missing_bytes()? == 0 {
                 let sealed = &record.bytes[LENGTH_BYTES..];
                 let start = plain.len();
-                plain.resize(start + sealed.len() - TAG_BYTES, 0);
+                // Leave room for the tag, because `ring` otherwise decrypts in a temporary buffer.
+                plain.resize(start + sealed.len(), 0);
                 if self.session.read_message(record.number, sealed, &mut plain[start..]).is_err() {
                     // Data that could not be decrypted must never be returned.
                     plain.truncate(start);
                     return Err(Corrupt.into());
                 }
+                plain.truncate(plain.len() - TAG_BYTES);
                 record.number += 1;
                 record.bytes.clear();
             }
@@ -202,22 +204,31 @@ impl IncomingRecord {
 
 #[cfg(test)]
 mod tests {
+    use snow::resolvers::DefaultResolver;
+
     use super::*;
 
     /// The size of a record with a four-byte payload.
     const RECORD_BYTES: usize = LENGTH_BYTES + 4 + TAG_BYTES;
 
-    /// Encrypts `contents` into records, and returns them with the receiver's codec.
-    fn records(contents: &[&[u8]]) -> (Vec<u8>, NoiseCodec) {
-        let builder = || Builder::new("Noise_NN_25519_ChaChaPoly_BLAKE2s".parse().unwrap());
-        let mut one = builder().build_initiator().unwrap();
-        let mut other = builder().build_responder().unwrap();
+    /// Returns the codecs for the two ends of a connection. The first encrypts in pure Rust, and the second with
+    /// `ring` if that feature is enabled.
+    fn codecs() -> [NoiseCodec; 2] {
+        let parameters = || "Noise_NN_25519_ChaChaPoly_BLAKE2s".parse().unwrap();
+        let mut one =
+            Builder::with_resolver(parameters(), Box::new(DefaultResolver)).build_initiator().unwrap();
+        let mut other = Builder::new(parameters()).build_responder().unwrap();
         let mut message = [0; 48];
         let length = one.write_message(&[], &mut message).unwrap();
         other.read_message(&message[..length], &mut []).unwrap();
         let length = other.write_message(&[], &mut message).unwrap();
         one.read_message(&message[..length], &mut []).unwrap();
-        let [sender, receiver] = [one, other].map(|noise| NoiseCodec::new(noise, Role::Server).unwrap());
+        [one, other].map(|noise| NoiseCodec::new(noise, Role::Server).unwrap())
+    }
+
+    /// Encrypts `contents` into records, and returns them with the receiver's codec.
+    fn records(contents: &[&[u8]]) -> (Vec<u8>, NoiseCodec) {
+        let [sender, receiver] = codecs();
         let mut sealed = Vec::new();
         contents.iter().for_each(|plain| sender.seal(plain, &mut sealed).unwrap());
         (sealed, receiver)
@@ -232,6 +243,21 @@ mod tests {
             let mut opened = Vec::new();
             sealed.chunks(at_once).for_each(|piece| receiver.open(piece, &mut opened).unwrap());
             assert!(opened == plain, "{at_once} bytes at a time");
+        }
+    }
+
+    #[test]
+    fn ring_and_pure_rust_interoperate() {
+        let [pure, ring] = codecs();
+        for (sender, receiver) in [(&pure, &ring), (&ring, &pure)] {
+            for length in [1, 63, 64, 65, 1_000, 40_000] {
+                let plain: Vec<u8> = (0..=250).cycle().take(length).collect();
+                let mut sealed = Vec::new();
+                sender.seal(&plain, &mut sealed).unwrap();
+                let mut opened = Vec::new();
+                receiver.open(&sealed, &mut opened).unwrap();
+                assert!(opened == plain, "{length} bytes");
+            }
         }
     }
 
