@@ -2,7 +2,8 @@
 //! settings.
 //!
 //! One client proposes a batch and waits for the responses. Messages are delivered in-process. In the disk
-//! cases, each node has a `DiskLog` in the target directory and fsyncs it before acknowledging.
+//! cases, each node has a `DiskLog` in the target directory and fsyncs it before acknowledging. In the
+//! `inline` cases, commands are [applied on the main loop](quorate_node::StateMachine::may_block).
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 
@@ -10,8 +11,8 @@ use std::time::Duration;
 
 use criterion::{Criterion, Throughput};
 use quorate_log::{DiskLog, DiskOptions};
-use quorate_node::{BoxError, GroupId, Options, consensus::Bytes, logging};
-use quorate_node_benches::in_process::Cluster;
+use quorate_node::{BoxError, GroupId, consensus::Bytes, logging};
+use quorate_node_benches::in_process::{Cluster, Setup};
 
 fn measure(criterion: &mut Criterion, storage: &str, cluster: Cluster) -> Result<(), BoxError> {
     let mut group = criterion.benchmark_group("node_replication");
@@ -35,12 +36,12 @@ fn main() -> Result<(), BoxError> {
         .warm_up_time(Duration::from_secs(1))
         .measurement_time(Duration::from_secs(3))
         .configure_from_args();
-    let options = Options::default();
-    measure(&mut criterion, "memory", Cluster::start(&options)?)?;
+    measure(&mut criterion, "memory", Cluster::start(&Setup::default())?)?;
+    measure(&mut criterion, "memory inline", Cluster::start(&Setup { host: None, is_inline: true })?)?;
 
     // The system's directory for temporary files may be in memory.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let on_disk = Cluster::start_with(&options, |id, members| {
+    let on_disk = Cluster::start_with(&Setup::default(), |id, members| {
         let path = directory.path().join(id.to_string());
         let log = DiskLog::open(path, DiskOptions::default(), logging::discard())?;
         Ok(log.group(GroupId::DEFAULT, id, members)?)

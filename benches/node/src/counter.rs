@@ -8,8 +8,16 @@ use quorate_node::{
 };
 
 /// Counts commands.
-#[derive(Default)]
-pub(crate) struct Counter(u64);
+pub(crate) struct Counter {
+    count: u64,
+    may_block: bool,
+}
+
+impl Counter {
+    pub(crate) const fn new(may_block: bool) -> Self {
+        Self { count: 0, may_block }
+    }
+}
 
 impl StateMachine for Counter {
     type Response = u64;
@@ -17,23 +25,27 @@ impl StateMachine for Counter {
     type Answer = u64;
 
     fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {
-        self.0 += 1;
-        Ok(self.0)
+        self.count += 1;
+        Ok(self.count)
     }
 
     fn query(&self, (): ()) -> u64 {
-        self.0
+        self.count
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        let count = self.0;
+        let count = self.count;
         Box::new(move |output| output.write_all(&count.to_be_bytes()))
     }
 
     fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let mut count = [0; 8];
         snapshot.read_exact(&mut count)?;
-        self.0 = u64::from_be_bytes(count);
+        self.count = u64::from_be_bytes(count);
         Ok(())
+    }
+
+    fn may_block(&self) -> bool {
+        self.may_block
     }
 }

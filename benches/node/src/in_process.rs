@@ -5,12 +5,18 @@
 
 use std::{
     collections::VecDeque,
-    iter, thread,
+    iter, mem,
+    sync::{
+        Arc,
+        mpsc::{self, Sender},
+    },
+    thread,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use quorate_node::{
-    Handle, Node, Options, Ticket,
+    Handle, Host, Node, Options, Outcome, Ticket,
     consensus::{Bytes, Config, MemStorage, Membership, NodeId, StateRole, StorageWriter},
     logging,
     transport::MemNetwork,
@@ -20,6 +26,15 @@ use crate::{Failure, counter::Counter, load::Load};
 
 /// How long a cluster may take to elect its leader, or to answer a request.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The threads that the nodes run on.
+#[derive(Clone, Default)]
+pub struct Setup {
+    /// The host that the nodes share. By default, each node has its own threads.
+    pub host: Option<Host>,
+    /// Whether commands are [applied on the main loop](quorate_node::StateMachine::may_block).
+    pub is_inline: bool,
+}
 
 /// Three nodes. One of them is the leader.
 pub struct Cluster {
@@ -32,8 +47,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a node cannot be started, or if no leader is elected.
-    pub fn start(options: &Options) -> Result<Self, Failure> {
-        Self::start_with(options, |_, members| Ok(MemStorage::with_membership(members)))
+    pub fn start(setup: &Setup) -> Result<Self, Failure> {
+        Self::start_with(setup, |_, members| Ok(MemStorage::with_membership(members)))
     }
 
     /// Like [`start`](Self::start), but uses the storages that `open` returns.
@@ -41,7 +56,7 @@ impl Cluster {
     /// # Errors
     /// Fails like [`start`](Self::start), or if `open` fails.
     pub fn start_with<W: StorageWriter + 'static>(
-        options: &Options,
+        setup: &Setup,
         open: impl Fn(NodeId, Membership) -> Result<W, Failure>,
     ) -> Result<Self, Failure> {
         let voters = [1, 2, 3].map(NodeId);
@@ -52,7 +67,11 @@ impl Cluster {
             let storage = open(id, Membership::of_voters(voters))?;
             let transport = network.transport(id);
             let logger = logging::discard();
-            let node = Node::start(config, options.clone(), Counter::default(), storage, transport, logger)?;
+            let counter = Counter::new(!setup.is_inline);
+            let node = match &setup.host {
+                Some(host) => host.start(config, Options::default(), counter, storage, transport, logger)?,
+                None => Node::start(config, Options::default(), counter, storage, transport, logger)?,
+            };
             network.attach(id, node.handle());
             nodes.push(node);
         }
@@ -112,6 +131,25 @@ impl Cluster {
         Ok(load.ended(now))
     }
 
+    /// Keeps `requests` requests in flight from a client that runs on the leader's threads: the callback of each
+    /// response proposes the next request. A request is a batch of `size` empty commands, or a single one.
+    ///
+    /// # Errors
+    /// Fails if a command was not applied.
+    pub fn load_from_callbacks(&self, requests: usize, size: usize, time: Duration) -> Result<Load, Failure> {
+        let (done, results) = mpsc::channel();
+        let load = Mutex::new(Load::begin()?);
+        let client = Arc::new(CallbackClient { leader: self.leader.clone(), size, time, load, done });
+        for _ in 0..requests {
+            Arc::clone(&client).propose(Instant::now());
+        }
+        for result in results.iter().take(requests) {
+            result?;
+        }
+        let load = mem::replace(&mut *client.load.lock(), Load::begin()?);
+        Ok(load.ended(Instant::now()))
+    }
+
     /// Runs `clients` threads. Each proposes an empty command and waits for the response before proposing the
     /// next.
     ///
@@ -150,6 +188,40 @@ impl Cluster {
     pub fn stop(self) -> Result<(), Failure> {
         self.nodes.into_iter().try_for_each(Node::stop)?;
         Ok(())
+    }
+}
+
+/// The state of [`Cluster::load_from_callbacks`].
+struct CallbackClient {
+    leader: Handle<Counter>,
+    size: usize,
+    time: Duration,
+    load: Mutex<Load>,
+    /// Receives one result for each chain of requests.
+    done: Sender<Result<(), Failure>>,
+}
+
+impl CallbackClient {
+    fn propose(self: Arc<Self>, now: Instant) {
+        if self.size == 1 {
+            let ticket = self.leader.propose(Bytes::new());
+            ticket.on_done(move |outcome| self.on_done(now, outcome));
+        } else {
+            let ticket = self.leader.propose_all(iter::repeat_n(Bytes::new(), self.size));
+            ticket.on_done(move |outcome| self.on_done(now, outcome));
+        }
+    }
+
+    fn on_done<T>(self: Arc<Self>, asked: Instant, outcome: Outcome<T>) {
+        let now = Instant::now();
+        let mut load = self.load.lock();
+        load.record_batch(now - asked, self.size);
+        let has_time = load.is_before(now, self.time);
+        drop(load);
+        match outcome.into_result() {
+            Ok(_) if has_time => self.propose(now),
+            result => drop(self.done.send(result.map(drop).map_err(Into::into))),
+        }
     }
 }
 

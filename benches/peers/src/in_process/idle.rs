@@ -10,10 +10,9 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use quorate::node::Options as NodeOptions;
 use quorate_benches::in_process::Cluster;
 
-use super::openraft;
+use super::{Threads, Variant, openraft};
 use crate::{
     Failure, Options,
     machine::cpu_seconds,
@@ -37,6 +36,7 @@ enum Side {
 #[derive(Args)]
 pub struct IdleNodes {
     side: Side,
+    threads: Threads,
     #[arg(long)]
     clusters: usize,
     #[arg(long)]
@@ -54,7 +54,8 @@ impl IdleNodes {
         let time = Duration::from_millis(self.milliseconds);
         let costs = match self.side {
             Side::Quorate => {
-                let start = |_| Cluster::start(&NodeOptions::default());
+                let setup = self.threads.setup()?;
+                let start = |_| Cluster::start(&setup);
                 let clusters = (0..self.clusters).map(start).collect::<Result<Vec<_>, _>>()?;
                 let costs = costs(before, time)?;
                 // Let the nodes exit with the process. A graceful stop would wait for one leadership transfer
@@ -85,14 +86,14 @@ fn resident_mebibytes() -> Result<f64, Failure> {
     Ok(kibibytes / 1_024.0)
 }
 
-pub(super) fn measure(nodes: usize, case: &str, options: &Options) -> Result<Vec<Row>, Failure> {
-    let mut processor = Row::new(case.to_owned(), "% of a core", Better::Lower);
+pub(super) fn measure(nodes: usize, case: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
+    let mut processor = Row::new(case.to_string(), "% of a core", Better::Lower);
     let mut memory = Row::new(format!("{case} memory"), "MiB", Better::Lower);
     // CPU time has a resolution of only 10 ms.
     let time = options.turn(TURN).max(TURN);
     for _ in 0..options.rounds {
         for side in [Side::Quorate, Side::Openraft] {
-            let (used, resident) = run(side, nodes / 3, time)?;
+            let (used, resident) = run(side, case.threads, nodes / 3, time)?;
             let is_ours = side == Side::Quorate;
             if is_ours { &mut processor.ours } else { &mut processor.theirs }.push(used);
             if is_ours { &mut memory.ours } else { &mut memory.theirs }.push(resident);
@@ -101,10 +102,14 @@ pub(super) fn measure(nodes: usize, case: &str, options: &Options) -> Result<Vec
     Ok(vec![processor, memory])
 }
 
-fn run(side: Side, clusters: usize, time: Duration) -> Result<(f64, f64), Failure> {
-    let name = side.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+fn run(side: Side, threads: Threads, clusters: usize, time: Duration) -> Result<(f64, f64), Failure> {
+    let name = name_of(&side);
     let mut command = Command::new(env::current_exe()?);
-    command.args(["idle-nodes", &name, "--clusters", &clusters.to_string()]);
+    command.args(["idle-nodes", &name, &name_of(&threads), "--clusters", &clusters.to_string()]);
     let output = command.args(["--milliseconds", &time.as_millis().to_string()]).output()?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let numbers = said.split_once(' ').filter(|_| output.status.success());

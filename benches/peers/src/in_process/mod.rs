@@ -10,9 +10,11 @@
 //!
 //! Openraft is tuned for its best result. It uses the settings from its own benchmark, a cheaper store than
 //! that benchmark's, and its fastest way to propose single commands: `client_write_ff` with a callback (a
-//! future or task per command is slower). Its nodes run on a two-thread tokio runtime. In each round, its
-//! client runs once on that runtime and once on a dedicated thread, and the better result counts. The former
-//! wins with one command in flight, the latter with many.
+//! future or task per command is slower). Its nodes and state machines share a two-thread tokio runtime.
+//!
+//! Quorate's nodes likewise share one `Host`, and apply commands on its main loop. The cases with
+//! `setup=default` give each node its own threads instead. In each round, each side's client runs once on the
+//! nodes' threads and once on a dedicated thread, and the better result counts.
 //!
 //! Batches use `client_write_many` in openraft and `propose_all` in Quorate. In the many-client case, each
 //! client on either side is a thread with one command in flight.
@@ -22,8 +24,12 @@ mod openraft;
 
 use std::{fmt, time::Duration};
 
-use quorate::node::Options as NodeOptions;
-use quorate_benches::{in_process::Cluster, load::Load};
+use clap::ValueEnum;
+use quorate::node::Host;
+use quorate_benches::{
+    in_process::{Cluster, Setup},
+    load::Load,
+};
 
 pub use self::idle::IdleNodes;
 use self::openraft::Client;
@@ -60,6 +66,40 @@ impl fmt::Display for Case {
     }
 }
 
+/// The threads that Quorate's nodes run on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum Threads {
+    /// One host, which applies commands on its main loop.
+    Shared,
+    /// Each node has a main loop and a thread for its state machine.
+    Default,
+}
+
+impl Threads {
+    fn setup(self) -> Result<Setup, Failure> {
+        Ok(match self {
+            Self::Shared => Setup { host: Some(Host::new(1)?), is_inline: true },
+            Self::Default => Setup::default(),
+        })
+    }
+}
+
+/// A workload and Quorate's setup for it.
+#[derive(Clone, Copy)]
+struct Variant {
+    case: Case,
+    threads: Threads,
+}
+
+impl fmt::Display for Variant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.threads {
+            Threads::Shared => write!(f, "{}", self.case),
+            Threads::Default => write!(f, "{} setup=default", self.case),
+        }
+    }
+}
+
 /// Measures throughput and latency, or idle resource usage, for each selected case.
 ///
 /// # Errors
@@ -68,23 +108,37 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let one = [1, 64, 256, 1_024, 4_096].map(|outstanding| Case::One { outstanding });
     let batches = [64, 1_024, 4_096].map(|outstanding| Case::Batches { outstanding, batch: 64 });
     let others = [Case::Many { clients: 64 }, Case::Idle { nodes: 300 }];
+    let all = one.into_iter().chain(batches).chain(others);
+    let shared = all.map(|case| Variant { case, threads: Threads::Shared });
+    let some = [one[0], one[1], batches[0]].into_iter().chain(others);
+    let default = some.map(|case| Variant { case, threads: Threads::Default });
     let mut rows = Vec::new();
-    for case in options.select(one.into_iter().chain(batches).chain(others))? {
-        rows.extend(match case {
-            Case::Idle { nodes } => idle::measure(nodes, &case.to_string(), options)?,
-            Case::One { .. } | Case::Batches { .. } | Case::Many { .. } => measure(case, options)?,
+    for variant in options.select(shared.chain(default))? {
+        rows.extend(match variant.case {
+            Case::Idle { nodes } => idle::measure(nodes, variant, options)?,
+            Case::One { .. } | Case::Batches { .. } | Case::Many { .. } => measure(variant, options)?,
         });
     }
     let peer = format!("openraft {}", version_of("openraft"));
     Ok(Comparison { name: "in_process", peer, rows, notes: Vec::new() })
 }
 
-fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
-    let (ours, theirs) = (Cluster::start(&NodeOptions::default())?, openraft::Cluster::start()?);
+fn measure(variant: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
+    let case = variant.case;
+    let ours = Cluster::start(&variant.threads.setup()?)?;
+    let theirs = openraft::Cluster::start()?;
     let turn = options.turn(TURN);
     let our_load = || match case {
-        Case::One { outstanding } => ours.load(outstanding, turn),
-        Case::Batches { outstanding, batch } => ours.load_in_batches(outstanding / batch, batch, turn),
+        Case::One { outstanding } => {
+            Ok(faster(ours.load_from_callbacks(outstanding, 1, turn)?, ours.load(outstanding, turn)?))
+        }
+        Case::Batches { outstanding, batch } => {
+            let batches = outstanding / batch;
+            Ok(faster(
+                ours.load_from_callbacks(batches, batch, turn)?,
+                ours.load_in_batches(batches, batch, turn)?,
+            ))
+        }
         Case::Many { clients } => ours.load_by_clients(clients, turn),
         Case::Idle { .. } => Load::begin(),
     };
@@ -92,15 +146,12 @@ fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
         if let Case::Many { clients } = case {
             return theirs.load_by_clients(clients, turn);
         }
-        let with_nodes = theirs.load(Client::WithNodes, case, turn)?;
-        let apart = theirs.load(Client::Apart, case, turn)?;
-        let is_faster = apart.commits_per_second() > with_nodes.commits_per_second();
-        Ok(if is_faster { apart } else { with_nodes })
+        Ok(faster(theirs.load(Client::WithNodes, case, turn)?, theirs.load(Client::Apart, case, turn)?))
     };
     // Once to warm up.
     our_load()?;
     their_load()?;
-    let mut rows = rows_of(case);
+    let mut rows = rows_of(variant);
     for _ in 0..options.rounds {
         let (ours, theirs) = (our_load()?, their_load()?);
         for (row, value) in rows.iter_mut() {
@@ -113,10 +164,14 @@ fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
     Ok(rows.into_iter().map(|(row, _)| row).collect())
 }
 
+fn faster(one: Load, other: Load) -> Load {
+    if one.commits_per_second() > other.commits_per_second() { one } else { other }
+}
+
 type Value = fn(&Load) -> f64;
 
 /// Returns a case's empty report rows, each with a function that extracts its value.
-fn rows_of(case: Case) -> [(Row, Value); 3] {
+fn rows_of(case: Variant) -> [(Row, Value); 3] {
     let latency = |name| Row::new(format!("{case} latency={name}"), "µs", Better::Lower);
     [
         (Row::new(case.to_string(), "commits/s", Better::Higher), Load::commits_per_second),
