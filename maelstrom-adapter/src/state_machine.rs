@@ -95,7 +95,11 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         let backup = Backup::of(&self.state);
         let state = Arc::clone(&backup.state);
         self.backup.replace(backup);
-        Box::new(move |output| state.lock().snapshot()(output))
+        Box::new(move |output| {
+            // Release the lock before writing, because a rollback needs it too.
+            let write = state.lock().snapshot();
+            write(output)
+        })
     }
 
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {

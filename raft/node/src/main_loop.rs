@@ -20,6 +20,9 @@
 //!   client's [`Ticket`](crate::Ticket) with the response.
 //! - The applier's [report](Driver::on_applied) arrives.
 //!
+//! The loop itself acts as the writer or the applier if the storage or the state machine
+//! [does not block](crate::StateMachine::may_block).
+//!
 //! Everything that arrives during an iteration is handled together in the next one, across all nodes. Batches
 //! therefore grow with load: one write per peer and one fsync serve all groups.
 
@@ -49,7 +52,7 @@ use crate::{
 
 impl<C: Clock> MainLoop<C> {
     /// Runs one iteration, waiting up to `timeout` for the first event. Returns the writers and appliers that
-    /// received jobs, so that [`run`](Self::run) can wake their threads.
+    /// received jobs, so that [`run`](Self::run) can schedule them.
     fn iterate(&mut self, timeout: Duration) -> Tasks {
         let nodes = &mut self.nodes;
         let clock = &self.clock;

@@ -1,7 +1,8 @@
 //! The timer that makes a follower retransmit its proposals and reads to the leader.
 //!
 //! The timer follows TCP's (RFC 6298): it runs for the oldest unanswered request, restarts on every response,
-//! and backs off exponentially. A slow link that keeps delivering responses therefore carries no duplicates.
+//! and backs off exponentially. It also allows for the round-trip time and the request's size, so that a slow
+//! link carries few duplicates.
 
 use crate::{config::Config, types::Tick};
 
@@ -29,7 +30,7 @@ impl RetransmissionTimer {
 
     /// Restarts the timer after the response to a request that was first sent at `sent`.
     pub(crate) fn on_response(&mut self, sent: Tick, now: Tick) {
-        // A late response may be due to loss rather than latency, so the estimate rises by one tick at most.
+        // A late response may be due to loss rather than latency, so each raises the estimate by one tick only.
         let elapsed = u32::try_from(now.0 - sent.0).unwrap_or(u32::MAX);
         self.round_trip = elapsed.min(self.round_trip.saturating_add(1));
         self.restart(now);

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
-    Envelope, ForwardOutcome, LogIndex, Message, NodeId, RawNode, ReadOutcome, StateRole,
+    Envelope, ForwardOutcome, LogIndex, Message, NodeId, Proposed, RawNode, ReadOutcome, StateRole,
 };
 
 const ELECTION: u32 = 10;
@@ -65,6 +65,19 @@ fn retransmitted_proposal_is_appended_once_and_never_rejected() {
     cluster.heal();
     cluster.pass(3);
     assert_eq!(cluster.applied(3), ["a"]);
+}
+
+/// A driver may reject an unknown command before the leader has seen the messages that precede it.
+#[test]
+fn lost_proposal_is_retransmitted_although_a_later_one_was_rejected() {
+    let mut cluster = cluster_with_leader(3);
+    cluster.propose(3, "lost");
+    let Proposed::Forwarded(unknown) = cluster.propose(3, "unknown") else { panic!("n3 leads") };
+    cluster.lose_in_flight();
+    let rejection = Message::ProposeRejected { sequences: vec![unknown.sequence], is_storage_full: false };
+    cluster.step(envelope(1, 3, 1, rejection));
+    cluster.pass(2);
+    assert_eq!(cluster.applied(3), ["lost"]);
 }
 
 #[test]

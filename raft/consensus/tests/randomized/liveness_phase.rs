@@ -125,11 +125,14 @@ impl World {
     fn expect_lost_requests_to_be_retried(&mut self) {
         let failures = |world: &Self| (world.clients.unknown_outcomes(), world.reads.lost());
         let before = failures(self);
-        for _ in 0..12 {
+        for round in 0..12 {
             let at = self.any_node();
             if self.is_member(self.nodes[at].id()) {
                 self.propose(at, 1);
-                self.client_reads(at, false);
+                // A leader may drop concurrent reads, if they exceed its `max_pending_reads`.
+                if round == 0 {
+                    self.client_reads(at, false);
+                }
                 self.process_until_idle(at);
             }
         }

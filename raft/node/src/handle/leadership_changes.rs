@@ -33,7 +33,7 @@ use crate::{
 /// A thread receives `Ended` only when it polls for the next change. If the same thread does the leader's
 /// work, it must check the [guard](LeadershipGuard) between steps to notice the loss of leadership in time.
 ///
-/// A [callback](crate::Ticket::on_done) must not block a main loop, so there the iterator ends instead of waiting.
+/// On a main loop, for example in a [callback](crate::Ticket::on_done), `next` returns `None` instead of blocking.
 ///
 /// [`Handle::leadership`]: crate::Handle::leadership
 pub struct LeadershipChanges {

@@ -11,8 +11,8 @@ use crate::{env::thread_role::ThreadRole, main_loop::shared::Shared, status::Nod
 ///
 /// The first call to [`next`](Iterator::next) returns the current status, and later calls block until it
 /// changes. If it changed several times since the last call, only the latest status is returned. The final
-/// item contains the reason why the node [stopped](NodeStatus::stopped). A
-/// [callback](crate::Ticket::on_done) must not block a main loop, so there the iterator ends after one item.
+/// item contains the reason why the node [stopped](NodeStatus::stopped). On a main loop, for example in a
+/// [callback](crate::Ticket::on_done), later calls return `None` instead of blocking.
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine};

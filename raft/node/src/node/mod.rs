@@ -37,6 +37,8 @@ use crate::{
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;
 /// - `quorate-n1-sync`, which exists only while an on-disk state machine [syncs](StateMachine::begin_sync).
 ///
+/// Once a [typed](crate::typed) state has been snapshotted, all nodes of the process also share `quorate-verify`.
+///
 /// If a component panics, the node stops, and the stop reason names that component. Other nodes are not
 /// affected.
 #[must_use = "dropping a node stops it"]

@@ -22,8 +22,10 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// files, generate random numbers, or depend on hash map iteration order. If a command needs the time, its
 /// proposer should include it in the command.
 ///
-/// The node calls one method at a time, and [by default](Self::may_block) never on the main loop's thread, so a
-/// slow call does not delay heartbeats. If a method panics, this node stops while other nodes in the process continue. If
+/// The node calls one method at a time. Unless you [opt out](Self::may_block), it does so on a separate thread,
+/// so that a slow call does not delay heartbeats.
+///
+/// If a method panics, this node stops while other nodes in the process continue. If
 /// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) reports
 /// the command's index, and the node will stop at the same command after every restart. To recover, deploy a
 /// new state machine version on all nodes that either applies the command without panicking or ignores that
@@ -187,9 +189,9 @@ pub trait StateMachine: Send + 'static {
     /// microseconds. The default is `true`. The node asks once, when it starts.
     ///
     /// If this returns `false`, the node usually calls these two methods on its main loop, which saves two thread
-    /// wakeups per batch. The [callbacks](crate::Ticket::on_done) of the commands run there too. All other methods
-    /// still run on a separate thread. [`StorageWriter::may_block`](crate::consensus::StorageWriter::may_block) is
-    /// the same option for the storage.
+    /// wakeups per batch. The [callbacks](crate::Ticket::on_done) of the commands run there too. Queries,
+    /// snapshots, restores and syncs still run on a separate thread. The storage has [the same
+    /// option](crate::consensus::StorageWriter::may_block).
     ///
     /// A slow call on the main loop delays the heartbeats of all its nodes. If a batch and its callbacks take
     /// 25 ms, the node logs the event `slow_apply_on_loop`, and uses the separate thread until it restarts. It

@@ -163,8 +163,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// server can be restarted**.
     const VERIFY_SNAPSHOTS: bool = true;
 
-    /// Whether [`apply`](Self::apply) may block or take more than a few microseconds. If not, a standalone node
-    /// [applies commands on its main loop](crate::StateMachine::may_block). A `Server` ignores this setting.
+    /// Whether [`apply`](Self::apply), or a method that handles time or epochs, may block or take more than a few
+    /// microseconds. If not, a standalone node [calls them on its main loop](crate::StateMachine::may_block). A
+    /// `Server` ignores this setting.
     const MAY_BLOCK: bool = true;
 
     /// Applies one command.

@@ -93,6 +93,7 @@ pub fn write_and_verify<T: Send + 'static, E: Send + 'static>(
     // The closure owns the pipe, so the verifier finishes when `write` does, even if `write` panics.
     let on_written = move |bytes: &[u8]| pipe.write_all(bytes).inspect_err(|_| *failed = true);
     let (written, verified) = Verifier::shared().run(Box::new(task), || {
+        // Wait for the verifier even after a panic, because the caller may then delete the files that it uses.
         let written = catch_unwind(AssertUnwindSafe(|| write(&mut Tap { output, on_written })));
         (written, result.recv())
     })?;

@@ -206,8 +206,8 @@ impl PendingForwards {
         let mut later = self.sent.len();
         for (sequence, outcome) in outcomes {
             if let Ok(position) = self.sent.binary_search_by_key(&sequence, |sent| sent.sequence) {
-                if let Some(sent_at) = self.stop_retransmitting(sequence) {
-                    self.timer.on_response(sent_at, now);
+                if let Some(message) = self.take_unanswered(sequence) {
+                    self.timer.on_response(message.sent_at, now);
                 }
                 self.end(position, outcome);
                 later = position;
@@ -263,16 +263,16 @@ impl PendingForwards {
         ended.append(&mut self.ended);
     }
 
-    /// Drops the copy of the message that holds `sequence`, and all earlier ones: once the leader has handled a
-    /// message, it ignores those before it. Returns when that message was sent, if it was still unanswered.
-    fn stop_retransmitting(&mut self, sequence: u64) -> Option<Tick> {
-        let count = self.unanswered.partition_point(|message| message.first <= sequence);
-        self.unanswered.drain(..count).next_back().map(|message| message.sent_at)
+    /// Stops retransmitting the message that holds `sequence`. Returns it if it was still unanswered.
+    fn take_unanswered(&mut self, sequence: u64) -> Option<SentMessage> {
+        let position = self.unanswered.partition_point(|message| message.order.last < sequence);
+        let holds_sequence = self.unanswered.get(position)?.first <= sequence;
+        if holds_sequence { self.unanswered.remove(position) } else { None }
     }
 
     fn end(&mut self, position: usize, outcome: ForwardOutcome) {
         if let Some(SentForward { sequence, .. }) = self.sent.remove(position) {
-            self.stop_retransmitting(sequence);
+            self.take_unanswered(sequence);
             self.window.free_to(sequence);
             self.ended.push(Forward { id: ForwardId { sequence, ..self.next }, outcome });
         }
