@@ -8,6 +8,7 @@
 use std::{
     fmt,
     ops::Bound::{Included, Unbounded},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,8 +21,8 @@ use smol_str::SmolStr;
 /// A key-value store with optional key expiration.
 ///
 /// The maps are persistent B-trees: clones share data, so taking a snapshot of a large store is cheap. The first
-/// write to a shared tree node copies its entries, so they must be cheap to clone too. A `SmolStr` is, and it stores
-/// short keys in the node itself, which avoids a cache miss for each comparison.
+/// write to a shared tree node copies its entries, so keys and values must be cheap to clone too. A `SmolStr` also
+/// stores a short key in the node itself, which avoids a cache miss for each comparison.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
     entries: OrdMap<SmolStr, Entry>,
@@ -33,7 +34,7 @@ pub struct Store {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Entry {
-    value: SmolStr,
+    value: Arc<str>,
     expires: Option<Duration>,
 }
 
