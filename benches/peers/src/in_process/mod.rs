@@ -10,7 +10,8 @@
 //!
 //! Openraft is tuned for its best result. It uses the settings from its own benchmark, a cheaper store than
 //! that benchmark's, and its fastest way to propose single commands: `client_write_ff` with a callback (a
-//! future or task per command is slower). Its nodes and state machines share a two-thread tokio runtime.
+//! future or task per command is slower). Its nodes and state machines share a tokio runtime with one or two
+//! threads, whichever is faster in a round.
 //!
 //! Quorate's nodes likewise share one `Host`, and apply commands on its main loop. The cases with
 //! `setup=default` give each node its own threads instead. In each round, each side's client runs once on the
@@ -126,7 +127,8 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
 fn measure(variant: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
     let case = variant.case;
     let ours = Cluster::start(&variant.threads.setup()?)?;
-    let theirs = openraft::Cluster::start()?;
+    let [small, large] = openraft::THREADS.map(openraft::Cluster::start);
+    let theirs = [small?, large?];
     let turn = options.turn(TURN);
     let our_load = || match case {
         Case::One { outstanding } => {
@@ -142,12 +144,13 @@ fn measure(variant: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
         Case::Many { clients } => ours.load_by_clients(clients, turn),
         Case::Idle { .. } => Load::begin(),
     };
-    let their_load = || -> Result<Load, Failure> {
+    let load_on = |theirs: &openraft::Cluster| -> Result<Load, Failure> {
         if let Case::Many { clients } = case {
             return theirs.load_by_clients(clients, turn);
         }
         Ok(faster(theirs.load(Client::WithNodes, case, turn)?, theirs.load(Client::Apart, case, turn)?))
     };
+    let their_load = || -> Result<Load, Failure> { Ok(faster(load_on(&theirs[0])?, load_on(&theirs[1])?)) };
     // Once to warm up.
     our_load()?;
     their_load()?;
@@ -160,7 +163,7 @@ fn measure(variant: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
         }
     }
     ours.stop()?;
-    theirs.stop()?;
+    theirs.into_iter().try_for_each(openraft::Cluster::stop)?;
     Ok(rows.into_iter().map(|(row, _)| row).collect())
 }
 

@@ -33,8 +33,9 @@ use crate::Failure;
 /// How long a cluster may take to elect its leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Matches the core count of the usual benchmark machines. More threads do not help three nodes.
-const THREADS: usize = 2;
+/// The sizes of the nodes' runtime, of which the better counts. One thread needs no wakeups, and more than two do not
+/// help three nodes.
+pub(super) const THREADS: [usize; 2] = [1, 2];
 
 /// The openraft type configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -103,9 +104,9 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes and elects a leader.
-    pub(super) fn start() -> Result<Self, Failure> {
-        let of_nodes = Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
+    /// Starts the nodes on a runtime with this many threads, and elects a leader.
+    pub(super) fn start(threads: usize) -> Result<Self, Failure> {
+        let of_nodes = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
         let of_client = Builder::new_current_thread().enable_all().build()?;
         let nodes = of_nodes.block_on(start())?;
         let leader = nodes.first().cloned().ok_or("a cluster has nodes")?;
@@ -163,7 +164,8 @@ pub(super) fn with_idle_clusters<T>(
     clusters: usize,
     measure: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let runtime = Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
+    // An idle runtime uses the least CPU time with one thread.
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let nodes = (0..clusters).map(|_| runtime.block_on(start())).collect::<Result<Vec<_>, _>>()?;
     let measured = measure()?;
     for node in nodes.into_iter().flatten() {
