@@ -271,6 +271,7 @@ impl Serialize for Body<'_> {
             Message::ProposeAccepted { sequences, .. } => {
                 body.serialize_entry("accepted", &sequences.len())?;
             }
+            Message::ProposeBuffered { sequences } => body.serialize_entry("buffered", &sequences.len())?,
             Message::ProposeRejected { sequences, .. } => {
                 body.serialize_entry("refused", &sequences.len())?;
             }

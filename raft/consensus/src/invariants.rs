@@ -365,6 +365,7 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         | Message::HeartbeatResponse { .. }
         | Message::Propose { .. }
         | Message::ProposeAccepted { .. }
+        | Message::ProposeBuffered { .. }
         | Message::ProposeRejected { .. }
         | Message::TransferRequest
         | Message::TimeoutNow

@@ -188,6 +188,12 @@ pub enum Message {
         /// The log index of the first proposal. The others have consecutive indexes.
         first: LogIndex,
     },
+    /// *Leader → follower.* The leader holds back these `Propose` messages, because it lacks an earlier one. Sent
+    /// on every tick until the follower has retransmitted what is missing, like a selective acknowledgment in TCP.
+    ProposeBuffered {
+        /// The [`last`](ForwardOrder::last) sequence number of each message, in ascending order.
+        sequences: Vec<u64>,
+    },
     /// *Leader → follower.* The leader rejected these proposals, and will never append them.
     #[cfg_attr(feature = "serde", serde(rename = "ProposeRefused"))]
     ProposeRejected {
@@ -243,6 +249,7 @@ impl Message {
             | Self::HeartbeatResponse { .. }
             | Self::Propose { .. }
             | Self::ProposeAccepted { .. }
+            | Self::ProposeBuffered { .. }
             | Self::ProposeRejected { .. }
             | Self::TransferRequest
             | Self::TimeoutNow
@@ -270,6 +277,7 @@ impl Message {
             Self::CommitNotice { .. } => "commit_notice",
             Self::Propose { .. } => "propose",
             Self::ProposeAccepted { .. } => "propose_accepted",
+            Self::ProposeBuffered { .. } => "propose_buffered",
             Self::ProposeRejected { .. } => "propose_rejected",
             Self::TransferRequest => "transfer_request",
             Self::TimeoutNow => "timeout_now",
@@ -327,6 +335,7 @@ impl fmt::Display for Message {
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals, .. } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeAccepted { first, .. } => write!(f, "ProposeAccepted first={first}"),
+            Self::ProposeBuffered { sequences } => write!(f, "ProposeBuffered count={}", sequences.len()),
             Self::ProposeRejected { sequences, .. } => write!(f, "ProposeRejected count={}", sequences.len()),
             Self::TransferRequest => f.write_str("TransferRequest"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),

@@ -101,9 +101,11 @@ impl Known {
                 Message::Propose { proposals, order }
             }
             19 => {
-                let count = choices.count(4);
+                let count = choices.count(5);
                 let sequences = (0..count).map(|_| choices.number(&[0])).collect();
-                if count == 2 {
+                if count == 4 {
+                    Message::ProposeBuffered { sequences }
+                } else if count == 2 {
                     Message::ProposeAccepted { sequences, first: self.index(choices).max(LogIndex(1)) }
                 } else {
                     Message::ProposeRejected { sequences, is_storage_full: count == 3 }

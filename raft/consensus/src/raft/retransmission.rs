@@ -1,8 +1,8 @@
 //! The timer that makes a follower retransmit its proposals and reads to the leader.
 //!
-//! The timer follows TCP's (RFC 6298): it runs for the oldest unanswered request, restarts on every response,
-//! and backs off exponentially. It also allows for the round-trip time and the request's size, so that a slow
-//! link carries few duplicates.
+//! A later request reveals or repairs the loss of an earlier one, so the timer is needed only for the last, like
+//! TCP's tail loss probe (RFC 8985). It restarts on every request and response, and backs off exponentially. It also
+//! allows for the round-trip time and the bytes in flight, so that a slow link carries few duplicates.
 
 use crate::{config::Config, types::Tick};
 
@@ -13,7 +13,7 @@ const HEARTBEATS_MIN: u32 = 2;
 /// Decides when unanswered requests are presumed lost. Its owner ticks it only while there are such requests.
 #[derive(Default)]
 pub(crate) struct RetransmissionTimer {
-    /// The time of the last response or retransmission, or of the first request after an idle period.
+    /// The time of the last request, response or retransmission.
     since: Tick,
     /// The number of retransmissions since the last restart.
     retransmissions: u32,
@@ -37,7 +37,7 @@ impl RetransmissionTimer {
     }
 
     /// Returns whether the caller must retransmit now, and if so, backs off. `transfer_ticks` is the time that
-    /// a slow link needs for the data of the oldest request.
+    /// a slow link needs for the data in flight.
     pub(crate) fn expire(&mut self, now: Tick, config: &Config, transfer_ticks: u32) -> bool {
         let heartbeats = HEARTBEATS_MIN.saturating_mul(2_u32.saturating_pow(self.retransmissions));
         let backoff = config.heartbeat_ticks.saturating_mul(heartbeats).min(config.election_ticks);

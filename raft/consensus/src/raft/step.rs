@@ -152,6 +152,7 @@ impl Raft {
             | Message::CommitNotice { .. }
             | Message::Propose { .. }
             | Message::ProposeAccepted { .. }
+            | Message::ProposeBuffered { .. }
             | Message::ProposeRejected { .. }
             | Message::TransferRequest
             | Message::TimeoutNow
@@ -212,6 +213,7 @@ impl Raft {
             (Message::ProposeAccepted { sequences, first }, Follower | PreCandidate | Candidate) => {
                 self.on_propose_accepted(sequences, first);
             }
+            (Message::ProposeBuffered { sequences }, Follower) => self.on_propose_buffered(from, &sequences),
             (Message::ReadIndexResponse { token, index }, Follower) => self.on_read_index_response(&token, index),
             (Message::TransferRequest, Leader) => self.on_transfer_request(from),
             (Message::TimeoutNow, Follower) => self.on_timeout_now(from),
@@ -224,6 +226,7 @@ impl Raft {
             | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
             | (Message::TransferRequest | Message::SnapshotWanted { .. }, Follower | PreCandidate | Candidate)
             | (Message::ProposeAccepted { .. } | Message::ProposeRejected { .. }, Leader)
+            | (Message::ProposeBuffered { .. }, PreCandidate | Candidate | Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
             // Already handled or rejected by `step`.
             | (Message::Propose { .. } | Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)

@@ -63,6 +63,9 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::Propose if wire.entries.is_empty() && wire.index > 0 => {
             Message::ProposeAccepted { sequences: unpacked(&wire.context)?, first: index }
         }
+        Type::Propose if wire.entries.is_empty() && wire.reject_hint == 1 => {
+            Message::ProposeBuffered { sequences: unpacked(&wire.context)? }
+        }
         Type::Propose => {
             let proposals: Result<Vec<_>, _> = wire.entries.into_iter().map(proposal).collect();
             Message::Propose { proposals: proposals?, order: forward_order(&wire.context) }

@@ -138,6 +138,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(
             |(sequences, is_storage_full)| { Message::ProposeRejected { sequences, is_storage_full } }
         ),
+        prop::collection::vec(any::<u64>(), 0..4)
+            .prop_map(|sequences| Message::ProposeBuffered { sequences }),
         (1_u64..).prop_map(|index| Message::SnapshotWanted { index: LogIndex(index) }),
         Just(Message::TransferRequest),
         Just(Message::TimeoutNow),

@@ -63,6 +63,9 @@ fn body(message: &Message) -> proto::Message {
         Message::ProposeAccepted { sequences, first } => {
             proto::Message { index: first.0, context: packed(sequences), ..of_type(Type::Propose) }
         }
+        Message::ProposeBuffered { sequences } => {
+            proto::Message { reject_hint: 1, context: packed(sequences), ..of_type(Type::Propose) }
+        }
         Message::ProposeRejected { sequences, is_storage_full } => proto::Message {
             reject: true,
             reject_hint: u64::from(*is_storage_full),

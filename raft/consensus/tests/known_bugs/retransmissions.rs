@@ -7,6 +7,8 @@ use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
     Envelope, ForwardOutcome, LogIndex, Message, NodeId, Proposed, RawNode, ReadOutcome, StateRole,
 };
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64Mcg;
 
 const ELECTION: u32 = 10;
 
@@ -29,18 +31,47 @@ fn ticks_with(cluster: &mut Cluster, id: u64, message: &str, ticks: u32) -> Vec<
 }
 
 #[test]
-fn lost_proposal_is_retransmitted_with_those_behind_it() {
+fn lost_proposals_are_retransmitted_and_applied_in_order() {
     let mut cluster = cluster_with_leader(3);
     for text in ["a", "b", "c", "d"] {
         cluster.propose(3, text);
-        if text == "a" || text == "c" {
+        if text != "b" {
             cluster.lose_in_flight();
         }
+        cluster.settle();
     }
-    cluster.pass(2);
+    cluster.pass(ELECTION / 2);
     assert_eq!(cluster.applied(3), ["a", "b", "c", "d"]);
     let forwards = &cluster.node(3).forwards;
     assert!(forwards.iter().all(|it| matches!(it.outcome, ForwardOutcome::Appended(_))), "{forwards:?}");
+}
+
+#[test]
+fn steady_load_on_a_lossy_network_loses_no_proposal() {
+    for (heartbeat_ticks, command_bytes) in [(1, 16), (3, 16), (1, 40_000)] {
+        let mut cluster = Cluster::with_config(3, |config| config.heartbeat_ticks = heartbeat_ticks);
+        cluster.elect(1);
+        let mut random = Pcg64Mcg::seed_from_u64(1);
+        let loss = if command_bytes == 16 { 0.2 } else { 0.02 };
+        for number in 0..500 {
+            cluster.propose(3, &"x".repeat(command_bytes));
+            if number % 10 == 0 {
+                cluster.tick(1, 1);
+                cluster.tick(3, 1);
+            }
+            while let Some(message) = cluster.network.in_flight.pop_front() {
+                if !kind(&message).starts_with("propose") || !random.random_bool(loss) {
+                    cluster.step(message);
+                }
+            }
+        }
+        cluster.pass(2 * ELECTION);
+        assert_eq!(
+            cluster.applied(3).len(),
+            500,
+            "{command_bytes} bytes, heartbeats every {heartbeat_ticks}"
+        );
+    }
 }
 
 #[test]

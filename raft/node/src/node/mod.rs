@@ -128,6 +128,9 @@ impl<S> Node<S> {
     /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration.
     /// This takes at most [`Options::stop_transfer_ticks`]. Dropping a node skips this graceful shutdown.
     ///
+    /// Waiting would deadlock on a main loop, or in one of this node's [callbacks](crate::Ticket::on_done). There,
+    /// this method only starts the shutdown.
+    ///
     /// # Errors
     /// Returns a [`StopReason`] if the node had already stopped because of a failure, or if one of its
     /// threads [did not finish](StopReason::Hung) within 10 seconds.

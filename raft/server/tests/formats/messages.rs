@@ -83,6 +83,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("first ordered propose", ordered_propose(None)),
         ("next ordered propose", ordered_propose(Some(75))),
         ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),
+        ("propose buffered", Message::ProposeBuffered { sequences: vec![77, 79] }),
         ("propose refused", Message::ProposeRejected { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),
         ("timeout now", Message::TimeoutNow),

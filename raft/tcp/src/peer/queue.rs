@@ -173,9 +173,9 @@ fn weight(message: &Message) -> usize {
     match message {
         Message::AppendRequest { entries, .. } => entries.bytes(),
         Message::Propose { proposals, .. } => proposals.iter().map(Proposal::size).sum(),
-        Message::ProposeAccepted { sequences, .. } | Message::ProposeRejected { sequences, .. } => {
-            8 * sequences.len()
-        }
+        Message::ProposeAccepted { sequences, .. }
+        | Message::ProposeBuffered { sequences }
+        | Message::ProposeRejected { sequences, .. } => 8 * sequences.len(),
         Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),
         Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo, .. } => echo.len(),
         // Snapshots do not use this queue.

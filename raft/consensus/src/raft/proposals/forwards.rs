@@ -49,6 +49,15 @@ struct SentMessage {
     first: u64,
     term: Term,
     sent_at: Tick,
+    /// Until this tick, the last retransmission may still be in transit.
+    in_transit_until: Option<Tick>,
+}
+
+impl SentMessage {
+    fn retransmit(&mut self, now: Tick) -> Message {
+        self.in_transit_until = Some(now + PendingForwards::transfer_ticks(self.bytes));
+        Message::Propose { proposals: self.proposals.clone(), order: Some(self.order) }
+    }
 }
 
 struct SentForward {
@@ -67,8 +76,6 @@ impl PendingForwards {
     /// The number of bytes that add one tick to a timeout. A message's data must cross the network twice: to
     /// the leader, and back in an append.
     const BYTES_PER_TICK: usize = 4 << 10;
-    /// The most data that is retransmitted at once, which limits the cost of an unnecessary retransmission.
-    const RETRANSMISSION_BYTES: usize = 64 << 10;
 
     /// `boot` derives from the seed, so that sequence numbers are not reused after a restart.
     pub(crate) fn new(config: &Config, boot: u32) -> Self {
@@ -137,11 +144,16 @@ impl PendingForwards {
         if previous.is_none() {
             self.unanswered.clear();
         }
-        if self.unanswered.is_empty() {
-            self.timer.restart(now);
-        }
-        let copy = SentMessage { proposals: proposals.clone(), order, bytes, first, term, sent_at: now };
-        self.unanswered.push_back(copy);
+        self.timer.restart(now);
+        self.unanswered.push_back(SentMessage {
+            proposals: proposals.clone(),
+            order,
+            bytes,
+            first,
+            term,
+            sent_at: now,
+            in_transit_until: None,
+        });
         Message::Propose { proposals, order: Some(order) }
     }
 
@@ -150,24 +162,26 @@ impl PendingForwards {
         self.deduplicating_term = term;
     }
 
-    /// Returns the messages to retransmit to the leader of `term`, if the response to the oldest is overdue.
-    /// Later messages are included: they get no response before that one does, so they may be lost too.
-    pub(crate) fn take_retransmissions(&mut self, config: &Config, term: Term, now: Tick) -> Vec<Message> {
-        let mut messages = Vec::new();
-        let Some(oldest) = self.unanswered.front() else { return messages };
-        let is_safe = oldest.term == term && self.deduplicating_term == term;
-        if !is_safe || !self.timer.expire(now, config, Self::transfer_ticks(oldest.bytes)) {
-            return messages;
-        }
-        let mut bytes = 0;
-        for sent in &self.unanswered {
-            bytes += sent.bytes;
-            if bytes > Self::RETRANSMISSION_BYTES && !messages.is_empty() {
-                break;
+    /// Returns the last message to the leader of `term`, if the response is overdue. If earlier messages are lost
+    /// too, the leader then reports them.
+    pub(crate) fn take_overdue(&mut self, config: &Config, term: Term, now: Tick) -> Option<Message> {
+        let last = self.unanswered.back_mut()?;
+        let is_safe = last.term == term && self.deduplicating_term == term;
+        let is_due = is_safe && self.timer.expire(now, config, Self::transfer_ticks(self.window.bytes()));
+        if is_due { Some(last.retransmit(now)) } else { None }
+    }
+
+    /// Returns the unanswered messages that the leader of `term` lacks, although it has `buffered` a later one.
+    pub(crate) fn take_missing(&mut self, buffered: &[u64], term: Term, now: Tick) -> Vec<Message> {
+        let mut missing = Vec::new();
+        for sent in &mut self.unanswered {
+            let is_gap = buffered.binary_search(&sent.order.last).is_err_and(|next| next < buffered.len());
+            let is_in_transit = sent.in_transit_until.is_some_and(|until| now <= until);
+            if sent.term == term && is_gap && !is_in_transit {
+                missing.push(sent.retransmit(now));
             }
-            messages.push(Message::Propose { proposals: sent.proposals.clone(), order: Some(sent.order) });
         }
-        messages
+        missing
     }
 
     /// The time that a slow link needs to carry `bytes` to the leader and back.

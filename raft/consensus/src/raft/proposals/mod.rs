@@ -4,7 +4,11 @@
 //! and that leader accepts only increasing IDs, so proposals are never appended twice or out of order.
 //! Out-of-order messages wait in a [`reorder`] buffer. Commands proposed together form a **batch**, which
 //! travels in one message and is accepted atomically. The follower recognizes its proposals when they are
-//! replicated back to it. Until then it retransmits them, and the leader silently ignores the duplicates.
+//! replicated back to it.
+//!
+//! The follower retransmits the messages that the leader reports missing from its buffer. The loss of the last
+//! message leaves no gap to report, so the follower also retransmits that one on a timer. The leader silently
+//! ignores duplicates.
 
 pub(crate) mod forwards;
 pub(crate) mod reorder;
@@ -170,11 +174,11 @@ impl Raft {
         Ok(())
     }
 
-    /// Called once per tick. Times out forwarded proposals, and retransmits those that may have been lost.
+    /// Called once per tick. Times out forwarded proposals, and retransmits the last one if it may be lost.
     pub(crate) fn tick_forwards(&mut self) {
         self.forwards.tick(self.now, self.config.election_ticks);
         let Role::Follower { leader: Some(leader) } = self.role else { return };
-        for message in self.forwards.take_retransmissions(&self.config, self.term, self.now) {
+        if let Some(message) = self.forwards.take_overdue(&self.config, self.term, self.now) {
             debug!(self.logger, "{leader} has not responded to forwarded proposals -> retransmit");
             self.send(leader, message);
         }
@@ -211,11 +215,29 @@ impl Raft {
         self.drain_reorder_buffer(from);
     }
 
-    /// Handles buffered messages that have waited too long for their predecessors.
+    /// Handles buffered messages that have waited too long for their predecessors, and reports the others to
+    /// their senders.
     pub(crate) fn tick_reorder_buffer(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         for from in leader.reorder_buffer.senders() {
             self.drain_reorder_buffer(from);
+            let Role::Leader(leader) = &self.role else { return };
+            let sequences = leader.reorder_buffer.sequences(from);
+            if !sequences.is_empty() {
+                self.send(from, Message::ProposeBuffered { sequences });
+            }
+        }
+    }
+
+    /// Retransmits the messages that are missing from the leader's reorder buffer.
+    pub(crate) fn on_propose_buffered(&mut self, from: NodeId, sequences: &[u64]) {
+        if !self.follows(from) {
+            self.ignore(from, "propose_buffered", "the sender is not the leader");
+            return;
+        }
+        for message in self.forwards.take_missing(sequences, self.term, self.now) {
+            debug!(self.logger, "{from} lacks forwarded proposals -> retransmit");
+            self.send(from, message);
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The leader accepts a follower's proposals only in increasing order, so accepting an out-of-order message
 //! would force it to drop the earlier one. Each message therefore names its predecessor, and is buffered
-//! until the predecessor arrives. In case the predecessor's retransmissions are lost too, the wait is limited
-//! to an election timeout.
+//! until the predecessor arrives. On every tick, the leader tells the follower which messages it holds, so that
+//! the follower can retransmit the others. The wait is limited to an election timeout.
 //!
 //! The buffer only delays messages, as a network may. Deduplication does not depend on it.
 
@@ -60,6 +60,11 @@ impl ReorderBuffer {
         let mut senders: Vec<_> = self.messages.keys().map(|id| id.origin).collect();
         senders.dedup();
         senders
+    }
+
+    /// Returns the last sequence number of each buffered message from `from`, in ascending order.
+    pub(crate) fn sequences(&self, from: NodeId) -> Vec<u64> {
+        self.messages_of(from).map(|(id, _)| id.sequence).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -243,9 +243,8 @@ impl PendingReads {
                 "{id:?} started at {now:?}, before its predecessor {before:?} at {since:?}"
             );
             debug_assert!(*before != id, "duplicate read ID {id:?}");
-        } else {
-            self.timer.restart(now);
         }
+        self.timer.restart(now);
         self.asked.push_back(AskedRead { id, since: now });
     }
 

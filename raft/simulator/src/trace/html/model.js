@@ -23,7 +23,8 @@ const TOPICS = {
   VerifyMatch: "append", EntriesLost: "append",
   Heartbeat: "heartbeat", HeartbeatResponse: "heartbeat",
   SnapshotRequest: "snapshot",
-  Propose: "forward", ProposeRejected: "forward", ReadIndex: "forward", ReadIndexResponse: "forward",
+  Propose: "forward", ProposeBuffered: "forward", ProposeRejected: "forward",
+  ReadIndex: "forward", ReadIndexResponse: "forward",
 };
 
 /** The categories of non-message records. */
