@@ -32,8 +32,8 @@ const DRAIN_ROUND_TRIPS: u32 = 4;
 /// by this connection. Must be long enough for other servers on the link to drain their queues.
 const FOREIGN_DELAY_TIME: Duration = Duration::from_secs(1);
 /// The period over which delivered data is counted, from sending to acknowledgment. It is below the default
-/// election timeout. A high-latency link gets two round trips instead, so that it can fill its window.
-const DELIVERY_PERIOD: Duration = Duration::from_millis(400);
+/// election timeout. On a link with a longer round trip, the period is extended to cover timely acknowledgments.
+const DELIVERY_PERIOD: Duration = Duration::from_millis(300);
 /// The window is reset after being idle for this long, because the link may have become slower.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
@@ -150,7 +150,7 @@ impl FlowControl {
     /// Limits how much data can be sent at once. A window that stays full is not affected, because
     /// acknowledgments already spread its data over the round trip.
     fn limit_burst(&mut self, now: Instant) {
-        let period = DELIVERY_PERIOD.max(self.quickest * 2);
+        let period = DELIVERY_PERIOD.max(self.quickest + MIN_DELAY_LIMIT);
         while self.delivered.front().is_some_and(|(sent_at, _)| now - *sent_at > period) {
             self.delivered.pop_front();
         }
@@ -267,7 +267,8 @@ mod tests {
             now = now.max(at);
             flow.on_answer(position, now);
         }
-        transmission_time(flow.window)
+        // The last piece may exceed the window.
+        transmission_time(flow.window + flow.piece())
     }
 
     /// If a message ends right after the window has grown, no late acknowledgment shrinks the window before the
