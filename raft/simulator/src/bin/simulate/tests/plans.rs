@@ -32,6 +32,9 @@ macro_rules! stored {
 }
 
 stored! {
+    /// Large commands crossed a slow link in both directions. A server overestimated what the link holds, and sent
+    /// half a second's worth of data in one burst, ahead of its heartbeats.
+    burst_delays_heartbeats,
     /// A server with a blocked state machine timed out some reads and rejected the next ones as busy. The
     /// client mistook that for a recovery and never tried another server.
     busy_rejection_hides_a_blocked_state,
