@@ -214,3 +214,15 @@ fn unknown_committed_command_stops_the_applier() {
         assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
     }
 }
+
+#[test]
+fn failed_state_machine_is_not_called_again() {
+    let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: vec![0xff].into() };
+    for failing in [restore, apply(1, &["panic"], Vec::new())] {
+        let mut applier = applier();
+        let queue = queue_of([failing, apply(10, &["x"], Vec::new())]);
+        assert!(applier.run(&queue, Duration::MAX).is_err());
+        assert!(applier.run(&queue, Duration::MAX).is_ok_and(|report| report.batches == 0));
+        assert_eq!(applier.state_machine().count, 0);
+    }
+}
