@@ -45,6 +45,9 @@ const DOWNTIME: Duration = Duration::from_secs(15);
 /// How long a late operator leaves a failure alone.
 const LATE: Duration = Duration::from_secs(10);
 
+/// The number of failed skips in a row after which the operator suspects that a repair blocks them.
+const FAILED_SKIPS_MAX: u32 = 5;
+
 thread_local! {
     /// The planted commands by their numbers. All simulated threads run on this real thread.
     static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
@@ -133,6 +136,8 @@ pub(in crate::servers) struct FailureOperator {
     interruptions: BTreeMap<u64, (usize, Duration)>,
     /// The time of the next such power failure, the host, the command, and the downtime.
     crash: Option<(Duration, usize, u64, Duration)>,
+    /// The number of skips that have failed since a command was last skipped or fixed.
+    failed_skips: u32,
 }
 
 impl FailureOperator {
@@ -150,6 +155,7 @@ impl FailureOperator {
             due: Duration::ZERO,
             interruptions,
             crash: None,
+            failed_skips: 0,
         }
     }
 
@@ -304,9 +310,12 @@ impl FailureOperator {
             self.context.count(Count::TimersCorrected);
             return restart_failed(hosts, |failure| failure.command.is_none());
         }
-        let Some(number) = number.filter(|_| end.is_ok() || rejection.contains("has applied")) else {
+        let is_final = end.is_ok() || rejection.contains("has applied") || self.is_blocked_by_repair(hosts);
+        let Some(number) = number.filter(|_| is_final) else {
+            self.failed_skips += 1;
             return;
         };
+        self.failed_skips = 0;
         // The bug is fixed in any case. After a skip, that must make no difference to any server that starts
         // later.
         with(number, |planted| {
@@ -319,6 +328,14 @@ impl FailureOperator {
         }
         self.context.count(Count::SkipsRejected);
         restart_failed(hosts, |failure| number_in(failure) == Some(number));
+    }
+
+    /// Returns whether skips keep failing while a server waits for a repair. A failed on-disk state machine cannot
+    /// supply the snapshot for it, so the guide's limits advise fixing the application instead.
+    fn is_blocked_by_repair(&self, hosts: &Hosts) -> bool {
+        self.context.is_on_disk()
+            && self.failed_skips >= FAILED_SKIPS_MAX
+            && hosts.iter().any(|host| host.is_wanted && !host.machine.disk().corrupt_files().is_empty())
     }
 }
 

@@ -64,6 +64,9 @@ stored! {
     /// A server started from a snapshot after which nothing was committed. The checker wrongly reported it as
     /// lagging.
     server_is_current_with_only_its_snapshot,
+    /// A known limitation: the only intact copy of corrupt entries is in a failed on-disk state machine, which takes
+    /// no snapshots. The failed command cannot be skipped until the repair is done, but a fixed application helps.
+    skip_waits_for_a_repair,
     /// A repair waited for a response from a server that had been replaced.
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and started to replace its old identity. Meanwhile, a power failure tore
