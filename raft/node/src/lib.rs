@@ -88,7 +88,7 @@ pub use self::{
         outcome::{
             MembershipError, Outcome, Rejection, RejectionReason, RequestError, SizeLimit, UnknownReason,
         },
-        ticket::{Completion, StillPending, Ticket, WakeUp},
+        ticket::{Completion, StillPending, Ticket},
     },
     state_machine::{StateMachine, SyncFn, extension},
     status::{

@@ -18,8 +18,7 @@ use super::{
     flow_control::{FlowControl, IDLE_TIME},
     state::Shared,
 };
-use crate::{consensus::NodeId, env::Instant};
-use quorate_node::{Completion, Ticket};
+use crate::{consensus::NodeId, env::Instant, util::oneshot};
 
 /// The initial window for [`FlowControl::new`]. Kept small, because the windows of all connections add up.
 const INITIAL_WINDOW: u64 = 16 << 10;
@@ -53,8 +52,8 @@ pub(super) struct Pacer {
     flow_control: FlowControl,
     /// The number of bytes that were sent.
     position: u64,
-    /// The position of each outstanding probe, and a ticket that resolves to the arrival time of its pong.
-    probes: VecDeque<(u64, Ticket<Instant>)>,
+    /// The position of each outstanding probe, and the receiver for the arrival time of its pong.
+    probes: VecDeque<(u64, oneshot::Receiver<Instant>)>,
     /// The time of the last pong or reset.
     measured_at: Instant,
     /// True from a reset until the window first fills up.
@@ -94,10 +93,10 @@ impl Pacer {
 
     /// Feeds received pongs into flow control.
     fn poll_probes(&mut self, context: &mut Context<'_>) {
-        while let Some((position, ticket)) = self.probes.front_mut()
-            && let Poll::Ready(outcome) = Pin::new(ticket).poll(context)
+        while let Some((position, pong)) = self.probes.front_mut()
+            && let Poll::Ready(answered_at) = Pin::new(pong).poll(context)
         {
-            if let Some(answered_at) = outcome.applied() {
+            if let Some(answered_at) = answered_at {
                 self.flow_control.on_answer(*position, answered_at);
                 self.measured_at = answered_at;
                 self.probes.pop_front();
@@ -109,11 +108,11 @@ impl Pacer {
         }
     }
 
-    /// Sends a probe after all data sent so far. Its ticket fails if there is no connection.
+    /// Sends a probe after all data sent so far. The probe fails if there is no connection.
     fn probe(&mut self) {
-        let (completion, ticket) = Completion::ticket();
+        let (sender, pong) = oneshot::channel();
         self.flow_control.on_sent(self.position, Instant::now());
-        self.probes.push_back((self.position, ticket));
+        self.probes.push_back((self.position, pong));
         if let Some(transport) = self.transport.upgrade()
             && let Some(peer) = transport.peer(self.receiver)
         {
@@ -125,7 +124,7 @@ impl Pacer {
                 self.is_new = false;
             }
             if let Some(writer) = &mut *peer.writer.lock() {
-                writer.probe(completion);
+                writer.probe(sender);
             }
             peer.needs_write.store(true, Ordering::SeqCst);
             transport.poller.wake();

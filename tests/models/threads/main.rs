@@ -19,7 +19,7 @@ use std::{
     sync::Once,
 };
 
-use loom::{sync::Arc, thread};
+use loom::sync::Arc;
 use quorate_consensus as consensus;
 
 #[path = "../../../raft/node/src"]
@@ -50,10 +50,11 @@ mod runtime {
 #[expect(dead_code, unreachable_pub, reason = "other crates use it")]
 mod util {
     pub(crate) mod notifier;
+    pub(crate) mod oneshot;
     pub(crate) mod panics;
 }
 
-use self::env::sync;
+use self::env::{Instant, sync, thread};
 
 mod group {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +86,7 @@ fn end_with(failure: &PanicHookInfo<'_>) {
 fn run<T: Send + Sync + 'static>(shared: &Arc<T>, threads: &[fn(&T)]) {
     let start = |body: &fn(&T)| {
         let (shared, body) = (Arc::clone(shared), *body);
-        thread::spawn(move || body(&shared))
+        loom::thread::spawn(move || body(&shared))
     };
     let running: Vec<_> = threads.iter().map(start).collect();
     running.into_iter().for_each(|thread| thread.join().unwrap());

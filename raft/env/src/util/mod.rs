@@ -7,6 +7,7 @@ pub mod codec;
 pub mod hexadecimal;
 pub mod latch;
 pub mod notifier;
+pub mod oneshot;
 pub mod panics;
 pub mod pipe;
 pub mod resource_errors;

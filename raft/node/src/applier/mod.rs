@@ -39,10 +39,10 @@ use crate::{
     request::{
         batch::Waiter,
         outcome::{Outcome, RejectionReason, UnknownReason},
-        ticket::WakeUp,
     },
     snapshotter::{SnapshotPlan, SnapshotTask},
     status::failure::Failure,
+    util::oneshot::WakeUp,
     util::{panics::panic_message, resource_errors::wait_for_descriptor},
 };
 

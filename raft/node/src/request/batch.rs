@@ -6,9 +6,9 @@ use std::{any::Any, convert::Infallible, mem, ops::Range, sync::Arc};
 
 use super::{
     outcome::{Outcome, Rejection, UnknownReason},
-    ticket::{Completion, WakeUp, stopped},
+    ticket::{Completion, stopped},
 };
-use crate::env::sync::Mutex;
+use crate::{env::sync::Mutex, util::oneshot::WakeUp};
 
 /// A client waiting for the outcomes of all or part of a batch.
 ///

@@ -10,9 +10,9 @@ use std::{
 use crate::{
     client::{Pending, Waitable},
     env::{sync::Mutex, thread, thread_role::ThreadRole},
-    node::{Completion, Outcome, Ticket},
     protocol::RejectionCause,
     task::block_on_timeout,
+    util::oneshot,
 };
 
 /// A handle to an in-progress cluster operation. Dropping it does not cancel the operation.
@@ -84,18 +84,17 @@ pub(crate) fn spawn(
     first: &str,
     execute: impl FnOnce(&BlockedOn) -> Result<(), AdminError> + Send + 'static,
 ) -> Operation {
-    let (completion, ticket) = Completion::ticket();
-
+    let (sender, result) = oneshot::channel();
     let blocked_on = Arc::new(BlockedOn(Mutex::new(first.to_owned())));
     let shared = Arc::clone(&blocked_on);
-    let run = move || completion.complete(Outcome::Applied(execute(&shared)));
-    // If the thread cannot be spawned, the completion is dropped, which fails the operation.
+    let run = move || sender.send(execute(&shared));
+    // If the thread cannot be spawned, the sender is dropped, which fails the operation.
     let _started = thread::spawn("quorate-operation", run);
-    Pending::new(Running { ticket, blocked_on, end: None })
+    Pending::new(Running { result, blocked_on, end: None })
 }
 
 struct Running {
-    ticket: Ticket<Result<(), AdminError>>,
+    result: oneshot::Receiver<Result<(), AdminError>>,
     blocked_on: Arc<BlockedOn>,
     end: Option<Result<(), AdminError>>,
 }
@@ -116,7 +115,7 @@ impl Waitable<(), AdminError> for Running {
             return Poll::Ready(end.clone());
         }
         // A missing result means that the thread failed to spawn or panicked.
-        let end = ready!(Pin::new(&mut self.ticket).poll(context)).applied();
+        let end = ready!(Pin::new(&mut self.result).poll(context));
         Poll::Ready(self.end.insert(end.unwrap_or(Err(AdminError::Aborted))).clone())
     }
 }

@@ -19,10 +19,11 @@ use crate::{
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
-    node::{Completion, Outcome, RejectionReason},
+    node::RejectionReason,
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
+    util::oneshot,
     util::{backoff::BackoffRange, tap::Tap},
 };
 
@@ -164,12 +165,10 @@ impl Admin {
             let outcome = match &self.link {
                 Link::Local(local) => Ok(block_on(Arc::clone(local).serve(request.clone()))),
                 Link::Remote(router) => {
-                    let (completion, ticket) = Completion::ticket();
+                    let (sender, response) = oneshot::channel();
                     let rest = limit.saturating_sub(begin.elapsed());
-                    router.send(request, Box::new(|it| completion.complete(Outcome::Applied(it))));
-                    block_on_timeout(ticket, rest)
-                        .and_then(Outcome::applied)
-                        .unwrap_or(Err(CallError::UNANSWERED))
+                    router.send(request, Box::new(|result| sender.send(result)));
+                    block_on_timeout(response, rest).flatten().unwrap_or(Err(CallError::UNANSWERED))
                 }
             };
             match outcome {

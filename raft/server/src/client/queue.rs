@@ -37,13 +37,14 @@ use crate::{
         sync::{Mutex, unlocked},
         thread_role::ThreadRole,
     },
-    node::{Outcome, RejectionReason, Ticket, WakeUp},
+    node::RejectionReason,
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions},
     task::{TimerGuard, wake_after},
     util::{
         backoff::Backoff,
         latch::{Latch, LatchGuard},
+        oneshot::{self, WakeUp},
     },
 };
 
@@ -69,9 +70,9 @@ pub(super) trait Route: Send + Sync {
     /// Sends a batch of reads to a replica. Does not block.
     fn read(self: Arc<Self>, batch: Arc<ReadBatch>, on_outcomes: OnOutcomes);
 
-    /// Returns a ticket that completes as soon as a quorum confirms or elects a leader, or when no server is
-    /// left to ask.
-    fn await_leader(&self) -> Ticket<()>;
+    /// Signals `on_leader` as soon as a quorum confirms or elects a leader, or when no server is left to ask.
+    /// Drops it if the wait fails. Does not block.
+    fn await_leader(&self, on_leader: oneshot::Sender<()>);
 
     /// Returns whether a command rejected with this error may succeed on retry.
     fn is_retryable(&self, error: &CallError) -> bool;
@@ -200,7 +201,7 @@ impl RequestQueue {
         let is_retryable = outcome.as_ref().is_err_and(|error| self.route.is_retryable(error));
         let needs_leader = outcome.as_ref().is_err_and(needs_new_leader);
         let callers = self.update(|state| state.on_replies(batch, outcome, is_retryable));
-        // Dropping wakes the callers. All tickets are filled by now, so a caller waiting on several sees all
+        // Dropping wakes the callers. All results are sent by now, so a caller waiting on several sees all
         // of its results at once.
         drop(callers);
         if needs_leader {
@@ -225,15 +226,17 @@ impl RequestQueue {
             return;
         }
         let queue = Arc::downgrade(self);
-        self.route.await_leader().on_done(move |elected| {
+        let (on_leader, elected) = oneshot::channel();
+        self.route.await_leader(on_leader);
+        elected.on_done(move |elected| {
             if let Some(queue) = queue.upgrade() {
-                queue.on_leader(&elected);
+                queue.on_leader(elected.is_some());
             }
         });
     }
 
-    pub(super) fn on_leader(self: &Arc<Self>, elected: &Outcome<()>) {
-        self.update(|state| state.end_leader_wait(elected));
+    pub(super) fn on_leader(self: &Arc<Self>, is_elected: bool) {
+        self.update(|state| state.end_leader_wait(is_elected));
     }
 
     fn on_timer(self: &Arc<Self>, time: Instant) {
@@ -285,9 +288,9 @@ impl QueueState {
         true
     }
 
-    fn end_leader_wait(&mut self, elected: &Outcome<()>) {
+    fn end_leader_wait(&mut self, is_elected: bool) {
         self.pause.awaits_leader = false;
-        if *elected == Outcome::Applied(()) {
+        if is_elected {
             self.pause.early_retries += 1;
             self.resume();
         }

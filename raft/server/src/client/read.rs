@@ -29,7 +29,7 @@ use super::{
 use crate::{
     client::CallError,
     env::{Instant, sync::Mutex, thread},
-    node::{Consistency, Outcome, internals::HandleExt as _},
+    node::{Consistency, Outcome, RejectionReason, internals::HandleExt as _},
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
     state::{self, EncodingError, State},
@@ -207,7 +207,7 @@ impl Reader {
         mode: Mode,
         consistency: Consistency,
     ) -> impl Future<Output = Result<Answer, CallError>> + use<> {
-        let (number, ticket) = self.queue.update(|state| {
+        let (number, result) = self.queue.update(|state| {
             if state.reads.is_empty() {
                 state.reset_backoff();
             }
@@ -215,9 +215,9 @@ impl Reader {
         });
         let mut guard = CancelGuard { reader: Arc::clone(self), number: Some(number) };
         async move {
-            let outcome = ticket.await;
+            let result = result.await;
             guard.disarm();
-            CallError::check(outcome)?
+            result.unwrap_or(Err(CallError::rejected(RejectionReason::Stopped)))
         }
     }
 

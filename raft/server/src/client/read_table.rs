@@ -18,8 +18,9 @@ use super::{
 use crate::{
     client::CallError,
     env::Instant,
-    node::{Completion, Consistency, Outcome, Ticket, WakeUp},
+    node::Consistency,
     protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
+    util::oneshot::{self, WakeUp},
 };
 
 /// Maximum time a query is held back for batching. The limit is needed because earlier batches may never
@@ -86,7 +87,7 @@ impl Lane {
 /// A read in the queue.
 pub(super) struct QueuedRead {
     reader: Arc<Reader>,
-    caller: Completion<Result<Answer, CallError>>,
+    caller: oneshot::Sender<Result<Answer, CallError>>,
     consistency: Consistency,
     mode: Mode,
     attempt: Attempt,
@@ -132,7 +133,7 @@ pub(super) struct EndedRead {
 impl EndedRead {
     /// Passes the result to the caller. Returns the caller to wake.
     pub(super) fn fill(self) -> Option<WakeUp> {
-        Some(self.slot?.caller.fill(Outcome::Applied(self.result)))
+        Some(self.slot?.caller.send_deferred(self.result))
     }
 }
 
@@ -172,20 +173,20 @@ impl ReadTable {
         !self.paused.is_empty()
     }
 
-    /// Adds a read. Returns its number, and the ticket for its result.
+    /// Adds a read. Returns its number, and the receiver for its result.
     pub(super) fn push(
         &mut self,
         reader: Arc<Reader>,
         mode: Mode,
         consistency: Consistency,
-    ) -> (u64, Ticket<Result<Answer, CallError>>) {
-        let (caller, ticket) = Completion::ticket();
+    ) -> (u64, oneshot::Receiver<Result<Answer, CallError>>) {
+        let (caller, result) = oneshot::channel();
         let number = self.next_number;
         self.next_number += 1;
         let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
         self.slots.insert(number, slot);
         self.make_ready(number);
-        (number, ticket)
+        (number, result)
     }
 
     /// Removes a read that its caller dropped.

@@ -16,11 +16,12 @@ use super::{
 };
 use crate::{
     client::CallError,
-    node::{Completion, Rejection, RejectionReason, StopReason, Ticket},
+    node::{Rejection, RejectionReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
     task::spawn_inline,
     util::is_address,
+    util::oneshot,
 };
 
 /// The route to one group. All clones of a handle share it.
@@ -251,15 +252,17 @@ impl Route for GroupRoute {
         }
     }
 
-    fn await_leader(&self) -> Ticket<()> {
+    fn await_leader(&self, on_leader: oneshot::Sender<()>) {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
-                let (completion, ticket) = Completion::ticket();
-                spawn_inline(async move { completion.complete(replica.await_leader().await) });
-                ticket
+                spawn_inline(async move {
+                    if replica.await_leader().await {
+                        on_leader.send(());
+                    }
+                });
             }
-            Ok(Destination::Remote(router)) => router.await_leader(),
-            Err(_) => Ticket::rejected(RejectionReason::Stopped),
+            Ok(Destination::Remote(router)) => router.await_leader(on_leader),
+            Err(_) => {}
         }
     }
 

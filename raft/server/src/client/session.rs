@@ -24,11 +24,14 @@ use super::{connection::Attempt, queue::RequestQueue};
 use crate::{
     client::CallError,
     env::{Instant, random_u64},
-    node::{Completion, Outcome, Rejection, RejectionReason, Ticket, UnknownReason, WakeUp},
+    node::{Rejection, RejectionReason, UnknownReason},
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse},
     task::block_on_timeout,
-    util::backoff::BackoffRange,
+    util::{
+        backoff::BackoffRange,
+        oneshot::{self, WakeUp},
+    },
 };
 
 /// How long a command is retried after it is first rejected because of a full disk. This gives the leader
@@ -50,7 +53,7 @@ pub(super) struct Call {
 }
 
 enum CallState {
-    Queued(Ticket<CommandResult>),
+    Queued(oneshot::Receiver<CommandResult>),
     /// The caller has seen a rejection. Waiting again re-enqueues the command.
     Rejected(Command),
     /// The caller has seen the result, and gets this error from now on.
@@ -86,7 +89,7 @@ pub(super) struct SessionState {
 /// A command in the queue.
 struct QueuedCommand {
     command: Command,
-    caller: Completion<CommandResult>,
+    caller: oneshot::Sender<CommandResult>,
     /// Why the last attempt was rejected, and how long it took.
     rejection: Option<(CallError, Duration)>,
     /// When the caller started waiting, and its timeout.
@@ -134,8 +137,8 @@ impl Session {
     pub(super) fn call(&self, payload: Vec<u8>) -> Call {
         let sequence = Arc::default();
         let command = Command { payload, sequence: Arc::clone(&sequence), session: None, is_in_doubt: false };
-        let ticket = push(&self.queue, command);
-        Call { queue: Arc::clone(&self.queue), sequence, stage: CallState::Queued(ticket) }
+        let result = push(&self.queue, command);
+        Call { queue: Arc::clone(&self.queue), sequence, stage: CallState::Queued(result) }
     }
 }
 
@@ -165,7 +168,7 @@ impl Call {
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, CallError>> {
         loop {
             let end = match &mut self.stage {
-                CallState::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
+                CallState::Queued(result) => ready!(Pin::new(result).poll(context)),
                 CallState::Ended(error) => return Poll::Ready(Err(error.clone())),
                 CallState::Rejected(command) => {
                     let command = Command {
@@ -202,8 +205,8 @@ impl Drop for Call {
     }
 }
 
-fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
-    let (caller, ticket) = Completion::ticket();
+fn push(queue: &Arc<RequestQueue>, command: Command) -> oneshot::Receiver<CommandResult> {
+    let (caller, result) = oneshot::channel();
     queue.update(|state| {
         if state.session.slots.is_empty() {
             state.reset_backoff();
@@ -211,7 +214,7 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
         }
         state.session.push(command, caller);
     });
-    ticket
+    result
 }
 
 /// Returns the error for a rejected command that an earlier attempt may have applied.
@@ -249,7 +252,7 @@ impl SessionState {
         !self.paused.is_empty()
     }
 
-    fn push(&mut self, command: Command, caller: Completion<CommandResult>) {
+    fn push(&mut self, command: Command, caller: oneshot::Sender<CommandResult>) {
         self.used_at = Some(Instant::now());
         // Servers deduplicate by sequence number, so a command that may have been applied must keep its
         // number.
@@ -499,7 +502,7 @@ impl SessionState {
     /// Removes a command from the queue and passes the result to its caller.
     fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> CommandResult) -> Option<WakeUp> {
         let QueuedCommand { command, caller, .. } = self.slots.remove(&sequence)?;
-        Some(caller.fill(Outcome::Applied(end(command))))
+        Some(caller.send_deferred(end(command)))
     }
 
     /// Makes the paused commands ready, except abandoned ones.

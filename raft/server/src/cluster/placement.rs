@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     mem,
     sync::Arc,
+    task::Poll,
 };
 
 use super::{CHECK_INTERVAL, MetadataStore, Verifier, reconciler::Ticker};
@@ -13,8 +14,9 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::{Conditions, Kind, raise},
-    node::{Outcome, StopReason, Ticket},
+    node::StopReason,
     replica::{Replicas, STOP_TIMEOUT},
+    util::oneshot,
 };
 
 /// Why a replica was not started or deleted.
@@ -70,12 +72,13 @@ impl PlacementController {
         let mut has_deleted = true;
         let mut failed = BTreeSet::new();
         let mut retried = Instant::now();
-        let mut running = BTreeMap::<GroupId, (Ticket<Result<bool, ReconcileError>>, Instant)>::new();
+        let mut running =
+            BTreeMap::<GroupId, (oneshot::Receiver<Result<bool, ReconcileError>>, Instant)>::new();
         loop {
-            running.retain(|group, (ticket, begun)| {
-                let outcome = ticket.try_take();
+            running.retain(|group, (task, begun)| {
+                let outcome = task.try_recv();
                 let reason = match &outcome {
-                    Some(Outcome::Applied(Ok(has_left))) => {
+                    Poll::Ready(Some(Ok(has_left))) => {
                         if *has_left {
                             self.verifier.forget(*group);
                             has_deleted = true;
@@ -83,11 +86,13 @@ impl PlacementController {
                         failed.remove(group);
                         return false;
                     }
-                    Some(Outcome::Applied(Err(reason))) => reason,
-                    Some(_) if self.replicas.is_stopping() => return false,
-                    Some(_) => &ReconcileError::NoThread,
-                    None if due.contains(group) && begun.elapsed() >= STOP_TIMEOUT => &ReconcileError::Hangs,
-                    None => return true,
+                    Poll::Ready(Some(Err(reason))) => reason,
+                    Poll::Ready(None) if self.replicas.is_stopping() => return false,
+                    Poll::Ready(None) => &ReconcileError::NoThread,
+                    Poll::Pending if due.contains(group) && begun.elapsed() >= STOP_TIMEOUT => {
+                        &ReconcileError::Hangs
+                    }
+                    Poll::Pending => return true,
                 };
                 failed.insert(*group);
                 let group = self.metadata.describe(*group);
@@ -96,7 +101,7 @@ impl PlacementController {
                     Kind::ReplicaNotReconciled,
                     "cannot start or delete this server's replica of {group} (will retry): {reason}"
                 );
-                outcome.is_none()
+                outcome.is_pending()
             });
             due.extend(self.metadata.take_changed());
             if retried.elapsed() >= CHECK_INTERVAL {
@@ -105,8 +110,8 @@ impl PlacementController {
             }
             for group in mem::take(&mut due) {
                 if let Entry::Vacant(entry) = running.entry(group) {
-                    let ticket = self.replicas.spawn(move |replicas| reconcile_group(replicas, group));
-                    entry.insert((ticket, Instant::now()));
+                    let task = self.replicas.spawn(move |replicas| reconcile_group(replicas, group));
+                    entry.insert((task, Instant::now()));
                 } else {
                     due.insert(group);
                 }

@@ -11,8 +11,8 @@ use std::{
 
 use crate::{
     group::GroupId,
-    node::{Completion, Outcome},
     task::{TaskSet, any, block_on_timeout, until},
+    util::oneshot,
 };
 
 /// The interval at which the reconciler checks whether there is work to do.
@@ -41,15 +41,15 @@ pub(crate) async fn once(task: impl Future<Output = ()>) {
 /// [`sleep`](crate::task::sleep) per loop, the timer thread would wake the reconciler once for each loop.
 #[derive(Default)]
 pub(crate) struct Ticker {
-    waiters: RefCell<Vec<Completion<()>>>,
+    waiters: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
 impl Ticker {
     /// Waits for the next tick.
     pub(super) async fn tick(&self) {
-        let (completion, ticket) = Completion::ticket();
-        self.waiters.borrow_mut().push(completion);
-        let _ticked = ticket.await;
+        let (sender, tick) = oneshot::channel();
+        self.waiters.borrow_mut().push(sender);
+        tick.await;
     }
 
     /// Calls `check` now and at each tick, until it returns `Some`.
@@ -77,7 +77,7 @@ impl Ticker {
 
     fn fire(&self) {
         for waiter in self.waiters.take() {
-            waiter.complete(Outcome::Applied(()));
+            waiter.send(());
         }
     }
 }

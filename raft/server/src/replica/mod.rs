@@ -161,10 +161,11 @@ impl Replica {
 
     /// Waits until a quorum confirms the leader or elects a new one. An election ends the wait on its own,
     /// because a new leader accepts commands immediately but confirms reads only after committing an entry.
-    pub(crate) async fn await_leader(&self) -> Outcome<()> {
+    /// Returns `false` if the confirmation fails.
+    pub(crate) async fn await_leader(&self) -> bool {
         let elected = self.node.next_leader();
         let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;
-        confirmed.unwrap_or(Outcome::Applied(()))
+        confirmed.is_none_or(|outcome| outcome.applied().is_some())
     }
 
     /// Waits until the replica has applied its log up to its own commit index. Requires no leader.
@@ -205,8 +206,8 @@ impl Replica {
             // read.
             options.consistency = Consistency::Local;
             match until(&mut end, change.wait()).await {
-                Some(Outcome::Applied(())) => {}
-                Some(rejected) => return rejected.map(|()| None),
+                Some(Ok(())) => {}
+                Some(Err(reason)) => return Outcome::rejected(reason, None),
                 None => return Outcome::Applied(None),
             }
         }

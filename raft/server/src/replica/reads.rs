@@ -10,6 +10,7 @@ use std::{
     any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
@@ -22,7 +23,7 @@ use crate::{
     node::{Completion, Consistency, Handle, Outcome, RejectionReason, internals::HandleExt as _},
     protocol::ReadResult,
     state::UserState,
-    util::blocking_pool::BlockingPool,
+    util::{blocking_pool::BlockingPool, oneshot},
 };
 
 /// Maximum number of concurrent background reads per server.
@@ -82,7 +83,7 @@ impl Replica {
     pub(crate) async fn run_read<T: Send + 'static>(
         &self,
         options: ReadOptions,
-        watcher: Option<Completion<Duration>>,
+        watcher: Option<oneshot::Sender<Duration>>,
         read: impl FnOnce(&dyn Any) -> T + Send + 'static,
     ) -> Outcome<Result<T, ReadFailure>> {
         let rejection = || {
@@ -173,14 +174,17 @@ fn take_view(state: &dyn UserState) -> View {
 /// Requests a view from the state machine and waits for it. Returns `None` if the state machine is busy or
 /// has stopped.
 fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
-    let (completion, view) = Completion::ticket();
+    let (sender, mut view) = oneshot::channel();
     let query = ReplicaQuery(Box::new(|state, _| {
-        if !completion.is_abandoned() {
-            completion.complete(Outcome::Applied(take_view(state)));
+        if !sender.is_abandoned() {
+            sender.send(take_view(state));
         }
     }));
     // The state was fresh enough when the read was queued and never regresses, so this query may bypass
     // pending commands. Queued behind them, it could time out repeatedly.
     let _answered = node.query_urgently(query);
-    view.wait(VIEW_TIMEOUT).ok()?.applied()
+    match view.recv_timeout(VIEW_TIMEOUT) {
+        Poll::Ready(view) => view,
+        Poll::Pending => None,
+    }
 }

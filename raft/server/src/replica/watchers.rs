@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use crate::{
     env::{Instant, sync::Mutex},
-    node::{Completion, Outcome, Ticket},
+    node::RejectionReason,
     task::{Sleep, sleep},
+    util::oneshot,
 };
 
 /// Each waiting reader adds this much to the interval between checks. With 10,000 readers, each checks the
@@ -38,33 +39,31 @@ pub(crate) struct Watchers {
 
 #[derive(Default)]
 struct Readers {
-    waiting: Vec<Completion<Duration>>,
+    waiting: Vec<oneshot::Sender<Duration>>,
     /// Registrations remaining until the next sweep for abandoned readers.
     until_sweep: usize,
 }
 
 /// A pending change notification, which a reader awaits between checks.
 pub(crate) struct NextChange {
-    changed: Ticket<Duration>,
+    changed: oneshot::Receiver<Duration>,
     interval: Sleep,
 }
 
 impl NextChange {
-    /// Creates a notification and its completion. Call this before checking the state, and
-    /// [register](Watchers::add) the completion as part of that check.
-    pub(crate) fn new() -> (Completion<Duration>, Self) {
-        let (reader, changed) = Completion::ticket();
+    /// Creates a notification and its sender. Call this before checking the state, and
+    /// [register](Watchers::add) the sender as part of that check.
+    pub(crate) fn new() -> (oneshot::Sender<Duration>, Self) {
+        let (reader, changed) = oneshot::channel();
         (reader, Self { changed, interval: sleep(CHECK_INTERVAL) })
     }
 
-    /// Waits until the state may have changed, and the next check is due.
-    pub(crate) async fn wait(self) -> Outcome<()> {
+    /// Waits until the state may have changed, and the next check is due. Fails if the replica stops.
+    pub(crate) async fn wait(self) -> Result<(), RejectionReason> {
         let delay = self.changed.await;
         self.interval.await;
-        if let Outcome::Applied(delay) = &delay {
-            sleep(*delay).await;
-        }
-        delay.map(drop)
+        sleep(delay.ok_or(RejectionReason::Stopped)?).await;
+        Ok(())
     }
 }
 
@@ -82,12 +81,12 @@ impl Watchers {
         self.last_turn = Some(turn);
         // Notify all readers before waking any of them, so that a thread that serves many readers is woken
         // only once.
-        let notify = |reader: Completion<Duration>| reader.fill(Outcome::Applied(turn - now));
+        let notify = |reader: oneshot::Sender<Duration>| reader.send_deferred(turn - now);
         drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
     }
 
     /// Registers a reader for the next change.
-    pub(super) fn add(&self, reader: Completion<Duration>) {
+    pub(super) fn add(&self, reader: oneshot::Sender<Duration>) {
         let mut readers = self.readers.lock();
         if readers.until_sweep == 0 {
             readers.waiting.retain(|reader| !reader.is_abandoned());
@@ -102,9 +101,10 @@ impl Watchers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::task::block_on;
 
-    fn add(watchers: &Watchers) -> Ticket<Duration> {
-        let (reader, change) = Completion::ticket();
+    fn add(watchers: &Watchers) -> oneshot::Receiver<Duration> {
+        let (reader, change) = oneshot::channel();
         watchers.add(reader);
         change
     }
@@ -116,7 +116,7 @@ mod tests {
         let notify = |_| {
             let change = add(&watchers);
             watchers.notify();
-            change.wait(Duration::ZERO).unwrap().applied().unwrap()
+            block_on(change).unwrap()
         };
         let last = (0..10_000).map(notify).last().unwrap();
         assert!(begin.elapsed() + last >= 10_000 * DELAY_PER_READER, "{last:?}");

@@ -17,9 +17,10 @@ use crate::{
         channel::{Receiver, Sender, bounded},
         thread,
     },
-    node::{Completion, Outcome, RejectionReason},
+    node::RejectionReason,
     protocol::Response,
     task::BoxFuture,
+    util::oneshot,
 };
 
 /// The maximum number of concurrent downloads per server. Each may keep a point-in-time copy of an entire
@@ -37,8 +38,8 @@ pub(super) struct Downloads(Arc<()>);
 struct ChunkWriter {
     chunk: Vec<u8>,
     max_bytes: usize,
-    /// Receives a completion from the connection whenever the connection has room for another response.
-    wanted: Receiver<Completion<Response>>,
+    /// Receives a sender from the connection whenever the connection has room for another response.
+    wanted: Receiver<oneshot::Sender<Response>>,
 }
 
 impl Downloads {
@@ -73,12 +74,12 @@ impl Downloads {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other response ends the download")]
-fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<NextStep> {
+fn next_response(wants: Sender<oneshot::Sender<Response>>) -> BoxFuture<NextStep> {
     Box::pin(async move {
-        let (completion, ticket) = Completion::ticket();
-        // If the thread has exited, this drops the completion, which resolves the ticket.
-        drop(wants.try_send(completion));
-        match ticket.await.applied().unwrap_or(Response::Unknown) {
+        let (sender, response) = oneshot::channel();
+        // If the thread has exited, this drops the sender, which ends the download.
+        drop(wants.try_send(sender));
+        match response.await.unwrap_or(Response::Unknown) {
             chunk @ Response::Chunk(_) => NextStep::Chunk(chunk, next_response(wants)),
             end => NextStep::Ready(end),
         }
@@ -88,9 +89,9 @@ fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<NextStep> {
 impl ChunkWriter {
     /// Waits until the connection has room, and passes the response to it.
     fn send(&self, response: Response) -> io::Result<()> {
-        let completion =
+        let sender =
             self.wanted.recv().map_err(|_| io::Error::other("the receiver canceled the download"))?;
-        completion.complete(Outcome::Applied(response));
+        sender.send(response);
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
-    node::{Completion, Consistency, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
+    node::{Consistency, Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
         BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, reply_size,
     },
@@ -30,6 +30,7 @@ use crate::{
     sessions::SessionResponse,
     state::EncodingError,
     task::{timeout, until},
+    util::oneshot,
 };
 
 /// The maximum size of a response, excluding application data.
@@ -69,11 +70,11 @@ pub(super) fn serve(
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
-                let outcome = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
+                let is_confirmed = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
                 let mut topology = replicas.topology(group);
                 // Claim leadership only if confirmed. For example, if this leader is shutting down, the
                 // client must keep waiting for its successor.
-                topology.leads &= outcome == Some(Outcome::Applied(()));
+                topology.leads &= is_confirmed == Some(true);
                 NextStep::Ready(Response::Topology(topology))
             })
         }
@@ -132,7 +133,13 @@ async fn propose(
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
         let ticket = replica.propose(std::mem::replace(&mut commands, rest));
-        let outcome = charged(ticket, Response::Applied, permit, max_bytes).await;
+        let (sender, outcome) = oneshot::channel();
+        let own = Arc::clone(permit);
+        ticket.on_done(move |outcome| {
+            let outcome = outcome.map(|replies| charge(Response::Applied(replies), own, max_bytes));
+            sender.send(outcome);
+        });
+        let outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
         match replicas.metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),
             failure if replies.is_empty() => return failure,
@@ -198,8 +205,8 @@ impl PendingRead {
 
     async fn await_change(self, change: NextChange, end: Instant) -> NextStep {
         match timeout(end - Instant::now(), change.wait()).await {
-            Some(Outcome::Applied(())) => self.queue(),
-            Some(rejected) => self.reject(rejected),
+            Some(Ok(())) => self.queue(),
+            Some(Err(reason)) => self.reject(Outcome::<()>::rejected(reason, None)),
             None => self.answer(vec![ReadResult::Unchanged]),
         }
     }
@@ -286,37 +293,21 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
         if kind == RequestKind::Read && (permit.is_expired || !permit.begin_read()) {
             return NextStep::Ready(busy(&permit));
         }
-        let response = charged(forwarder.forward(group, request), |response| response, &permit, max_bytes);
-        NextStep::Ready(response.await.applied().unwrap_or(Response::Unknown))
+        let (sender, response) = oneshot::channel();
+        forwarder.forward(group, request, move |response| sender.send(charge(response, permit, max_bytes)));
+        NextStep::Ready(response.await.unwrap_or(Response::Unknown))
     })
-}
-
-/// Returns a ticket for the result of `ticket`, converted to a response and charged to `permit`.
-///
-/// The charge is made on the thread that produces the result, because the connection may not collect it until
-/// much later if its client is not reading.
-fn charged<T: 'static>(
-    ticket: Ticket<T>,
-    convert: fn(T) -> Response,
-    permit: &Arc<Permit>,
-    max_bytes: usize,
-) -> Ticket<Response> {
-    let (mut completion, charged) = Completion::ticket();
-    let permit = Arc::clone(permit);
-    completion.mark_in_doubt();
-    ticket.on_done(move |outcome| {
-        let outcome =
-            outcome.map(|result| charge(convert(result), &permit, max_bytes.saturating_sub(HEAD_BYTES)));
-        // The connection must hold the last reference, so that it notices when the charges are released.
-        drop(permit);
-        completion.complete(outcome);
-    });
-    charged
 }
 
 /// Charges the application data in a response, dropping whatever exceeds the message size limit or the client
 /// memory budget.
-fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
+///
+/// Call this on the thread that produces the response, because the connection may not collect it until much
+/// later if its client is not reading. The permit is consumed, because the connection must hold the last
+/// reference in order to notice when the charges are released.
+#[expect(clippy::needless_pass_by_value, reason = "the permit must be dropped before the response is sent")]
+fn charge(mut response: Response, permit: Arc<Permit>, max_bytes: usize) -> Response {
+    let max = max_bytes.saturating_sub(HEAD_BYTES);
     match &mut response {
         Response::Applied(replies) => {
             for reply in replies {
@@ -334,7 +325,7 @@ fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
         Response::Read { results, .. }
             if !permit.charge_reply(results.iter().map(ReadResult::size).sum()) =>
         {
-            return busy(permit);
+            return busy(&permit);
         }
         _ => {}
     }

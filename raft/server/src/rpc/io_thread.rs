@@ -21,10 +21,9 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
-    node::{Completion, Outcome, Ticket},
     protocol::PONG_INTERVAL,
     tcp::{Role, internals::READ_BYTES},
-    util::panics::panic_message,
+    util::{oneshot, panics::panic_message},
 };
 
 /// A thread and the connections that it serves.
@@ -45,8 +44,8 @@ pub(super) struct IoThread {
 pub(super) struct Queue {
     /// `None` if the thread has exited or been told to exit.
     accepted: Mutex<Option<Vec<crate::tcp::internals::Connection>>>,
-    /// The completion for a pending [`flush`](Self::flush).
-    flush: Mutex<Option<Completion<()>>>,
+    /// Signals the end of a pending [`flush`](Self::flush).
+    flush: Mutex<Option<oneshot::Sender<()>>>,
     wakeups: Arc<Wakeups>,
 }
 
@@ -59,13 +58,15 @@ impl Queue {
         self.wakeups.wake_thread();
     }
 
-    /// Returns a ticket that completes once the thread has sent all responses that are currently ready.
-    pub(super) fn flush(&self) -> Ticket<()> {
-        let (completion, ticket) = Completion::ticket();
-        // A thread that has exited has nothing to send. Dropping the completion resolves the ticket.
-        *self.flush.lock() = self.accepted.lock().is_some().then_some(completion);
+    /// Returns a future that completes once the thread has sent all responses that are currently ready.
+    pub(super) fn flush(&self) -> oneshot::Receiver<()> {
+        let (sender, flushed) = oneshot::channel();
+        // A thread that has exited has nothing to send. Dropping the sender completes the future.
+        if self.accepted.lock().is_some() {
+            *self.flush.lock() = Some(sender);
+        }
         self.wakeups.wake_thread();
-        ticket
+        flushed
     }
 
     /// Tells the thread to close its connections and exit.
@@ -132,7 +133,7 @@ impl IoThread {
                 && !self.connections.values().any(Connection::is_sending)
                 && let Some(flush) = flush.take()
             {
-                flush.complete(Outcome::Applied(()));
+                flush.send(());
             }
             if last_tick.elapsed() >= PONG_INTERVAL {
                 last_tick = Instant::now();

@@ -29,11 +29,10 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     metadata::ServerId,
-    node::{Completion, Outcome},
     protocol::{AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response},
     replica::Replicas,
     task::{BoxFuture, block_on},
-    util::blocking_pool::BlockingPool,
+    util::{blocking_pool::BlockingPool, oneshot},
 };
 
 /// The maximum number of groups per response, which keeps it to a few hundred kilobytes.
@@ -150,15 +149,15 @@ impl RpcService {
         serve: impl FnOnce() -> Result<Response, StorageError> + Send + 'static,
     ) -> NextStep {
         let thread = Arc::clone(&self.disk_thread);
-        let (completion, ticket) = Completion::ticket();
+        let (sender, receiver) = oneshot::channel();
         let respond = move || {
             let response = serve().unwrap_or_else(|error| Response::Failed(error.to_string()));
-            completion.complete(Outcome::Applied(response));
+            sender.send(response);
         };
         NextStep::later(async move {
-            // If no thread can be spawned, the completion is dropped, which resolves the ticket.
+            // If no thread can be spawned, the sender is dropped, which ends the wait.
             let _started = thread.run(Box::new(respond));
-            ticket.await.applied().unwrap_or(Response::Unknown)
+            receiver.await.unwrap_or(Response::Unknown)
         })
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
     logging,
     metadata::{MemberInfo, OptionalAddress},
-    node::{Completion, Component, Host, StopReason, internals::HostExt as _},
+    node::{Component, Host, StopReason, internals::HostExt as _},
     repair::{Repairer, Scrubber},
     replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime, STOP_TIMEOUT},
     rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
@@ -32,6 +32,7 @@ use crate::{
     tcp::{Identity, TcpError, TcpTransport, internals::TransportExt as _},
     util::{
         latch::{Latch, LatchGuard},
+        oneshot,
         resource_errors::is_exhausted,
     },
 };
@@ -62,7 +63,7 @@ pub(super) struct Threads {
     rpc: Option<Arc<RpcServer>>,
     priorities: Option<PriorityController>,
     /// Dropping this stops the reconciler.
-    reconciler: Option<Completion<()>>,
+    reconciler: Option<oneshot::Sender<()>>,
     /// Opens once the data directory is no longer used by the reconciler or by a replica that is being
     /// started, rebuilt or deleted.
     released: Option<Latch>,
@@ -217,7 +218,7 @@ impl StartingServer {
         let dir_id = directory.identity().dir_id;
         let mut lifecycle = Lifecycle::new(metadata, replicas, peers, conditions, directory);
         let in_use = replicas.use_directory();
-        let (running, stopped) = Completion::ticket();
+        let (running, stopped) = oneshot::channel();
         threads.reconciler = Some(running);
         thread::spawn("quorate-reconciler", move || {
             let ticker = reconciler::Ticker::default();
@@ -236,7 +237,9 @@ impl StartingServer {
                 Box::pin(verifier.run(&ticker)),
                 Box::pin(rivals.run(mode.addresses())),
                 Box::pin(lifecycle.run(&ticker, discovery.run(&ticker, &address, mode.addresses()))),
-                Box::pin(async { drop(stopped.await) }),
+                Box::pin(async {
+                    stopped.await;
+                }),
             ];
             reconciler::run(&ticker, loops);
             // Drop the controllers before `in_use`, which shutdown waits for, so that no application-owned

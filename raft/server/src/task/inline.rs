@@ -67,19 +67,20 @@ mod tests {
     use std::{future::poll_fn, task::Poll};
 
     use super::*;
-    use crate::node::{Completion, Outcome};
+    use crate::util::oneshot;
 
     #[test]
     fn woken_task_resumes_unless_canceled() {
         for is_cancelled in [false, true] {
-            let (input, start) = Completion::ticket();
-            let (output, mut result) = Completion::ticket();
-            let task = spawn_inline(async move { output.complete(start.await) });
+            let (input, start) = oneshot::channel();
+            let (output, mut result) = oneshot::channel();
+            let task = spawn_inline(async move { output.send(start.await) });
             if is_cancelled {
                 task.cancel();
             }
-            input.complete(Outcome::Applied(7));
-            assert_eq!(result.try_take().unwrap().applied().is_none(), is_cancelled);
+            input.send(7);
+            let expected = if is_cancelled { None } else { Some(Some(7)) };
+            assert_eq!(result.try_recv(), Poll::Ready(expected));
         }
     }
 

@@ -126,7 +126,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::node::{Completion, Outcome};
+    use crate::util::oneshot;
 
     #[test]
     fn only_woken_tasks_are_due_and_the_owner_is_woken_once() {
@@ -137,14 +137,14 @@ mod tests {
         });
         let mut tasks = TaskSet::new();
         let [first, _second, third] = [1, 2, 3].map(|key| {
-            let (completion, ticket) = Completion::ticket();
-            tasks.spawn(key, ticket);
-            completion
+            let (sender, receiver) = oneshot::channel();
+            tasks.spawn(key, receiver);
+            sender
         });
         assert!(pin!(tasks.next()).poll(&mut Context::from_waker(&owner)).is_pending());
 
-        third.complete(Outcome::Applied(()));
-        first.complete(Outcome::Applied(()));
+        third.send(());
+        first.send(());
         assert_eq!(wakeups.load(Ordering::Relaxed), 1);
         assert_eq!([(); 3].map(|()| tasks.next_due(&owner)), [Some(3), Some(1), None]);
     }

@@ -26,8 +26,8 @@ use crate::{
     frame::{self, Kind},
     health::event,
     statistics::{Dropped, add},
+    util::oneshot,
 };
-use quorate_node::{Completion, Outcome};
 
 /// Messages are dequeued in batches of about this size. Higher-priority messages cannot overtake a dequeued
 /// batch.
@@ -48,8 +48,8 @@ pub(crate) struct PeerWriter {
     /// The remainder of the message being sent in fragments.
     rest: Bytes,
     flow_control: FlowControl,
-    /// The positions of outstanding [probes](super::super::pacer), with their completions.
-    probes: VecDeque<(u64, Completion<Instant>)>,
+    /// The positions of outstanding [probes](super::super::pacer), with their senders.
+    probes: VecDeque<(u64, oneshot::Sender<Instant>)>,
     max_message_bytes: usize,
 }
 
@@ -91,9 +91,9 @@ impl PeerWriter {
         self.put(Kind::Ping, &self.position.to_be_bytes());
     }
 
-    /// Adds a ping, and passes the time of its pong to `completion`.
-    pub(crate) fn probe(&mut self, completion: Completion<Instant>) {
-        self.probes.push_back((self.position, completion));
+    /// Adds a ping, and passes the time of its pong to `sender`.
+    pub(crate) fn probe(&mut self, sender: oneshot::Sender<Instant>) {
+        self.probes.push_back((self.position, sender));
         self.put(Kind::Ping, &self.position.to_be_bytes());
     }
 
@@ -101,8 +101,8 @@ impl PeerWriter {
     pub(crate) fn on_pong(&mut self, peer: &Peer, position: u64) {
         let now = Instant::now();
         let answered = self.probes.partition_point(|(sent, _)| *sent <= position);
-        for (_, completion) in self.probes.drain(..answered) {
-            completion.complete(Outcome::Applied(now));
+        for (_, sender) in self.probes.drain(..answered) {
+            sender.send(now);
         }
         if let Some(time) = self.flow_control.on_answer(position, now) {
             let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);

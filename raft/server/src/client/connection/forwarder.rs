@@ -10,7 +10,7 @@ use crate::{
     client::CallError,
     env::sync::Mutex,
     group::GroupId,
-    node::{Completion, Outcome, RejectionReason, Ticket},
+    node::RejectionReason,
     protocol::{GroupRequest, PeerRequest, Response},
 };
 
@@ -34,12 +34,15 @@ impl Forwarder {
         Self { pool: Arc::clone(pool), routers: Mutex::default(), in_flight: Arc::default() }
     }
 
-    /// Sends the request to a replica of the group, and returns a ticket for the response to the client.
-    pub(crate) fn forward(&self, group: GroupId, request: GroupRequest) -> Ticket<Response> {
-        let (mut completion, ticket) = Completion::ticket();
+    /// Sends the request to a replica of the group, and calls `respond` with the response for the client.
+    pub(crate) fn forward(
+        &self,
+        group: GroupId,
+        request: GroupRequest,
+        respond: impl FnOnce(Response) + Send + 'static,
+    ) {
         if Arc::strong_count(&self.in_flight) > FORWARDED_MAX {
-            completion.complete(Outcome::Applied(Response::rejected(RejectionReason::Busy)));
-            return ticket;
+            return respond(Response::rejected(RejectionReason::Busy));
         }
         let mut routers = self.routers.lock();
         if routers.len() >= ROUTERS_MAX && !routers.contains_key(&group) {
@@ -48,18 +51,16 @@ impl Forwarder {
         let new = || Router::new(&self.pool, &GroupRef::new("", Some(group)), Preference::Leader);
         let router = Arc::clone(routers.entry(group).or_insert_with(new));
         drop(routers);
-        completion.mark_in_doubt();
         let in_flight = Arc::clone(&self.in_flight);
         let on_response = move |result| {
             drop(in_flight);
-            completion.complete(Outcome::Applied(match result {
+            respond(match result {
                 Ok(response) => response,
                 Err(CallError::Unknown(_)) => Response::Unknown,
                 Err(CallError::Rejected(rejection)) => Response::rejected(rejection.reason),
                 Err(_) => Response::NoReplica,
-            }));
+            });
         };
         router.send(&PeerRequest::Forwarded { group, request }.into(), Box::new(on_response));
-        ticket
     }
 }

@@ -19,7 +19,7 @@ use super::{
     cluster_pin::ClusterPin,
     download::Download,
     seeds::expand_seed,
-    stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
+    stream::{OnResponse, Outgoing, QUEUED_MAX, Stream},
 };
 use crate::{
     client::CallError,
@@ -29,7 +29,7 @@ use crate::{
         thread,
     },
     metadata::ServerId,
-    node::{Completion, Outcome, RejectionReason, Ticket},
+    node::RejectionReason,
     protocol::{Request, Response},
     task::timeout,
     tcp::{
@@ -37,6 +37,7 @@ use crate::{
         internals::{ConnectError, ServerConnection, Socket, TransportExt as _},
     },
     util::backoff::Backoff,
+    util::oneshot,
 };
 
 /// A write fails if it makes no progress for this long, even if the server keeps sending pongs.
@@ -324,13 +325,11 @@ impl Dialer {
 }
 
 impl Connection {
-    /// Sends a request without blocking. The ticket's outcome is `Applied` if any response arrives.
-    pub(crate) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
-        let (completion, ticket) = Completion::ticket();
-        let on_response =
-            |result: RpcResult| drop(result.map(|response| completion.complete(Outcome::Applied(response))));
-        self.send_with(self.next_id(), request, Attempt::First, Box::new(on_response));
-        ticket
+    /// Sends a request once. Returns `None` if no response arrives.
+    async fn send(self: &Arc<Self>, request: &Request) -> Option<Response> {
+        let (sender, result) = oneshot::channel();
+        self.send_with(self.next_id(), request, Attempt::First, Box::new(|result| sender.send(result)));
+        result.await?.ok()
     }
 
     /// Sends an idempotent request and waits up to `limit` for the response.
@@ -343,11 +342,11 @@ impl Connection {
             let was_connected = self.liveness() != Liveness::Disconnected;
             match self.send(request).await {
                 // Retry once, because the server may have just closed the old stream, or restarted.
-                Outcome::Unknown(_) | Outcome::Rejected(_) if was_connected => self.send(request).await,
-                outcome => outcome,
+                None if was_connected => self.send(request).await,
+                response => response,
             }
         };
-        timeout(limit, attempts).await.and_then(Outcome::applied).ok_or_else(|| self.last_error())
+        timeout(limit, attempts).await.flatten().ok_or_else(|| self.last_error())
     }
 
     /// Allocates a request ID.

@@ -35,9 +35,10 @@ use crate::{
     client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
-    node::{Completion, Outcome, RejectionReason, Ticket},
+    node::RejectionReason,
     protocol::{GroupRequest, PONG_INTERVAL, Read, Request, Response, STALL_TIMEOUT, Topology},
     task::wake_after,
+    util::oneshot,
 };
 
 /// How often an active router asks for the current leader and the cluster's member list.
@@ -131,16 +132,14 @@ impl Router {
         self.start(find, attempt, Box::new(on_found));
     }
 
-    /// Returns a ticket that completes once a server responds as the leader and the router has switched to
-    /// it. The ticket also completes once all servers have responded, because the leader may be unreachable
+    /// Signals `on_leader` once a server responds as the leader and the router has switched to
+    /// it. Also signals it once all servers have responded, because the leader may be unreachable
     /// from this client.
-    pub(crate) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
-        let (completion, ticket) = Completion::ticket();
-        self.state.lock().leader_waiters.push(completion);
+    pub(crate) fn await_leader(self: &Arc<Self>, on_leader: oneshot::Sender<()>) {
+        self.state.lock().leader_waiters.push(on_leader);
         for address in &self.all_candidates() {
             self.probe(address, Probe::AwaitLeader, Attempt::Retry);
         }
-        ticket
     }
 
     /// Returns whether servers have responded, and none of them knows the group.
@@ -322,7 +321,7 @@ impl Router {
             }
         }
         for waiter in waiters {
-            waiter.complete(Outcome::Applied(()));
+            waiter.send(());
         }
     }
 
@@ -376,7 +375,7 @@ struct RouterState {
     /// In-flight probes and their target addresses.
     probing: BTreeSet<(Probe, String)>,
     /// Request queues that are backing off until a leader responds to a [`Probe::AwaitLeader`].
-    leader_waiters: Vec<Completion<()>>,
+    leader_waiters: Vec<oneshot::Sender<()>>,
     /// In-flight requests, keyed by transmission number.
     in_flight: BTreeMap<u64, InFlight>,
     next_number: u64,
@@ -466,7 +465,12 @@ impl RouterState {
     }
 
     /// Records the outcome of a probe. Returns the leader waiters to wake.
-    fn end_probe(&mut self, source: &Connection, probe: Probe, outcome: &RpcResult) -> Vec<Completion<()>> {
+    fn end_probe(
+        &mut self,
+        source: &Connection,
+        probe: Probe,
+        outcome: &RpcResult,
+    ) -> Vec<oneshot::Sender<()>> {
         self.probing.remove(&(probe, source.address.clone()));
         match outcome {
             Ok(_) => self.errors.on_reached(&source.address),

@@ -7,8 +7,8 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::{
     env::{net::resolve, thread},
-    node::{Completion, Outcome},
     task::{join_all, timeout},
+    util::oneshot,
 };
 
 /// DNS lookup timeout, after which the name is used unexpanded.
@@ -38,10 +38,9 @@ async fn expand_in_background(seed: &str) -> Vec<String> {
     if seed.parse::<SocketAddr>().is_ok() {
         return unchanged;
     }
-    let (completion, ticket) = Completion::ticket();
+    let (sender, expanded) = oneshot::channel();
     let name = seed.to_owned();
-    // If the thread cannot be started, the dropped completion fails the ticket.
-    let _detached =
-        thread::spawn("quorate-dns", move || completion.complete(Outcome::Applied(expand_seed(&name))));
-    timeout(RESOLVE_TIMEOUT, ticket).await.and_then(Outcome::applied).unwrap_or(unchanged)
+    // If the thread cannot be started, the sender is dropped, which ends the wait.
+    let _detached = thread::spawn("quorate-dns", move || sender.send(expand_seed(&name)));
+    timeout(RESOLVE_TIMEOUT, expanded).await.flatten().unwrap_or(unchanged)
 }

@@ -54,7 +54,7 @@ struct Remote {
     /// The number of commands in each request so far.
     requests: Mutex<Vec<usize>>,
     /// Clients waiting for a leader.
-    waiting: Mutex<Vec<Completion<()>>>,
+    waiting: Mutex<Vec<oneshot::Sender<()>>>,
 }
 
 type Held = (OnReplies, Result<Replies, CallError>);
@@ -117,10 +117,8 @@ impl Route for Remote {
         panic!("these tests send only commands")
     }
 
-    fn await_leader(&self) -> Ticket<()> {
-        let (completion, ticket) = Completion::ticket();
-        self.waiting.lock().push(completion);
-        ticket
+    fn await_leader(&self, on_leader: oneshot::Sender<()>) {
+        self.waiting.lock().push(on_leader);
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
@@ -357,7 +355,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
         remote.events.lock().push_back(event);
         let _kept = session.call("kept".into());
         let waiting = mem::take(&mut *remote.waiting.lock());
-        waiting.into_iter().for_each(|waiting| waiting.complete(Outcome::Applied(())));
+        waiting.into_iter().for_each(|waiting| waiting.send(()));
         assert_eq!(remote.replica.lock().times("kept"), asked, "{event:?}");
     }
 }
@@ -395,7 +393,7 @@ fn rejected_command_leaves_the_window_and_takes_effect_once() {
     for (events, result) in cases {
         let (remote, session) = open(2);
         pause_for_long(&session);
-        let end_pause = || session.queue.on_leader(&Outcome::Applied(()));
+        let end_pause = || session.queue.on_leader(true);
         remote.events.lock().extend(events);
         let mut kept = session.call("kept".into());
         if events.len() > 1 {

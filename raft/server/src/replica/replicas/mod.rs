@@ -30,15 +30,12 @@ use crate::{
     health::Conditions,
     log::DiskLog,
     metadata::ServerId,
-    node::{
-        Completion, Failure, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
-        internals::check_settings,
-    },
+    node::{Failure, Host, NodeStatus, StartError, StateError, StopReason, internals::check_settings},
     protocol::{Topology, VersionSupport},
     state::StateDirs,
     tcp::TcpTransport,
     transport::Transport as _,
-    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard, oneshot},
 };
 
 /// The log and the threads that all nodes share.
@@ -327,21 +324,21 @@ impl Replicas {
         Err(error)
     }
 
-    /// Runs `work` on another thread, so that a slow state machine delays only its own group. The ticket is
-    /// rejected if no thread can be spawned or the server is stopping.
+    /// Runs `work` on another thread, so that a slow state machine delays only its own group. The result is
+    /// `None` if no thread can be spawned or the server is stopping.
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Ticket<T> {
-        let (completion, ticket) = Completion::ticket();
+    ) -> oneshot::Receiver<T> {
+        let (sender, result) = oneshot::channel();
         let replicas = Arc::clone(self);
         let _started = self.threads.run(Box::new(move || {
             if let Some(in_use) = replicas.use_directory() {
-                completion.complete(Outcome::Applied(work(&replicas)));
+                sender.send(work(&replicas));
                 drop((replicas, in_use));
             }
         }));
-        ticket
+        result
     }
 
     /// Starts the replica that the metadata assigns to this server, and stops any other local replica of the
