@@ -15,6 +15,10 @@
 //! checks ignore the size of the new message, so that even a message larger than the limit can get through.
 //! Each connection also gets [`GUARANTEED_BYTES`] outside the limit, so one with only small messages never
 //! waits for memory.
+//!
+//! Busy connections reuse memory as soon as they free it, so the total may never drop below half the limit.
+//! Connections that hold no more than their guarantee therefore take turns, in FIFO order, to read one
+//! request regardless of the total.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -63,6 +67,8 @@ pub(crate) struct AdmissionControl {
     /// The maximum window size for reads, and separately for watch checks.
     max_reads: usize,
     bytes: Arc<AtomicUsize>,
+    /// The connections that wait for memory, oldest first. The first may exceed the limit.
+    turns: Mutex<VecDeque<Weak<()>>>,
     /// Each window is kept alive by its lanes and requests.
     windows: Mutex<BTreeMap<LaneId, Weak<Window>>>,
     /// The number of times each [`Throttle`] was applied.
@@ -92,7 +98,12 @@ pub(super) struct Account {
 pub(super) struct Charge {
     account: Arc<Account>,
     amount: usize,
+    /// Set if the request was admitted above the limit. The next connection's turn starts when it completes.
+    turn: Option<Turn>,
 }
+
+/// A place in [`AdmissionControl::turns`], which is given up on drop.
+pub(super) struct Turn(Arc<()>);
 
 /// The kinds of requests that do not complete immediately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,11 +187,42 @@ impl AdmissionControl {
         Account::new(Arc::clone(&self.bytes), GUARANTEED_BYTES)
     }
 
-    /// Returns the charge for a request of this size, if it may be read now.
-    pub(super) fn admit(&self, account: &Arc<Account>, bytes: usize) -> Option<Charge> {
+    /// Returns the charge for a request of this size, if it may be read now. `turn` keeps the connection's
+    /// place between calls.
+    pub(super) fn admit(
+        &self,
+        account: &Arc<Account>,
+        bytes: usize,
+        turn: &mut Option<Turn>,
+    ) -> Option<Charge> {
         let held = account.held();
-        let fits = held + bytes <= GUARANTEED_BYTES || (held <= CONNECTION_BYTES_MAX && self.excess() == 0);
-        fits.then(|| account.charge(bytes))
+        if held + bytes <= GUARANTEED_BYTES || (held <= CONNECTION_BYTES_MAX && self.excess() == 0) {
+            *turn = None;
+            return Some(account.charge(bytes));
+        }
+        if account.uses_total() {
+            *turn = None;
+            return None;
+        }
+        let own = turn.get_or_insert_with(|| self.new_turn());
+        if !self.is_next(own) {
+            return None;
+        }
+        let mut charge = account.charge(bytes);
+        charge.turn = turn.take();
+        Some(charge)
+    }
+
+    fn new_turn(&self) -> Turn {
+        let turn = Arc::new(());
+        self.turns.lock().push_back(Arc::downgrade(&turn));
+        Turn(turn)
+    }
+
+    fn is_next(&self, turn: &Turn) -> bool {
+        let turns = self.turns.lock();
+        let first = turns.iter().find(|other| other.strong_count() > 0);
+        first.is_some_and(|first| first.as_ptr() == Arc::as_ptr(&turn.0))
     }
 
     /// Returns how many bytes must be freed before further requests are read.
@@ -192,8 +234,9 @@ impl AdmissionControl {
         self.throttles[throttle as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes windows that no lane uses.
+    /// Removes windows that no lane uses, and turns that were given up.
     pub(super) fn sweep(&self) {
+        self.turns.lock().retain(|turn| turn.strong_count() > 0);
         self.windows.lock().retain(|_, window| window.strong_count() > 0);
     }
 
@@ -239,7 +282,7 @@ impl Account {
     }
 
     pub(super) fn charge(self: &Arc<Self>, amount: usize) -> Charge {
-        let mut charge = Charge { account: Arc::clone(self), amount: 0 };
+        let mut charge = Charge { account: Arc::clone(self), amount: 0, turn: None };
         charge.set(amount);
         charge
     }
@@ -459,11 +502,33 @@ mod tests {
     #[test]
     fn admission_stops_at_half_limit_except_for_small_requests() {
         let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
-        let (greedy, modest) = (control.account(), control.account());
-        let charges: Vec<_> = std::iter::from_fn(|| control.admit(&greedy, 100 << 10)).collect();
+        let greedy = control.account();
+        let admit = |account, bytes| control.admit(account, bytes, &mut None);
+        let charges: Vec<_> = std::iter::from_fn(|| admit(&greedy, 100 << 10)).collect();
         assert_eq!(charges.len(), 11);
-        assert_eq!([1 << 10, 100 << 10].map(|bytes| control.admit(&modest, bytes).is_some()), [true, false]);
-        drop(charges);
+        let (first, modest) = (control.account(), control.account());
+        let above_limit = admit(&first, 100 << 10);
+        assert_eq!([1 << 10, 100 << 10].map(|bytes| admit(&modest, bytes).is_some()), [true, false]);
+        drop((charges, above_limit));
         assert_eq!(control.bytes.load(Ordering::Relaxed), 0);
+    }
+
+    /// For example, watches are reissued as soon as they return, so their memory is never seen to be free.
+    #[test]
+    fn waiting_connections_take_turns_while_memory_stays_in_use() {
+        let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
+        let _watches = control.account().charge(2 << 20);
+        let accounts = [(); 3].map(|()| control.account());
+        let mut turns = [None, None, None];
+        let mut admit = |number: usize| control.admit(&accounts[number], 100 << 10, &mut turns[number]);
+
+        let first = admit(0).unwrap();
+        assert!(admit(1).is_none() && admit(2).is_none());
+        drop(first);
+        assert!(admit(0).is_none() && admit(2).is_none(), "connection 1 has waited longer");
+        drop(admit(1).unwrap());
+        assert!(admit(0).is_none());
+        drop(admit(2).unwrap());
+        assert!(admit(0).is_some());
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind},
+    admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind, Turn},
     group_service::HEAD_BYTES,
 };
 use crate::{
@@ -128,6 +128,8 @@ pub(super) struct Requests {
     /// The maximum response size.
     max_bytes: usize,
     pub(super) account: Arc<Account>,
+    /// Set while the connection is in line for memory.
+    turn: Option<Turn>,
     pub(super) lanes: Lanes<(Caller, Work)>,
     /// Keyed by task number rather than request ID, because a client may reuse an ID.
     tasks: TaskSet<u64, Task>,
@@ -148,6 +150,7 @@ impl Requests {
         Self {
             waker,
             max_bytes,
+            turn: None,
             lanes: Lanes::new(Arc::clone(control)),
             tasks: TaskSet::new(),
             next_number: 0,
@@ -174,8 +177,8 @@ impl Requests {
     }
 
     /// Returns the charge for a request of this size, if it may be read now.
-    pub(super) fn admit(&self, bytes: usize, control: &AdmissionControl) -> Option<Charge> {
-        control.admit(&self.account, bytes + REQUEST_OVERHEAD)
+    pub(super) fn admit(&mut self, bytes: usize, control: &AdmissionControl) -> Option<Charge> {
+        control.admit(&self.account, bytes + REQUEST_OVERHEAD, &mut self.turn)
     }
 
     /// Adds the request with the given ID.

@@ -75,6 +75,8 @@ stored! {
     /// One server lost its directory, and a failed fsync tore a write on another. A new server could not join
     /// in the meantime.
     torn_write_waits_while_another_server_joins,
+    /// Watches kept a server's client memory above half its limit, so it never read a large command.
+    watches_starve_a_large_command,
 }
 
 /// A failed on-disk state machine takes no snapshots, so a new server cannot catch up. Skipping the failed
