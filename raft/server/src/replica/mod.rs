@@ -3,6 +3,7 @@
 
 mod config;
 mod digests;
+mod factory;
 pub(crate) mod failure;
 mod machine;
 mod metadata_cache;

@@ -8,6 +8,7 @@ use super::{
     Server,
     builder::{ServerConfig, Settings},
     repair::Discard,
+    shutdown::Threads,
 };
 use crate::{
     client::{ConnectionPool, LocalGroup},
@@ -22,26 +23,18 @@ use crate::{
     group::{GroupId, MAIN_NAME},
     health::Conditions,
     log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
-    logging,
     metadata::{MemberInfo, OptionalAddress},
-    node::{Component, Host, StopReason, internals::HostExt as _},
+    node::{Host, internals::HostExt as _},
     repair::{Repairer, Scrubber},
-    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime, STOP_TIMEOUT},
+    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
     rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
     state::State,
     tcp::{Identity, TcpError, TcpTransport, internals::TransportExt as _},
-    util::{
-        latch::{Latch, LatchGuard},
-        oneshot,
-        resource_errors::is_exhausted,
-    },
+    util::{latch::LatchGuard, oneshot, resource_errors::is_exhausted},
 };
 
 /// Default client limit, if the file descriptor limit is high enough.
 const CLIENTS_MAX: usize = 16_384;
-
-/// How long shutdown waits for each watchdog thread.
-const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A server that belongs to a cluster, but is not running yet.
 pub(super) struct StartingServer {
@@ -51,71 +44,6 @@ pub(super) struct StartingServer {
     pub(super) address: OptionalAddress,
     /// Recent events recorded by the logger.
     pub(super) events: EventLog,
-}
-
-/// The threads that must be stopped with the server, even if startup fails.
-pub(super) struct Threads {
-    #[cfg(feature = "dashboard")]
-    pub(super) dashboard: Option<crate::dashboard::Dashboard>,
-    replicas: Arc<Replicas>,
-    peers: Arc<Peers>,
-
-    rpc: Option<Arc<RpcServer>>,
-    priorities: Option<PriorityController>,
-    /// Dropping this stops the reconciler.
-    reconciler: Option<oneshot::Sender<()>>,
-    /// Opens once the data directory is no longer used by the reconciler or by a replica that is being
-    /// started, rebuilt or deleted.
-    released: Option<Latch>,
-    repairs: Workers,
-    watchdog: Workers,
-    /// The result of the shutdown, once it is complete.
-    stopped: Option<Result<(), StopReason>>,
-}
-
-impl Threads {
-    /// Shuts the server down. Later calls return the same result.
-    pub(super) fn stop(&mut self) -> Result<(), StopReason> {
-        if let Some(stopped) = &self.stopped {
-            return stopped.clone();
-        }
-        let stopped = self.stop_components();
-        self.stopped = Some(stopped.clone());
-        stopped
-    }
-
-    /// Stops all components in the required order.
-    fn stop_components(&mut self) -> Result<(), StopReason> {
-        #[cfg(feature = "dashboard")]
-        drop(self.dashboard.take());
-
-        self.watchdog.stop(WATCHDOG_STOP_TIMEOUT);
-        self.reconciler = None;
-        if let Some(priorities) = self.priorities.take() {
-            priorities.hand_over();
-        }
-        let stopped = self.replicas.stop_all();
-        if let Some(rpc) = self.rpc.take() {
-            rpc.flush();
-        }
-        // This also interrupts repair and rebuild downloads.
-        self.peers.close();
-        // If a component hangs, the directory stays locked. If stopping the replicas has already timed out,
-        // wait only briefly for the directory to be released.
-        let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
-        let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { STOP_TIMEOUT };
-        let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
-        self.repairs.stop(STOP_TIMEOUT);
-        logging::flush();
-        stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        // Ignore the result: a caller that needs the stop reason calls `stop` explicitly.
-        let _stopped = self.stop();
-    }
 }
 
 impl StartingServer {

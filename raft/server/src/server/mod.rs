@@ -35,6 +35,7 @@ pub(crate) mod format_tests;
 mod group_builder;
 mod import;
 mod repair;
+mod shutdown;
 mod start_argument;
 mod startup;
 #[cfg(feature = "test-cluster")]
@@ -44,7 +45,7 @@ use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
 
 use slog::Logger;
 
-use self::assembly::Threads;
+use self::shutdown::Threads;
 #[cfg(feature = "test-cluster")]
 pub use self::test_cluster::TestCluster;
 pub use self::{

@@ -3,8 +3,6 @@
 //! A replica runs on this server if the placement table assigns it here and the application has started its
 //! group with [`Server::group`](crate::Server::group). The main group has a replica on every server.
 
-mod start;
-
 use std::{
     collections::BTreeMap,
     io,
@@ -53,24 +51,24 @@ pub(crate) struct Runtime {
 pub(crate) struct Replicas {
     /// Determines which replicas must run.
     pub(crate) metadata: Arc<MetadataCache>,
-    versions: Arc<Versions>,
-    digests: Arc<Digests>,
-    failures: Arc<Failures>,
+    pub(super) versions: Arc<Versions>,
+    pub(super) digests: Arc<Digests>,
+    pub(super) failures: Arc<Failures>,
     /// The groups that the application has started, plus the main and metadata groups.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
     /// Set once the server stops, for any reason. Slots that are added later are closed at once.
     is_closed: AtomicBool,
     /// `None` once the server has stopped, so that remaining handles do not keep the directory locked.
-    runtime: RwLock<Option<Runtime>>,
+    pub(super) runtime: RwLock<Option<Runtime>>,
     /// `None` for a standalone server that does not listen for peers.
-    transport: Option<TcpTransport>,
+    pub(super) transport: Option<TcpTransport>,
     pub(crate) states: StateDirs,
     /// Thread pool for background reads.
-    read_threads: Arc<BlockingPool>,
+    pub(super) read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
-    conditions: Conditions,
+    pub(super) conditions: Conditions,
 }
 
 /// A replica that is stopped, and so does not vote, while its data is replaced. Dropping this guard restarts
@@ -456,7 +454,11 @@ impl Drop for Suspended<'_> {
 }
 
 /// Deletes the local replica that preceded `replica`, in case this server missed its removal.
-fn remove_earlier_replica(log: &DiskLog, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
+pub(super) fn remove_earlier_replica(
+    log: &DiskLog,
+    group: GroupId,
+    replica: NodeId,
+) -> Result<(), StorageError> {
     match log.replica(group)? {
         Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
             log.remove_group(group, held)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Replicas, Runtime, remove_earlier_replica};
+use super::{Replicas, Runtime, replicas::remove_earlier_replica};
 use crate::{
     consensus::{Envelope, Storage as _, StorageWriter as _},
     env::sync::Mutex,
