@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use super::{COPY_TIMEOUT, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT};
+use super::{COPY_TIMEOUT, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services};
 use crate::{
     admin::{ClusterStatus, rpc},
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
@@ -51,8 +51,12 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+    pub(crate) fn new(services: &Services) -> Self {
+        Self {
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            peers: Arc::clone(&services.peers),
+        }
     }
 
     /// Copies all available groups, after giving the unavailable ones time to recover.
@@ -358,10 +362,10 @@ impl Backups {
         let mut blockers = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
             blockers.push(match until(&mut end, barrier).await {
-                Some(Outcome::Applied(())) => self
-                    .replicas
-                    .failure_of(*group)
-                    .map(|it| RejectionReason::StateMachineFailed { index: it.index }),
+                Some(Outcome::Applied(())) => {
+                    let failed_at = self.replicas.get(*group).and_then(|replica| replica.failed_at());
+                    failed_at.map(|index| RejectionReason::StateMachineFailed { index })
+                }
                 Some(Outcome::Rejected(rejection)) => Some(rejection.reason),
                 Some(Outcome::Unknown(_)) | None => Some(RejectionReason::ReadTimeout),
             });
@@ -389,16 +393,20 @@ impl Backups {
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
-        let begin = |group: &GroupId| Some((*group, self.replicas.get(*group)?.node.export()));
-        let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or(CutError::NoReplica)?;
+        let mut tickets = Vec::new();
+        for group in groups {
+            let replica = self.replicas.get(*group).ok_or(CutError::NoReplica)?;
+            tickets.push((replica.node.export(), replica));
+        }
         let mut end = sleep(COPY_TIMEOUT);
         let mut exports = Vec::new();
-        for (group, ticket) in tickets {
+        for (ticket, replica) in tickets {
+            let group = replica.group;
             let problem = match until(&mut end, ticket).await {
                 Some(Outcome::Applied(Export { last, write, .. })) => {
                     let index = last.index.0;
                     let term = last.term.0;
-                    let state_version = self.replicas.state_version(group);
+                    let state_version = replica.state_version();
                     let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
                     exports.push((manifest, write));
                     continue;

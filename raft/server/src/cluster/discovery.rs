@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::Ticker};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
@@ -31,8 +31,8 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers) }
+    pub(crate) fn new(services: &Services) -> Self {
+        Self { metadata: Arc::clone(&services.metadata), peers: Arc::clone(&services.peers) }
     }
 
     /// Runs until a peer reports that this server was removed. `address` is this server's own, and `seeds`

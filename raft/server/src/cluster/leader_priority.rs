@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, membership::desired_members};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, membership::desired_members};
 use crate::{
     admin::{VoterHealth, rpc},
     consensus::NodeId,
@@ -72,11 +72,15 @@ struct TransferBackoff {
 }
 
 impl PriorityController {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+    pub(crate) fn new(services: &Services) -> Self {
+        Self {
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            peers: Arc::clone(&services.peers),
+        }
     }
 
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(&self) {
         let mut histories = BTreeMap::new();
         loop {
             let mut candidates = self.candidates(self.metadata.priority);
@@ -100,7 +104,7 @@ impl PriorityController {
 
     /// Transfers leadership to preferred servers before shutdown. The remaining groups choose successors as
     /// usual.
-    pub(crate) fn hand_over(self) {
+    pub(crate) fn transfer_before_shutdown(&self) {
         let members = &self.metadata.snapshot().members;
         let others = members.iter().filter(|(server, it)| it.is_voter() && *server != self.metadata.server);
         let candidates = self.candidates(others.map(|(_, it)| it.priority).min().unwrap_or(u32::MAX));

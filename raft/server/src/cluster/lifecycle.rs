@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{MetadataStore, Peers, reconciler::Ticker};
+use super::{MetadataStore, Peers, Services, reconciler::Ticker};
 use crate::{
     data_dir::{DataDir, Stage},
     health::{Conditions, Kind},
@@ -22,17 +22,11 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
-        conditions: &Conditions,
-        directory: DataDir,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions, directory: DataDir) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            peers: Arc::clone(&services.peers),
             conditions: conditions.clone(),
             directory,
         }

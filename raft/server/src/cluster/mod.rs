@@ -1,8 +1,8 @@
 //! A server's duties as a cluster member, apart from running replicas.
 //!
-//! Three **services** own the shared state: [`Replicas`](crate::replica::Replicas), [`MetadataStore`] and
-//! [`Peers`]. Everything else is done by **controllers**, each of which has private state and holds only the
-//! services it uses. A service never calls a controller. `docs/ARCHITECTURE.md` lists them all.
+//! Four [services](Services) own the shared resources. Everything else is done by **controllers**, each of which
+//! holds only the services and [stores](crate::replica::Stores) that it uses. A service never calls a
+//! controller. `docs/ARCHITECTURE.md` lists them all.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -28,7 +28,7 @@ mod verification;
 mod watchdog;
 mod workers;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 pub(crate) use self::{
     backup::Backups,
@@ -55,9 +55,19 @@ pub(crate) use self::{
 use crate::{
     admin::AdminError,
     env::{Instant, thread},
-    replica::Replica,
+    replica::{GroupConfig, Replica, Replicas, Runtime},
     util::backoff::BackoffRange,
 };
+
+/// The services from which controllers are built.
+pub(crate) struct Services {
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) runtime: Arc<Runtime>,
+    pub(crate) peers: Arc<Peers>,
+    /// The settings of the main group.
+    pub(crate) config: Arc<GroupConfig>,
+}
 
 /// How long to wait for a peer's response, or for the outcome of a proposed command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,15 +7,16 @@ use std::{
     task::Poll,
 };
 
-use super::{CHECK_INTERVAL, MetadataStore, Verifier, reconciler::Ticker};
+use super::{CHECK_INTERVAL, MetadataStore, Services, Verifier, reconciler::Ticker};
 use crate::{
     consensus::StorageError,
+    data_dir::Skips,
     env::Instant,
     error::ServerError,
     group::GroupId,
     health::{Conditions, Kind, raise},
     node::StopReason,
-    replica::{Replicas, STOP_TIMEOUT},
+    replica::{Failures, ReplicaFactory, Replicas, Runtime, STOP_TIMEOUT},
     util::oneshot,
 };
 
@@ -36,20 +37,30 @@ enum ReconcileError {
 pub(crate) struct PlacementController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
+    factory: Arc<ReplicaFactory>,
+    failures: Arc<Failures>,
+    skips: Arc<Skips>,
     verifier: Arc<Verifier>,
     conditions: Conditions,
 }
 
 impl PlacementController {
     pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
+        services: &Services,
+        factory: &Arc<ReplicaFactory>,
+        failures: &Arc<Failures>,
+        skips: &Arc<Skips>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
     ) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            runtime: Arc::clone(&services.runtime),
+            factory: Arc::clone(factory),
+            failures: Arc::clone(failures),
+            skips: Arc::clone(skips),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
         }
@@ -67,7 +78,7 @@ impl PlacementController {
         }
         // Reconcile every group in the log once, because groups may have been removed while this server was
         // down.
-        let stored = self.replicas.log().and_then(|log| log.groups().ok());
+        let stored = self.runtime.log().and_then(|log| log.groups().ok());
         let mut due = BTreeSet::from_iter(stored.unwrap_or_default());
         let mut has_deleted = true;
         let mut failed = BTreeSet::new();
@@ -110,8 +121,7 @@ impl PlacementController {
             }
             for group in mem::take(&mut due) {
                 if let Entry::Vacant(entry) = running.entry(group) {
-                    let task = self.replicas.spawn(move |replicas| reconcile_group(replicas, group));
-                    entry.insert((task, Instant::now()));
+                    entry.insert((self.spawn_reconcile(group), Instant::now()));
                 } else {
                     due.insert(group);
                 }
@@ -120,25 +130,31 @@ impl PlacementController {
                 self.conditions.clear(Kind::ReplicaNotReconciled);
             }
             if mem::take(&mut has_deleted) {
-                self.replicas.forget_removed_groups();
+                let metadata = self.metadata.snapshot();
+                self.failures.forget_groups(|group| metadata.groups.was_removed(group));
             }
             ticker.tick().await;
         }
     }
-}
 
-/// Starts or deletes the group's local replica as needed. Returns whether the replica has left this server.
-/// The caller must retry on error.
-fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, ReconcileError> {
-    replicas.learn_skips(group);
-    match replicas.reconcile(group) {
-        Ok(()) => Ok(replicas.delete_departed(group)?),
-        // The replica has failed, which the watchdog reports.
-        Err(ServerError::Stopped(panic @ StopReason::Panicked { .. })) => {
-            replicas.on_start_failed(group, &panic);
-            Ok(false)
-        }
-        Err(ServerError::Stopped(StopReason::Hung(_))) => Err(ReconcileError::Hangs),
-        Err(error) => Err(error.into()),
+    /// Starts or deletes the group's local replica as needed, on another thread. The result is whether the
+    /// replica has left this server. The caller must retry on error.
+    fn spawn_reconcile(&self, group: GroupId) -> oneshot::Receiver<Result<bool, ReconcileError>> {
+        let metadata = Arc::clone(&self.metadata);
+        let factory = Arc::clone(&self.factory);
+        let skips = Arc::clone(&self.skips);
+        self.replicas.spawn(move |replicas| {
+            metadata.persist_skips(group, &skips);
+            match replicas.reconcile(group) {
+                Ok(()) => Ok(factory.delete_departed(group, replicas.slot(group).as_deref())?),
+                // The replica has failed, which the watchdog reports.
+                Err(ServerError::Stopped(panic @ StopReason::Panicked { .. })) => {
+                    replicas.on_start_failed(group, &panic);
+                    Ok(false)
+                }
+                Err(ServerError::Stopped(StopReason::Hung(_))) => Err(ReconcileError::Hangs),
+                Err(error) => Err(error.into()),
+            }
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::Ticker, startup::check_clocks};
+use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker, startup::check_clocks};
 use crate::{
     group::GroupId,
     health::{Conditions, Kind, event},
@@ -32,15 +32,10 @@ pub(crate) struct Registrar {
 }
 
 impl Registrar {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        peers: &Arc<Peers>,
-        conditions: &Conditions,
-        creates_alone: bool,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            peers: Arc::clone(&services.peers),
             conditions: conditions.clone(),
             creates_alone,
         }

@@ -14,7 +14,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services};
 use crate::{
     client::{ConnectionPool, RpcError, expand_seeds},
     group::GroupId,
@@ -45,15 +45,10 @@ pub(crate) struct RivalDetector {
 }
 
 impl RivalDetector {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        peers: &Arc<Peers>,
-        conditions: &Conditions,
-        creates_alone: bool,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            peers: Arc::clone(&services.peers),
             conditions: conditions.clone(),
             creates_alone,
         }

@@ -6,7 +6,9 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use super::{GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, reconciler::Ticker};
+use super::{
+    GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker,
+};
 use crate::{
     admin::{
         AdminError, BlockedOn, RejectionCause, rejected,
@@ -19,7 +21,7 @@ use crate::{
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
     protocol::{ErrorResponse, Response},
-    replica::Replicas,
+    replica::{Failures, Replicas, Runtime},
     task::{TaskSet, block_on, join_all, sleep, timeout},
     util::backoff::BackoffRange,
 };
@@ -31,17 +33,21 @@ const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), ma
 pub(crate) struct Skipper {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
+    failures: Arc<Failures>,
     peers: Arc<Peers>,
     skips: Arc<Skips>,
 }
 
 impl Skipper {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
+    pub(crate) fn new(services: &Services, failures: &Arc<Failures>, skips: &Arc<Skips>) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
-            skips: replicas.skips(),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            runtime: Arc::clone(&services.runtime),
+            failures: Arc::clone(failures),
+            peers: Arc::clone(&services.peers),
+            skips: Arc::clone(skips),
         }
     }
 
@@ -68,7 +74,7 @@ impl Skipper {
         // The skip has succeeded even if this server cannot restart its replica, so wait only briefly and
         // ignore the result.
         if let Some(slot) = self.replicas.slot(group)
-            && self.replicas.failure_of(group).is_some()
+            && self.failures.of(group).is_some()
         {
             slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(LogIndex(index)));
         }
@@ -149,18 +155,18 @@ impl Skipper {
                 "{server} has applied index {index}, so it cannot be skipped; {advice}"
             )))
         };
-        if self.replicas.applied_before_stop(group) >= index {
+        if self.failures.applied_before_stop(group) >= index {
             return Err(ErrorResponse::Failed(format!(
                 "{server} has applied index {index} in a previous run, so it cannot be skipped; roll back \
                  to the previous application version"
             )));
         }
-        let log = self.replicas.log().and_then(|log| log.summary(group).ok()?);
+        let log = self.runtime.log().and_then(|log| log.summary(group).ok()?);
         if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
             return Ok(Vec::new());
         }
         let Some(replica) = replica else { return waits("is not running a replica of the group") };
-        let Some(failure) = self.replicas.failure_of(group) else {
+        let Some(failure) = self.failures.of(group) else {
             return match replica.node.last_applied().0 {
                 applied if applied < index => {
                     waits(&format!("has applied the log only up to index {applied}"))
@@ -196,8 +202,8 @@ impl Skipper {
     pub(crate) async fn restart_unblocked(&self, ticker: &Ticker) {
         let mut running = TaskSet::new();
         loop {
-            for (group, failure) in self.replicas.halted() {
-                self.replicas.learn_skips(group);
+            for (group, failure) in self.failures.halted() {
+                self.metadata.persist_skips(group, &self.skips);
                 let may_restart = match self.skips.is_skipped(group, failure.index.0) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
@@ -216,7 +222,7 @@ impl Skipper {
     pub(crate) async fn unblock_halted(&self, ticker: &Ticker) {
         loop {
             let mut backoff = BACKOFF.start();
-            while !self.replicas.halted().is_empty() {
+            while !self.failures.halted().is_empty() {
                 self.try_to_unblock().await;
                 sleep(backoff.next()).await;
             }
@@ -227,7 +233,7 @@ impl Skipper {
     /// Ends the skip rounds that halted replicas are waiting on, and transfers leadership away from halted
     /// leaders. Failures are retried by the next call.
     async fn try_to_unblock(&self) {
-        for (group, failure) in self.replicas.halted() {
+        for (group, failure) in self.failures.halted() {
             let promised = self.skips.of(group).promises.remove(&failure.index.0);
             if let Some(round) = promised
                 && failure.cause == FailureCause::Promise

@@ -16,7 +16,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, membership::desired_members, reconciler::Ticker,
+    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, membership::desired_members,
+    reconciler::Ticker,
 };
 use crate::{
     admin::rpc,
@@ -44,17 +45,12 @@ pub(crate) struct Upgrader {
 }
 
 impl Upgrader {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
-        conditions: &Conditions,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, versions: &Arc<Versions>, conditions: &Conditions) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
-            versions: replicas.versions(),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            peers: Arc::clone(&services.peers),
+            versions: Arc::clone(versions),
             conditions: conditions.clone(),
         }
     }

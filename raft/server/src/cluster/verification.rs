@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::Ticker};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     NodeId,
     admin::Comparison,
@@ -86,12 +86,12 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
+    pub(crate) fn new(services: &Services, digests: &Arc<Digests>) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
-            digests: replicas.digests(),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            peers: Arc::clone(&services.peers),
+            digests: Arc::clone(digests),
             results: Mutex::default(),
         }
     }

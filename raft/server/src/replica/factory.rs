@@ -1,27 +1,96 @@
-//! Opens a replica's state machine and log, and starts its node.
+//! Creates and deletes replicas: opens a replica's state machine and log, and starts its node.
 
 use std::sync::Arc;
 
-use super::{Replicas, Runtime, replicas::remove_earlier_replica};
+use super::{
+    Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, Resources, Runtime, Versions,
+    failure::ApplyGuard,
+    machine::{GroupState, ReplicaMachine},
+    metadata_cache::ReplicaSpec,
+    slot::RunningReplica,
+};
 use crate::{
-    consensus::{Envelope, Storage as _, StorageWriter as _},
+    consensus::{Envelope, NodeId, Storage as _, StorageError, StorageWriter as _},
+    data_dir::Skips,
     env::sync::Mutex,
     error::ServerError,
     group::GroupId,
-    log::{OpenError, internals::LogRepair as _},
-    node::{StartError, StateError, internals::HostExt as _},
-    replica::{
-        GroupConfig, Replica, ReplicaSlot,
-        failure::ApplyGuard,
-        machine::{GroupState, ReplicaMachine},
-        metadata_cache::ReplicaSpec,
-        slot::RunningReplica,
+    health::Conditions,
+    log::{DiskLog, OpenError, internals::LogRepair as _},
+    node::{
+        StartError, StateError,
+        internals::{HostExt as _, check_settings},
     },
-    state::InitialState,
+    state::{InitialState, StateDirs},
+    tcp::TcpTransport,
     transport::Transport,
+    util::blocking_pool::BlockingPool,
 };
 
-impl Replicas {
+/// The state that replicas share with controllers. It outlives any one replica.
+#[derive(Clone)]
+pub(crate) struct Stores {
+    pub(crate) versions: Arc<Versions>,
+    pub(crate) digests: Arc<Digests>,
+    pub(crate) failures: Arc<Failures>,
+    pub(crate) skips: Arc<Skips>,
+    /// Thread pool for background reads.
+    pub(crate) read_threads: Arc<BlockingPool>,
+}
+
+/// Everything that a replica is built from, apart from the state machine in its slot.
+pub(crate) struct ReplicaFactory {
+    pub(crate) metadata: Arc<MetadataCache>,
+    pub(crate) runtime: Arc<Runtime>,
+    pub(crate) stores: Stores,
+    pub(crate) states: StateDirs,
+    /// `None` for a standalone server that does not listen for peers.
+    pub(crate) transport: Option<TcpTransport>,
+    /// See [`set_session_limits`](crate::internals::set_session_limits).
+    pub(crate) session_limits: Option<(usize, u64)>,
+    pub(crate) conditions: Conditions,
+}
+
+impl ReplicaFactory {
+    /// Checks that a replica can start with these settings.
+    pub(crate) fn check_config(&self, config: &GroupConfig) -> Result<(), StartError> {
+        let max_bytes = self.transport.as_ref().map_or(usize::MAX, |it| it.sender().max_message_bytes());
+        check_settings(&config.raft, &config.node, max_bytes)
+    }
+
+    /// Records which versions of the slot's state machine the application supports. Peers ask for them before
+    /// they place a replica here.
+    pub(crate) fn register(&self, slot: &ReplicaSlot) {
+        self.stores.versions.register_type(slot.state_type);
+        self.stores.versions.register(slot.group, slot.state_type.version);
+    }
+
+    /// Deletes the data of the group's replicas that have left this server, and returns whether there were
+    /// any such replicas. The metadata must be up to date. `slot` is `None` if the application has not started
+    /// the group.
+    pub(crate) fn delete_departed(
+        &self,
+        group: GroupId,
+        slot: Option<&ReplicaSlot>,
+    ) -> Result<bool, StorageError> {
+        let server = self.metadata.server;
+        let groups = &self.metadata.snapshot().groups;
+        let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
+        // The main replica starts whenever the server does, so its data is kept until the server is removed.
+        if is_here || group == GroupId::MAIN || slot.is_some_and(|slot| !slot.is_empty()) {
+            return Ok(false);
+        }
+        let (Some(last), Some(log)) = (groups.last_replica_on(group, server), self.runtime.log()) else {
+            return Ok(false);
+        };
+        self.stores.versions.forget(group, slot.map(|slot| slot.state_type.version));
+        self.stores.digests.forget(group);
+        remove_earlier_replica(&log, group, last)?;
+        log.remove_group(group, last)?;
+        self.states.remove(group, None)?;
+        Ok(true)
+    }
+
     /// Starts a replica. Returns `None` if it must not run yet, in which case the start is retried once the
     /// cause clears.
     pub(super) fn start(
@@ -30,13 +99,13 @@ impl Replicas {
         spec: &ReplicaSpec,
     ) -> Result<Option<RunningReplica>, ServerError> {
         let group = slot.group;
-        let Some(runtime) = self.runtime.read().clone() else { return Ok(None) };
-        if runtime.log.is_corrupt(group) {
+        let Some(resources) = self.runtime.resources() else { return Ok(None) };
+        if resources.log.is_corrupt(group) {
             return Ok(None);
         }
-        self.versions.register(group, slot.state_type.version);
-        self.learn_skips(group);
-        let running = match self.start_node(slot, &runtime, spec) {
+        self.stores.versions.register(group, slot.state_type.version);
+        self.metadata.persist_skips(group, &self.stores.skips);
+        let running = match self.start_node(slot, &resources, spec) {
             Ok(running) => running,
             // The local metadata is stale: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(None),
@@ -46,10 +115,10 @@ impl Replicas {
                 return Ok(None);
             }
             // Starting the replica revealed new corruption.
-            Err(_) if runtime.log.is_corrupt(group) => return Ok(None),
+            Err(_) if resources.log.is_corrupt(group) => return Ok(None),
             Err(error) => {
                 // If the stored state has a newer version, report that as the root cause.
-                self.versions.check(group)?;
+                self.stores.versions.check(group)?;
                 return Err(error);
             }
         };
@@ -68,12 +137,12 @@ impl Replicas {
     fn start_node(
         &self,
         slot: &ReplicaSlot,
-        Runtime { log, host, session_limits, .. }: &Runtime,
+        Resources { log, host, .. }: &Resources,
         spec: &ReplicaSpec,
     ) -> Result<RunningReplica, ServerError> {
         let ReplicaSlot { group, ref name, state_type, .. } = *slot;
-        self.versions.require(group, spec.system.version)?;
-        self.versions.activate(group, spec.system.version);
+        self.stores.versions.require(group, spec.system.version)?;
+        self.stores.versions.activate(group, spec.system.version);
         let user = slot.open.lock()(self.states.dir(group, spec.node));
         let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
         remove_earlier_replica(log, group, spec.node).map_err(StartError::from)?;
@@ -88,16 +157,16 @@ impl Replicas {
             state_type,
             system: spec.system,
             initial: spec.initial_state.clone(),
-            guard: ApplyGuard::new(&self.failures, group, name, last),
+            guard: ApplyGuard::new(&self.stores.failures, group, name, last),
             conditions: conditions.clone(),
-            versions: Arc::clone(&self.versions),
-            digests: Arc::clone(&self.digests),
+            versions: Arc::clone(&self.stores.versions),
+            digests: Arc::clone(&self.stores.digests),
             is_changed: false,
             last_at_start: last,
             is_digest_due: false,
             _alive: alive,
         });
-        if let Some(limits) = *session_limits {
+        if let Some(limits) = self.session_limits {
             machine.sessions.set_limits(limits);
         }
         let GroupConfig { raft, node: options } = self.config_of(slot, spec);
@@ -118,9 +187,9 @@ impl Replicas {
             group,
             node: node.handle(),
             state_type,
-            versions: Arc::clone(&self.versions),
-            failures: Arc::clone(&self.failures),
-            read_threads: Arc::clone(&self.read_threads),
+            versions: Arc::clone(&self.stores.versions),
+            failures: Arc::clone(&self.stores.failures),
+            read_threads: Arc::clone(&self.stores.read_threads),
             has_initial_state,
             latest_call: Mutex::default(),
             session_usage,
@@ -145,6 +214,16 @@ impl Replicas {
         options.monitor_members = slot.group == GroupId::MAIN;
         options.overrides.clients_retry = true;
         GroupConfig { raft, node: options }
+    }
+}
+
+/// Deletes the local replica that preceded `replica`, in case this server missed its removal.
+fn remove_earlier_replica(log: &DiskLog, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
+    match log.replica(group)? {
+        Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
+            log.remove_group(group, held)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -114,11 +114,13 @@ pub(super) struct ApplyGuard {
 }
 
 impl Failures {
-    pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
-        let skips = Skips::open(directory.shared_files(), directory.join("skips"))?;
-        skips.repair(logger);
+    pub(crate) fn open(
+        directory: &DataDir,
+        skips: &Arc<Skips>,
+        logger: &Logger,
+    ) -> Result<Self, ServerError> {
         Ok(Self {
-            skips: Arc::new(skips),
+            skips: Arc::clone(skips),
             applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))?),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
@@ -127,15 +129,13 @@ impl Failures {
         })
     }
 
-    pub(super) fn skips(&self) -> Arc<Skips> {
-        Arc::clone(&self.skips)
-    }
-
-    pub(super) fn applied_before_stop(&self, group: GroupId) -> u64 {
+    /// Returns the last index that the group's replica had applied when it was last stopped, or 0.
+    pub(crate) fn applied_before_stop(&self, group: GroupId) -> u64 {
         self.applying.applied_before(group)
     }
 
-    pub(super) fn forget_groups(&self, was_removed: impl Fn(GroupId) -> bool) {
+    /// Frees the `applying` records of removed groups.
+    pub(crate) fn forget_groups(&self, was_removed: impl Fn(GroupId) -> bool) {
         self.applying.forget(was_removed);
     }
 

@@ -20,6 +20,7 @@ use std::{
 
 use crate::{
     consensus::{Membership, NodeId, WriteSnapshotFn},
+    data_dir::Skips,
     env::sync::Mutex,
     group::{GroupId, describe_group},
     metadata::{
@@ -189,6 +190,17 @@ impl MetadataCache {
         let system = SystemState::new(placement.epoch, placement.version);
         let initial_state = placement.initial_state.clone();
         Some(ReplicaSpec { node, initial_members, system, initial_state, campaigns_first })
+    }
+
+    /// Persists a group's skip decisions in `skips`, if the group has a replica on this server.
+    pub(crate) fn persist_skips(&self, group: GroupId, skips: &Skips) {
+        let metadata = self.snapshot();
+        if let Some(placement) = metadata.groups.group(group)
+            && placement.skip_round > 0
+            && placement.replica_on(self.server).is_some()
+        {
+            skips.learn(group, placement.skip_round, &placement.skipped);
+        }
     }
 
     /// Returns the error response for a request to a group that has no local replica.

@@ -9,9 +9,9 @@ mod machine;
 mod metadata_cache;
 mod reads;
 mod replicas;
+mod runtime;
 mod slot;
 mod state_type;
-
 mod versions;
 mod watchers;
 
@@ -24,15 +24,17 @@ pub use self::config::GroupConfig;
 pub(crate) use self::machine::tests as test_support;
 pub(crate) use self::{
     digests::Digests,
+    factory::{ReplicaFactory, Stores},
+    failure::Failures,
     metadata_cache::MetadataCache,
-    reads::{ReadFailure, ReadOptions},
-    replicas::{Replicas, Runtime, Suspended},
+    reads::{ReadFailure, ReadOptions, read_threads},
+    replicas::{Replicas, Suspended},
+    runtime::{Resources, Runtime},
     slot::{CloseReason, ReplicaSlot, STOP_TIMEOUT},
     versions::Versions,
     watchers::NextChange,
 };
 use self::{
-    failure::Failures,
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
 };
@@ -81,7 +83,7 @@ impl Replica {
     }
 
     /// Returns the node's status, with counters accumulated across replica restarts.
-    fn cumulative_status(&self) -> NodeStatus {
+    pub(crate) fn cumulative_status(&self) -> NodeStatus {
         let mut status = self.node.status();
         if let Some(earlier) = &self.earlier_status {
             status.add_counts(earlier);

@@ -10,65 +10,34 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use slog::{Logger, error};
 
-use super::{
-    CloseReason, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, digests::Digests,
-    reads::read_threads, slot::HUNG, versions::Versions,
-};
+use super::{CloseReason, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Runtime, slot::HUNG};
 use crate::{
     consensus::{NodeId, StorageError},
-    data_dir::{DataDir, Skips},
     env::sync::RwLock,
     error::ServerError,
     group::GroupId,
-    health::Conditions,
-    log::DiskLog,
-    metadata::ServerId,
-    node::{Failure, Host, NodeStatus, StartError, StateError, StopReason, internals::check_settings},
-    protocol::{Topology, VersionSupport},
-    state::StateDirs,
-    tcp::TcpTransport,
-    transport::Transport as _,
+    node::{StateError, StopReason},
     util::{blocking_pool::BlockingPool, latch::LatchGuard, oneshot},
 };
-
-/// The log and the threads that all nodes share.
-#[derive(Clone)]
-pub(crate) struct Runtime {
-    pub(crate) log: DiskLog,
-    pub(crate) host: Host,
-    /// See [`set_session_limits`](crate::internals::set_session_limits).
-    pub(crate) session_limits: Option<(usize, u64)>,
-    /// Shutdown waits until all clones are dropped, because their owners may be using the data directory.
-    pub(crate) in_use: Arc<LatchGuard>,
-}
 
 /// The service that starts, finds and stops the replicas on this server.
 pub(crate) struct Replicas {
     /// Determines which replicas must run.
-    pub(crate) metadata: Arc<MetadataCache>,
-    pub(super) versions: Arc<Versions>,
-    pub(super) digests: Arc<Digests>,
-    pub(super) failures: Arc<Failures>,
+    metadata: Arc<MetadataCache>,
+    runtime: Arc<Runtime>,
+    factory: Arc<ReplicaFactory>,
     /// The groups that the application has started, plus the main and metadata groups.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
     /// Set once the server stops, for any reason. Slots that are added later are closed at once.
     is_closed: AtomicBool,
-    /// `None` once the server has stopped, so that remaining handles do not keep the directory locked.
-    pub(super) runtime: RwLock<Option<Runtime>>,
-    /// `None` for a standalone server that does not listen for peers.
-    pub(super) transport: Option<TcpTransport>,
-    pub(crate) states: StateDirs,
-    /// Thread pool for background reads.
-    pub(super) read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
-    pub(super) conditions: Conditions,
+    logger: Logger,
 }
 
 /// A replica that is stopped, and so does not vote, while its data is replaced. Dropping this guard restarts
@@ -81,118 +50,24 @@ pub(crate) struct Suspended<'a> {
 
 impl Replicas {
     /// Creates the service with empty slots for the metadata and main groups.
-    pub(crate) fn new(
-        main: Arc<ReplicaSlot>,
-        metadata: &Arc<MetadataCache>,
-        runtime: Runtime,
-        transport: Option<TcpTransport>,
-        directory: &DataDir,
-        verify_interval: Option<Duration>,
-        conditions: &Conditions,
-    ) -> Result<Self, ServerError> {
-        let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(metadata), main.config.for_named_group()));
-        let versions = Versions::default();
-        versions.register_type(main.state_type);
-        Ok(Self {
-            metadata: Arc::clone(metadata),
-            versions: Arc::new(versions),
-            digests: Digests::new(verify_interval),
-            failures: Arc::new(Failures::open(directory, conditions.logger())?),
+    pub(crate) fn new(main: Arc<ReplicaSlot>, factory: &Arc<ReplicaFactory>) -> Self {
+        let metadata = Arc::clone(&factory.metadata);
+        let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(&metadata), main.config.for_named_group()));
+        Self {
+            metadata,
+            runtime: Arc::clone(&factory.runtime),
+            factory: Arc::clone(factory),
             slots: RwLock::new([own, Arc::clone(&main)].map(|slot| (slot.group, slot)).into()),
             main,
             is_closed: AtomicBool::new(false),
-            runtime: RwLock::new(Some(runtime)),
-            transport,
-            states: directory.states(),
-            read_threads: read_threads(),
             threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
-            conditions: conditions.clone(),
-        })
-    }
-
-    /// Returns the versions of the state machines, for the controller that upgrades them.
-    pub(crate) fn versions(&self) -> Arc<Versions> {
-        Arc::clone(&self.versions)
-    }
-
-    /// Returns the digests of the replicas, for the controller that compares them.
-    pub(crate) fn digests(&self) -> Arc<Digests> {
-        Arc::clone(&self.digests)
-    }
-
-    /// Returns the skip decisions and promises, for the controller that skips commands.
-    pub(crate) fn skips(&self) -> Arc<Skips> {
-        self.failures.skips()
-    }
-
-    /// Returns the active version of the group's state machine.
-    pub(crate) fn state_version(&self, group: GroupId) -> u32 {
-        self.versions.active(group)
-    }
-
-    pub(crate) fn version_support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
-        self.versions.support(groups)
-    }
-
-    /// Returns why the group's replica is halted, if it is.
-    pub(crate) fn failure_of(&self, group: GroupId) -> Option<Arc<Failure>> {
-        self.failures.of(group)
-    }
-
-    pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
-        self.failures.halted()
-    }
-
-    /// Returns the last index that the group's replica had applied when it was last stopped, or 0.
-    pub(crate) fn applied_before_stop(&self, group: GroupId) -> u64 {
-        self.failures.applied_before_stop(group)
-    }
-
-    /// Rewrites the `skips` file if it is corrupt. Returns a message if it remains corrupt.
-    pub(crate) fn repair_skips(&self, logger: &Logger) -> Option<String> {
-        self.skips().repair(logger)
-    }
-
-    /// Returns the number of background reads that are running or queued.
-    pub(crate) fn background_reads(&self) -> usize {
-        self.read_threads.tasks()
-    }
-
-    /// Returns the number of background reads completed so far, or `None` if none is running.
-    pub(crate) fn background_read_progress(&self) -> Option<u64> {
-        self.read_threads.progress()
-    }
-
-    /// Frees the `applying` records of removed groups.
-    pub(crate) fn forget_removed_groups(&self) {
-        let groups = &self.metadata.snapshot().groups;
-        self.failures.forget_groups(|group| groups.was_removed(group));
-    }
-
-    /// Returns the settings of the main group.
-    pub(crate) fn config(&self) -> &GroupConfig {
-        &self.main.config
-    }
-
-    /// Checks that a replica can start with these settings.
-    pub(crate) fn check_config(&self, config: &GroupConfig) -> Result<(), StartError> {
-        let max_bytes = self.transport.as_ref().map_or(usize::MAX, |it| it.sender().max_message_bytes());
-        check_settings(&config.raft, &config.node, max_bytes)
-    }
-
-    /// Returns the log, unless the server has stopped.
-    pub(crate) fn log(&self) -> Option<DiskLog> {
-        Some(self.runtime.read().as_ref()?.log.clone())
-    }
-
-    /// Returns a guard that delays shutdown until it is dropped, or `None` if shutdown has already started.
-    pub(crate) fn use_directory(&self) -> Option<Arc<LatchGuard>> {
-        Some(Arc::clone(&self.runtime.read().as_ref()?.in_use))
+            logger: factory.conditions.logger().clone(),
+        }
     }
 
     /// Returns whether the server has started stopping its replicas, on request or on its own.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.is_closed.load(Ordering::SeqCst) || self.runtime.read().is_none()
+        self.is_closed.load(Ordering::SeqCst) || self.runtime.is_closed()
     }
 
     pub(crate) fn slot(&self, group: GroupId) -> Option<Arc<ReplicaSlot>> {
@@ -224,14 +99,6 @@ impl Replicas {
         self.main.latest().expect("the main group has started")
     }
 
-    /// Returns the main replica's status. It is reported as stopped only if the server has stopped, not
-    /// during a replica restart.
-    pub(crate) fn main_status(&self) -> NodeStatus {
-        let mut status = self.main().cumulative_status();
-        status.stopped = self.stop_reason();
-        status
-    }
-
     /// Returns why the server stopped. A server stops when its metadata replica stops, or when its main
     /// replica stops on its own.
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {
@@ -256,38 +123,6 @@ impl Replicas {
         }
     }
 
-    /// Returns a group's routing information for clients.
-    pub(crate) fn topology(&self, group: GroupId) -> Topology {
-        let metadata = &self.metadata;
-        let has_synced = metadata.has_synced();
-        let addresses = metadata.known_addresses();
-        let address = |node: NodeId| addresses.get(&ServerId::of(node)).cloned();
-        let members: Vec<_> = addresses.values().cloned().collect();
-        let replicas = match metadata.snapshot().groups.group(group) {
-            Some(placement) => placement.replicas().filter_map(address).collect(),
-            None => members.clone(),
-        };
-        let replica = self.running(group);
-        let leader = replica.as_ref().and_then(|replica| replica.node.status().core.leader);
-        let leads = replica.as_ref().is_some_and(|replica| leader == Some(replica.id()));
-        Topology {
-            members,
-            has_synced,
-            replicas,
-            leader: leader.and_then(address),
-            has_replica: replica.is_some(),
-            leads,
-        }
-    }
-
-    /// Persists a group's skip decisions from the metadata, if the group has a replica on this server.
-    pub(crate) fn learn_skips(&self, group: GroupId) {
-        let placement = self.metadata.snapshot().groups.group(group).filter(|it| it.skip_round > 0).cloned();
-        if let Some(placement) = placement.filter(|it| it.replica_on(self.metadata.server).is_some()) {
-            self.skips().learn(group, placement.skip_round, &placement.skipped);
-        }
-    }
-
     /// Starts an existing group in the slot `new`. Returns the earlier slot if the application already
     /// started the group.
     pub(crate) fn register(&self, new: ReplicaSlot) -> Result<Arc<ReplicaSlot>, ServerError> {
@@ -309,8 +144,7 @@ impl Replicas {
         if !is_new && !slot.is_empty() {
             return Ok(slot);
         }
-        self.versions.register_type(state_type);
-        self.versions.register(group, state_type.version);
+        self.factory.register(&slot);
         let Err(mut error) = self.reconcile(group) else { return Ok(slot) };
         // Keep an existing slot, because handles from an earlier start still use it.
         if is_new && slot.is_empty() {
@@ -331,7 +165,7 @@ impl Replicas {
         let (sender, result) = oneshot::channel();
         let replicas = Arc::clone(self);
         let _started = self.threads.run(Box::new(move || {
-            if let Some(in_use) = replicas.use_directory() {
+            if let Some(in_use) = replicas.runtime.use_directory() {
                 sender.send(work(&replicas));
                 drop((replicas, in_use));
             }
@@ -344,7 +178,7 @@ impl Replicas {
     pub(crate) fn reconcile(&self, group: GroupId) -> Result<(), ServerError> {
         let Some(slot) = self.slot(group) else { return Ok(()) };
         if !self.metadata.snapshot().groups.was_removed(group) {
-            return slot.reconcile(&self.metadata, |spec| self.start(&slot, spec));
+            return slot.reconcile(&self.metadata, |spec| self.factory.start(&slot, spec));
         }
         slot.close(CloseReason::GroupRemoved);
         // The group is gone, so its replica's stop reason no longer matters.
@@ -359,7 +193,7 @@ impl Replicas {
     /// Stops the group's replica. Returns `None` if it is not running or is hung.
     pub(crate) fn suspend(&self, group: GroupId) -> Option<Suspended<'_>> {
         let slot = self.slot(group)?;
-        let in_use = self.use_directory()?;
+        let in_use = self.runtime.use_directory()?;
         let was_running = slot.suspend().inspect_err(|hung| self.on_start_failed(group, hung)).ok()?;
         was_running.then(|| Suspended { replicas: self, slot, _in_use: in_use })
     }
@@ -372,7 +206,7 @@ impl Replicas {
     /// Logs why a replica failed to start. If it is the main replica, the server stops.
     pub(crate) fn on_start_failed(&self, group: GroupId, reason: &StopReason) {
         let what = self.metadata.describe(group);
-        error!(self.conditions.logger(), "the replica of {what} cannot be started; it {reason}");
+        error!(self.logger, "the replica of {what} cannot be started; it {reason}");
         let is_exhausted =
             matches!(reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
         if group == GroupId::MAIN && !is_exhausted {
@@ -384,37 +218,13 @@ impl Replicas {
         }
     }
 
-    /// Deletes the data of the group's replicas that have left this server, and returns whether there were
-    /// any such replicas. The metadata must be up to date.
-    pub(crate) fn delete_departed(&self, group: GroupId) -> Result<bool, StorageError> {
-        let server = self.metadata.server;
-        let groups = &self.metadata.snapshot().groups;
-        let slot = self.slot(group);
-        let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
-        // The main replica starts whenever the server does, so its data is kept until the server is removed.
-        if is_here || group == GroupId::MAIN || slot.as_ref().is_some_and(|slot| !slot.is_empty()) {
-            return Ok(false);
-        }
-        let (Some(last), Some(log)) = (groups.last_replica_on(group, server), self.log()) else {
-            return Ok(false);
-        };
-        self.versions.forget(group, slot.map(|slot| slot.state_type.version));
-        self.digests.forget(group);
-        remove_earlier_replica(&log, group, last)?;
-        log.remove_group(group, last)?;
-        self.states.remove(group, None)?;
-        Ok(true)
-    }
-
     /// Stops all replicas. Leaders first transfer leadership, all concurrently.
     ///
     /// # Errors
     /// [`StopReason`] if the server had already stopped on its own, or if any group is hung.
     pub(crate) fn stop_all(&self) -> Result<(), StopReason> {
-        // Take the runtime first, so that no replica can start during shutdown.
-        let runtime = self.runtime.write().take();
-        // Dropping the runtime may close the log, which must not happen under the lock.
-        drop(runtime);
+        // Close the runtime first, so that no replica can start during shutdown.
+        self.runtime.close();
         self.close_all();
         let slots = self.slots();
         let mut failed = Ok(());
@@ -434,7 +244,7 @@ impl Replicas {
 impl Suspended<'_> {
     /// Deletes the on-disk state of replica `node`, so that it starts from its snapshot.
     pub(crate) fn discard_state(&self, node: NodeId) -> io::Result<()> {
-        self.replicas.states.dir(self.slot.group, node).discard()
+        self.replicas.factory.states.dir(self.slot.group, node).discard()
     }
 }
 
@@ -450,19 +260,5 @@ impl Drop for Suspended<'_> {
             Err(error) => StateError::new(error).into(),
         };
         self.replicas.on_start_failed(group, &reason);
-    }
-}
-
-/// Deletes the local replica that preceded `replica`, in case this server missed its removal.
-pub(super) fn remove_earlier_replica(
-    log: &DiskLog,
-    group: GroupId,
-    replica: NodeId,
-) -> Result<(), StorageError> {
-    match log.replica(group)? {
-        Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
-            log.remove_group(group, held)
-        }
-        _ => Ok(()),
     }
 }

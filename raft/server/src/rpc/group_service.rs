@@ -19,14 +19,16 @@ use super::{
 };
 use crate::{
     client::Forwarder,
-    consensus::LogIndex,
+    consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,
+    metadata::ServerId,
     node::{Consistency, Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
-        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, reply_size,
+        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, Topology,
+        reply_size,
     },
-    replica::{NextChange, ReadFailure, ReadOptions, Replica, Replicas},
+    replica::{MetadataCache, NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
     state::EncodingError,
     task::{timeout, until},
@@ -56,22 +58,24 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves a group request. `max_bytes` is the largest response size that the client accepts. `forwarder` is
 /// `None` if the request has already been forwarded.
 pub(super) fn serve(
+    metadata: &Arc<MetadataCache>,
     replicas: &Arc<Replicas>,
     group: GroupId,
     request: GroupRequest,
     forwarder: Option<&Arc<Forwarder>>,
     max_bytes: usize,
 ) -> NextStep {
-    let exists = |group| replicas.metadata.snapshot().groups.group(group).is_some();
+    let exists = |group| metadata.snapshot().groups.group(group).is_some();
     match (request, replicas.get(group)) {
         (GroupRequest::Topology, _) | (GroupRequest::AwaitLeader, None) => {
-            NextStep::Ready(Response::Topology(replicas.topology(group)))
+            NextStep::Ready(Response::Topology(topology(metadata, replicas, group)))
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
+            let metadata = Arc::clone(metadata);
             let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
                 let is_confirmed = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
-                let mut topology = replicas.topology(group);
+                let mut topology = topology(&metadata, &replicas, group);
                 // Claim leadership only if confirmed. For example, if this leader is shutting down, the
                 // client must keep waiting for its successor.
                 topology.leads &= is_confirmed == Some(true);
@@ -84,14 +88,13 @@ pub(super) fn serve(
                 Some(forwarder) if exists(group) && !replicas.is_stopping() => {
                     forward(Arc::clone(forwarder), group, request, max_bytes)
                 }
-                _ => NextStep::Ready(replicas.metadata.no_replica(group).into()),
+                _ => NextStep::Ready(metadata.no_replica(group).into()),
             }
         }
-
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
-            let replicas = Arc::clone(replicas);
+            let metadata = Arc::clone(metadata);
             NextStep::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
-                NextStep::Ready(propose(&replicas, &replica, commands, &permit, max_bytes).await)
+                NextStep::Ready(propose(&metadata, &replica, commands, &permit, max_bytes).await)
             })
         }
         // The state machine is stuck in a call, so fail fast instead of making each new read wait out the
@@ -103,15 +106,38 @@ pub(super) fn serve(
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
             let watch_end = is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT);
             let options = ReadOptions { consistency, in_background };
-            PendingRead { replicas: Arc::clone(replicas), replica, max_bytes, reads, options, watch_end }
+            PendingRead { metadata: Arc::clone(metadata), replica, max_bytes, reads, options, watch_end }
                 .queue()
         }
     }
 }
 
+/// Returns a group's routing information for clients.
+pub(super) fn topology(metadata: &MetadataCache, replicas: &Replicas, group: GroupId) -> Topology {
+    let has_synced = metadata.has_synced();
+    let addresses = metadata.known_addresses();
+    let address = |node: NodeId| addresses.get(&ServerId::of(node)).cloned();
+    let members: Vec<_> = addresses.values().cloned().collect();
+    let hosts = match metadata.snapshot().groups.group(group) {
+        Some(placement) => placement.replicas().filter_map(address).collect(),
+        None => members.clone(),
+    };
+    let replica = replicas.running(group);
+    let leader = replica.as_ref().and_then(|replica| replica.node.status().core.leader);
+    let leads = replica.as_ref().is_some_and(|replica| leader == Some(replica.id()));
+    Topology {
+        members,
+        has_synced,
+        replicas: hosts,
+        leader: leader.and_then(address),
+        has_replica: replica.is_some(),
+        leads,
+    }
+}
+
 /// A batch of reads, or a watch between its checks.
 struct PendingRead {
-    replicas: Arc<Replicas>,
+    metadata: Arc<MetadataCache>,
     replica: Arc<Replica>,
     max_bytes: usize,
     reads: Vec<Read>,
@@ -123,7 +149,7 @@ struct PendingRead {
 /// Proposes all commands at once, unless the batch exceeds the maximum window size. In that case it is
 /// proposed in parts, and no later request in the lane starts until this one completes.
 async fn propose(
-    replicas: &Replicas,
+    metadata: &MetadataCache,
     replica: &Replica,
     mut commands: Vec<Bytes>,
     permit: &Arc<Permit>,
@@ -140,7 +166,7 @@ async fn propose(
             sender.send(outcome);
         });
         let outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
-        match replicas.metadata.result_of(outcome).unwrap_or_else(Into::into) {
+        match metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),
             failure if replies.is_empty() => return failure,
             _ => break,
@@ -212,9 +238,7 @@ impl PendingRead {
     }
 
     fn reject<T>(&self, outcome: Outcome<T>) -> NextStep {
-        NextStep::Ready(
-            self.replicas.metadata.result_of(outcome).map_or_else(Into::into, |_| Response::Unknown),
-        )
+        NextStep::Ready(self.metadata.result_of(outcome).map_or_else(Into::into, |_| Response::Unknown))
     }
 
     fn answer(&self, results: Vec<ReadResult>) -> NextStep {

@@ -30,7 +30,7 @@ use crate::{
     health::{Conditions, Kind},
     metadata::ServerId,
     protocol::{AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response},
-    replica::Replicas,
+    replica::{MetadataCache, Replicas, Runtime, Versions},
     task::{BoxFuture, block_on},
     util::{blocking_pool::BlockingPool, oneshot},
 };
@@ -40,12 +40,13 @@ const GROUPS_MAX: usize = 1_000;
 
 /// Serves requests from clients and other servers.
 pub(crate) struct RpcService {
+    metadata: Arc<MetadataCache>,
     replicas: Arc<Replicas>,
+    repair_source: RepairSource,
     conditions: Conditions,
     /// Unset until the metadata group and the main group are running.
     pub(crate) dispatcher: OnceLock<Arc<Dispatcher>>,
     forwarder: Arc<Forwarder>,
-
     downloads: Downloads,
     /// Performs disk I/O, because the connection threads must not block.
     disk_thread: Arc<BlockingPool>,
@@ -55,30 +56,27 @@ pub(crate) struct RpcService {
 
 impl Service for RpcService {
     fn knows_predecessors(&self) -> bool {
-        self.replicas.metadata.has_synced()
+        self.metadata.has_synced()
     }
 
     fn members(&self) -> Vec<String> {
-        self.replicas.metadata.known_addresses().into_values().collect()
+        self.metadata.known_addresses().into_values().collect()
     }
 
     fn serve(&self, request: Request) -> NextStep {
         let max_bytes = self.max_bytes;
-        // Pass the replicas rather than the log. Only the thread that reads the log may acquire it, because
-        // dropping the last reference closes the log.
-        let source = || RepairSource::new(Arc::clone(&self.replicas));
         match (request, self.dispatcher.get().cloned()) {
             // Serve these even before startup completes: this server may be waiting for repair, and others
             // may need its data for their own repair.
-            (Request::Peer(PeerRequest::Announce { server, address }), _) => NextStep::Ready(
-                rpc::Announce::encode(serve_announce(&self.replicas.metadata, server, &address)),
-            ),
+            (Request::Peer(PeerRequest::Announce { server, address }), _) => {
+                NextStep::Ready(rpc::Announce::encode(serve_announce(&self.metadata, server, &address)))
+            }
             (Request::Peer(PeerRequest::Summaries(groups)), _) => {
-                let source = source();
+                let source = self.repair_source.clone();
                 self.on_disk_thread(move || Ok(rpc::GetSummaries::encode(Ok(source.summaries(&groups)?))))
             }
             (Request::Peer(PeerRequest::Entries { group, first, last }), _) => {
-                let source = source();
+                let source = self.repair_source.clone();
                 self.on_disk_thread(move || {
                     source
                         .entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))
@@ -86,7 +84,7 @@ impl Service for RpcService {
                 })
             }
             (Request::Peer(PeerRequest::State { group, at_least, is_chosen }), _) => {
-                let source = source();
+                let source = self.repair_source.clone();
                 self.download(move |output| source.write_state(group, at_least, is_chosen, output))
             }
             (Request::Admin(AdminRequest::ServerStatus), None) => {
@@ -96,11 +94,16 @@ impl Service for RpcService {
                 ))
             }
             (_, None) => NextStep::Ready(Response::NoReplica),
-            (Request::Group { group, request }, Some(_)) => {
-                group_service::serve(&self.replicas, group, request, Some(&self.forwarder), max_bytes)
-            }
+            (Request::Group { group, request }, Some(_)) => group_service::serve(
+                &self.metadata,
+                &self.replicas,
+                group,
+                request,
+                Some(&self.forwarder),
+                max_bytes,
+            ),
             (Request::Peer(PeerRequest::Forwarded { group, request }), Some(_)) => {
-                group_service::serve(&self.replicas, group, request, None, max_bytes)
+                group_service::serve(&self.metadata, &self.replicas, group, request, None, max_bytes)
             }
             (Request::Admin(AdminRequest::Backup), Some(dispatcher)) => self.download(move |output| {
                 dispatcher.backups.write_backup(output).map(drop).map_err(io::Error::other)
@@ -123,17 +126,20 @@ impl Service for RpcService {
 
 impl RpcService {
     pub(crate) fn new(
+        metadata: &Arc<MetadataCache>,
         replicas: &Arc<Replicas>,
+        runtime: &Arc<Runtime>,
         conditions: &Conditions,
         pool: &ConnectionPool,
         max_bytes: usize,
     ) -> Self {
         Self {
+            metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
+            repair_source: RepairSource::new(metadata, replicas, runtime),
             conditions: conditions.clone(),
             dispatcher: OnceLock::new(),
             forwarder: Arc::new(Forwarder::new(&pool.for_forwarding())),
-
             downloads: Downloads::default(),
             disk_thread: BlockingPool::new("quorate-repair-source".to_owned(), 1),
             max_bytes,
@@ -166,6 +172,7 @@ impl RpcService {
 pub(crate) struct Dispatcher {
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) versions: Arc<Versions>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) registrar: Arc<Registrar>,
@@ -183,7 +190,7 @@ impl LocalServer for Dispatcher {
         Box::pin(async move {
             match request {
                 Request::Group { group, request: GroupRequest::Topology } => {
-                    Response::Topology(self.replicas.topology(group))
+                    Response::Topology(group_service::topology(&self.metadata, &self.replicas, group))
                 }
                 Request::Group { .. } => Response::NotUnderstood,
                 Request::FindGroup { name, must_exist } => {
@@ -235,9 +242,7 @@ impl Dispatcher {
             PeerRequest::Join { new_member, clock_ms } => {
                 rpc::Join::encode(self.registrar.serve_join(new_member, clock_ms).await)
             }
-            PeerRequest::Versions(groups) => {
-                rpc::GetVersions::encode(Ok(self.replicas.version_support(&groups)))
-            }
+            PeerRequest::Versions(groups) => rpc::GetVersions::encode(Ok(self.versions.support(&groups))),
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),
             PeerRequest::StopRemoved(group) => {

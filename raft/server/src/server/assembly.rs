@@ -1,23 +1,14 @@
-//! Starts and stops a server's components once it belongs to a cluster.
+//! Builds and starts a server's components once it belongs to a cluster.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use slog::{o, warn};
+use slog::warn;
 
-use super::{
-    Server,
-    builder::{ServerConfig, Settings},
-    repair::Discard,
-    shutdown::Threads,
-};
+use super::{Server, builder::Settings, repair::Discard, shutdown::Threads};
 use crate::{
-    client::{ConnectionPool, LocalGroup},
-    cluster::{
-        Backups, Discovery, EventLog, Lifecycle, MembershipController, MetadataStore, Operations, Peers,
-        PlacementController, PriorityController, Rebuilder, Registrar, Repairs, Reporter, RivalDetector,
-        Skipper, Upgrader, Verifier, Watchdog, Workers, reconciler,
-    },
-    data_dir::DataDir,
+    client::LocalGroup,
+    cluster::{EventLog, MetadataStore, Peers, Services},
+    data_dir::{DataDir, Skips},
     env::{net::resolve, sync::Mutex, thread},
     error::ServerError,
     group::{GroupId, MAIN_NAME},
@@ -25,12 +16,15 @@ use crate::{
     log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
     metadata::{MemberInfo, OptionalAddress},
     node::{Host, internals::HostExt as _},
-    repair::{Repairer, Scrubber},
-    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
-    rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
+    repair::Repairer,
+    replica::{
+        Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Replicas,
+        Resources, Runtime, Stores, read_threads,
+    },
+    rpc::{AdmissionControl, RpcServer, RpcService},
     state::State,
     tcp::{Identity, TcpError, TcpTransport, internals::TransportExt as _},
-    util::{latch::LatchGuard, oneshot, resource_errors::is_exhausted},
+    util::{latch::LatchGuard, resource_errors::is_exhausted},
 };
 
 /// Default client limit, if the file descriptor limit is high enough.
@@ -46,26 +40,88 @@ pub(super) struct StartingServer {
     pub(super) events: EventLog,
 }
 
+/// The components that are built before any replica starts.
+pub(super) struct Components {
+    pub(super) metadata: Arc<MetadataCache>,
+    pub(super) runtime: Arc<Runtime>,
+    pub(super) stores: Stores,
+    pub(super) factory: Arc<ReplicaFactory>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) conditions: Conditions,
+}
+
 impl StartingServer {
     /// Starts the server. `state` is the argument of `start`.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
-        let conditions = Conditions::new(self.settings.logger.clone());
-        let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, Arc::new(self.main_config()), state));
-        let mut threads = self.open(Arc::clone(&slot), &conditions)?;
-        let replicas = Arc::clone(&threads.replicas);
-        let pool = Arc::clone(&threads.peers.pool);
+        let config = Arc::new(self.main_config());
+        let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, Arc::clone(&config), state));
+        let (components, mut threads) = self.open(&slot)?;
+        let Components { runtime, replicas, peers, conditions, .. } = &components;
 
         // Start the RPC server before any group, because other servers may need this server's log for their
         // repairs.
+        let (service, control) = self.start_rpc(&components, &mut threads).map_err(ServerError::Thread)?;
+
+        let names = Arc::clone(&components.metadata);
+        let mut repairer = Repairer::new(conditions.clone(), Box::new(move |group| names.describe(group)));
+        // Start the main group first, so that an application that is too old or cannot open its state machine
+        // never participates in the cluster.
+        self.start_group(&components, GroupId::MAIN, &mut repairer)?;
+        let replica = self.start_group(&components, GroupId::METADATA, &mut repairer)?;
+        // Apply the local metadata first, so that the server knows its groups and peers as soon as it has
+        // started.
+        let _applied = replica.local_barrier().wait(Duration::from_secs(1));
+        let services = Services {
+            metadata: Arc::new(MetadataStore::new(Arc::clone(&components.metadata), replica)),
+            replicas: Arc::clone(replicas),
+            runtime: Arc::clone(runtime),
+            peers: Arc::clone(peers),
+            config,
+        };
+
+        let repair_metrics = Arc::clone(&repairer.metrics);
+        let dispatcher = self
+            .start_controllers(&services, &components, repairer, &mut threads)
+            .map_err(ServerError::Thread)?;
+        service.dispatcher.get_or_init(|| Arc::clone(&dispatcher));
+        let metrics = dispatcher.reporter.new_metrics();
+        metrics.add(repair_metrics);
+        metrics.add(control);
+        if let Some(transport) = &peers.transport {
+            metrics.add(transport.metrics());
+        }
+        Ok(Server {
+            main: LocalGroup::new(slot, &peers.pool),
+            metadata: services.metadata,
+            pool: Arc::clone(&peers.pool),
+            replicas: services.replicas,
+            factory: Arc::clone(&components.factory),
+            config: services.config,
+            reporter: Arc::clone(&dispatcher.reporter),
+            dispatcher,
+            metrics,
+            logger: conditions.logger().clone(),
+            threads: Arc::new(Mutex::new(threads)),
+        })
+    }
+
+    /// Starts serving requests, unless the server does not listen.
+    fn start_rpc(
+        &self,
+        Components { metadata, runtime, replicas, peers, conditions, .. }: &Components,
+        threads: &mut Threads,
+    ) -> io::Result<(Arc<RpcService>, Arc<AdmissionControl>)> {
         let config = &self.settings.config;
         let max_bytes = config.tcp.max_message_bytes;
-        let service = Arc::new(RpcService::new(&replicas, &conditions, &pool, max_bytes));
+        let service =
+            Arc::new(RpcService::new(metadata, replicas, runtime, conditions, &peers.pool, max_bytes));
         let control = AdmissionControl::new(
             config.max_client_bytes,
             config.max_client_commands,
             config.node.max_pending_requests,
         );
-        if let Some(transport) = &threads.peers.transport {
+        if let Some(transport) = &peers.transport {
             let clients =
                 config.max_clients.unwrap_or_else(|| transport.free_descriptors().clamp(16, CLIENTS_MAX));
             let rpc = RpcServer::start(
@@ -73,108 +129,12 @@ impl StartingServer {
                 Arc::clone(&control),
                 clients,
                 max_bytes,
-                &conditions,
-            );
-            let rpc = threads.rpc.insert(Arc::new(rpc.map_err(ServerError::Thread)?));
+                conditions,
+            )?;
+            let rpc = threads.rpc.insert(Arc::new(rpc));
             transport.accept_clients(Arc::clone(rpc) as _);
         }
-
-        let names = Arc::clone(&replicas.metadata);
-        let mut repairer = Repairer::new(conditions.clone(), Box::new(move |group| names.describe(group)));
-        // Start the main group first, so that an application that is too old or cannot open its state machine
-        // never participates in the cluster.
-        self.start_group(&replicas, &pool, GroupId::MAIN, &mut repairer)?;
-        let replica = self.start_group(&replicas, &pool, GroupId::METADATA, &mut repairer)?;
-        // Apply the local metadata first, so that the server knows its groups and peers as soon as it has
-        // started.
-        let _applied = replica.local_barrier().wait(Duration::from_secs(1));
-        let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
-
-        let repair_metrics = Arc::clone(&repairer.metrics);
-        let dispatcher = self
-            .start_controllers(&mut threads, &metadata, repairer, &conditions)
-            .map_err(ServerError::Thread)?;
-        service.dispatcher.get_or_init(|| Arc::clone(&dispatcher));
-        let reporter = Arc::clone(&dispatcher.reporter);
-        let metrics = reporter.new_metrics();
-        metrics.add(repair_metrics);
-        metrics.add(control);
-        if let Some(transport) = &threads.peers.transport {
-            metrics.add(transport.metrics());
-        }
-        let main = LocalGroup::new(slot, &pool);
-        let threads = Arc::new(Mutex::new(threads));
-        let logger = conditions.logger().clone();
-        Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, logger, threads })
-    }
-
-    /// Builds all controllers, and starts their threads and loops.
-    fn start_controllers(
-        self,
-        threads: &mut Threads,
-        metadata: &Arc<MetadataStore>,
-        repairer: Repairer,
-        conditions: &Conditions,
-    ) -> io::Result<Arc<Dispatcher>> {
-        let Self { settings, directory, address, events, .. } = self;
-        let Settings { config, mode, dropped_lines, .. } = settings;
-        let Threads { replicas, peers, .. } = threads;
-        let named = &with_server_id(conditions, metadata);
-        let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
-        let watchdog =
-            Arc::new(Watchdog::new(metadata, replicas, peers, &verifier, conditions, dropped_lines));
-        let reporter =
-            Arc::new(Reporter::new(metadata, replicas, peers, &watchdog, &verifier, named, events));
-        let creates_alone = mode.creates_alone(&address);
-        let dispatcher =
-            build_dispatcher(metadata, replicas, peers, &verifier, &reporter, conditions, creates_alone);
-
-        let observer = Arc::clone(&reporter);
-        watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
-        Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
-            .start(&mut threads.repairs, scrubber(&config))?;
-
-        let skipper = Arc::clone(&dispatcher.skipper);
-        let registrar = Arc::clone(&dispatcher.registrar);
-        let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
-        let membership = MembershipController::new(metadata, replicas, peers, named);
-        let upgrader = Upgrader::new(metadata, replicas, peers, named);
-        let discovery = Discovery::new(metadata, peers);
-        let rivals = RivalDetector::new(metadata, peers, conditions, creates_alone);
-        let priorities =
-            threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
-        let dir_id = directory.identity().dir_id;
-        let mut lifecycle = Lifecycle::new(metadata, replicas, peers, conditions, directory);
-        let in_use = replicas.use_directory();
-        let (running, stopped) = oneshot::channel();
-        threads.reconciler = Some(running);
-        thread::spawn("quorate-reconciler", move || {
-            let ticker = reconciler::Ticker::default();
-            let loops: Vec<reconciler::Loop<'_>> = vec![
-                Box::pin(placement.run(&ticker)),
-                Box::pin(registrar.run(&ticker, &address, dir_id)),
-                Box::pin(reconciler::once(reporter.log_readiness(&ticker))),
-                Box::pin(skipper.restart_unblocked(&ticker)),
-                Box::pin(skipper.unblock_halted(&ticker)),
-                Box::pin(membership.watch_joins(&ticker, config.join_timeout)),
-                Box::pin(membership.run(&ticker)),
-                Box::pin(upgrader.report_program(&ticker)),
-                Box::pin(priorities.run()),
-                Box::pin(upgrader.run(&ticker)),
-                Box::pin(verifier.compare_fresh(&ticker)),
-                Box::pin(verifier.run(&ticker)),
-                Box::pin(rivals.run(mode.addresses())),
-                Box::pin(lifecycle.run(&ticker, discovery.run(&ticker, &address, mode.addresses()))),
-                Box::pin(async {
-                    stopped.await;
-                }),
-            ];
-            reconciler::run(&ticker, loops);
-            // Drop the controllers before `in_use`, which shutdown waits for, so that no application-owned
-            // value outlives shutdown.
-            drop((placement, reporter, skipper, membership, upgrader, verifier, lifecycle, in_use));
-        })?;
-        Ok(dispatcher)
+        Ok((service, control))
     }
 
     fn main_config(&self) -> GroupConfig {
@@ -182,14 +142,15 @@ impl StartingServer {
     }
 
     /// Sets up the resources shared by all replicas: the log, the transport and the threads.
-    fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
+    fn open(&mut self, main: &Arc<ReplicaSlot>) -> Result<(Components, Threads), ServerError> {
+        let conditions = Conditions::new(self.settings.logger.clone());
         let path = self.directory.join("log");
         let options = self.settings.config.disk.clone();
         let log = open_log(&path, options, OnCorruption::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = self.address.0.clone();
         let transport =
-            self.settings.listen.as_ref().map(|listen| self.listen(listen, conditions)).transpose()?;
+            self.settings.listen.as_ref().map(|listen| self.listen(listen, &conditions)).transpose()?;
         if let Some(transport) = &transport
             && self.address.get().is_some_and(|address| address.ends_with(":0"))
         {
@@ -201,30 +162,37 @@ impl StartingServer {
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let (in_use, released) = LatchGuard::new();
         let config = &self.settings.config;
-        let runtime = Runtime { log, host, session_limits: config.session_limits, in_use: Arc::new(in_use) };
+        let runtime = Arc::new(Runtime::new(Resources { log, host, in_use: Arc::new(in_use) }));
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
-        let replicas = Replicas::new(
-            main,
-            &metadata,
-            runtime,
+        let stores = self.open_stores()?;
+        let factory = Arc::new(ReplicaFactory {
+            metadata: Arc::clone(&metadata),
+            runtime: Arc::clone(&runtime),
+            stores: stores.clone(),
+            states: self.directory.states(),
             transport,
-            &self.directory,
-            config.verify_interval,
-            conditions,
-        )?;
-        replicas.skips().learn(GroupId::MAIN, 0, &self.info.skipped);
-        Ok(Threads {
-            #[cfg(feature = "dashboard")]
-            dashboard: None,
-            replicas: Arc::new(replicas),
-            peers,
-            rpc: None,
-            priorities: None,
-            reconciler: None,
-            released: Some(released),
-            repairs: Workers::default(),
-            watchdog: Workers::default(),
-            stopped: None,
+            session_limits: config.session_limits,
+            conditions: conditions.clone(),
+        });
+        factory.register(main);
+        let replicas = Arc::new(Replicas::new(Arc::clone(main), &factory));
+        let threads = Threads::new(&replicas, &peers, released);
+        Ok((Components { metadata, runtime, stores, factory, replicas, peers, conditions }, threads))
+    }
+
+    fn open_stores(&self) -> Result<Stores, ServerError> {
+        let Self { directory, settings, info, .. } = self;
+        let skips = Arc::new(Skips::open(directory.shared_files(), directory.join("skips"))?);
+        skips.repair(&settings.logger);
+        let failures = Arc::new(Failures::open(directory, &skips, &settings.logger)?);
+        // The main replica starts before the metadata is up to date, so it needs the skips from the join.
+        skips.learn(GroupId::MAIN, 0, &info.skipped);
+        Ok(Stores {
+            versions: Arc::default(),
+            digests: Digests::new(settings.config.verify_interval),
+            failures,
+            skips,
+            read_threads: read_threads(),
         })
     }
 
@@ -279,57 +247,20 @@ impl StartingServer {
     /// Starts a group, repairing it first if necessary.
     fn start_group(
         &self,
-        replicas: &Replicas,
-        pool: &ConnectionPool,
+        components: &Components,
         group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<Arc<Replica>, ServerError> {
+        let Components { replicas, runtime, .. } = components;
         loop {
-            self.repair(replicas, pool, group, repairer)?;
+            self.repair(components, group, repairer)?;
             replicas.reconcile(group)?;
-            let is_corrupt = || replicas.log().is_some_and(|log| log.is_corrupt(group));
+            let is_corrupt = || runtime.log().is_some_and(|log| log.is_corrupt(group));
             if replicas.get(group).is_some() || !is_corrupt() {
                 return replicas.get(group).ok_or(ServerError::Removed);
             }
         }
     }
-}
-
-/// Builds the RPC dispatcher with its request handlers, and routes this server's own requests to it.
-fn build_dispatcher(
-    metadata: &Arc<MetadataStore>,
-    replicas: &Arc<Replicas>,
-    peers: &Arc<Peers>,
-    verifier: &Arc<Verifier>,
-    reporter: &Arc<Reporter>,
-    conditions: &Conditions,
-    creates_alone: bool,
-) -> Arc<Dispatcher> {
-    let named = &with_server_id(conditions, metadata);
-    let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
-    let registrar = Arc::new(Registrar::new(metadata, peers, named, creates_alone));
-    let rebuilder = Rebuilder::new(metadata, replicas, peers, verifier, conditions);
-    let dispatcher = Arc::new(Dispatcher {
-        metadata: Arc::clone(metadata),
-        replicas: Arc::clone(replicas),
-        reporter: Arc::clone(reporter),
-        verifier: Arc::clone(verifier),
-        registrar,
-        skipper: Arc::clone(&skipper),
-        operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder, named)),
-        backups: Backups::new(metadata, replicas, peers),
-    });
-    peers.set_local(Arc::downgrade(&dispatcher) as _);
-    dispatcher
-}
-
-/// Returns a handle to `conditions` that adds this server's ID to each log line.
-fn with_server_id(conditions: &Conditions, metadata: &MetadataStore) -> Conditions {
-    conditions.with_logger(conditions.logger().new(o!("node" => metadata.server.to_string())))
-}
-
-fn scrubber(config: &ServerConfig) -> Scrubber {
-    Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second)
 }
 
 pub(super) fn resolve_listen_address(address: &str) -> Result<Vec<SocketAddr>, ServerError> {

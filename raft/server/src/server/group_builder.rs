@@ -14,7 +14,7 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{GroupChange, MetadataCommand},
     node::StopReason,
-    replica::{CloseReason, GroupConfig, ReplicaSlot, Replicas},
+    replica::{CloseReason, GroupConfig, ReplicaFactory, ReplicaSlot, Replicas},
     state::{InitialState, StartArgument, State},
 };
 
@@ -32,6 +32,9 @@ const CREATE_BYTES: usize = 1 << 10;
 pub struct GroupBuilder {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    factory: Arc<ReplicaFactory>,
+    /// The size limit for the metadata commands that create the groups.
+    max_entry_bytes: usize,
     pool: Arc<ConnectionPool>,
     names: Vec<String>,
     on: Vec<String>,
@@ -51,12 +54,14 @@ impl GroupBuilder {
         Self {
             metadata: Arc::clone(&server.metadata),
             replicas: Arc::clone(&server.replicas),
+            factory: Arc::clone(&server.factory),
+            max_entry_bytes: server.config.raft.max_entry_bytes,
             pool: Arc::clone(&server.pool),
             names: vec![name],
             on: Vec::new(),
             timeout: Duration::MAX,
             logger: server.logger.clone(),
-            config: server.replicas.config().for_named_group(),
+            config: server.config.for_named_group(),
         }
     }
 
@@ -139,7 +144,7 @@ impl GroupBuilder {
         }
         // Validate the configuration first. Otherwise, the group would be created and would then wait for a
         // replica that cannot start.
-        self.replicas.check_config(&self.config)?;
+        self.factory.check_config(&self.config)?;
         let states: Vec<R> = self.names.iter().map(|name| state(name)).collect();
         let arguments: Vec<&dyn StartArgument> = states.iter().map(|state| state as _).collect();
         let groups = self.find_or_create(type_name::<R>(), &arguments)?;
@@ -167,12 +172,12 @@ impl GroupBuilder {
         // Sync first, because stale metadata may still list a group whose removal another server has already
         // confirmed.
         self.metadata.sync_within(self.timeout).map_err(|error| self.creation_error(error))?;
-        let max_entry_bytes = self.replicas.config().raft.max_entry_bytes;
+        let max_entry_bytes = self.max_entry_bytes;
         let mut missing = Vec::new();
         for (name, argument) in self.names.iter().zip(arguments) {
             if self.metadata.group_named(name).is_none() {
                 missing
-                    .push((name, start_argument::record(*argument, &self.replicas.states, max_entry_bytes)?));
+                    .push((name, start_argument::record(*argument, &self.factory.states, max_entry_bytes)?));
             }
         }
         // A follower must be able to forward a batch in one message.

@@ -28,6 +28,7 @@
 
 mod assembly;
 mod builder;
+mod controllers;
 #[cfg(feature = "dashboard")]
 mod dashboard;
 #[cfg(test)]
@@ -63,7 +64,7 @@ use crate::{
     logging,
     metrics::Metrics,
     node::{Consistency, StopReason},
-    replica::Replicas,
+    replica::{ReplicaFactory, Replicas},
     state::State,
 };
 pub use crate::{
@@ -84,6 +85,9 @@ pub struct Server<R> {
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) pool: Arc<ConnectionPool>,
     replicas: Arc<Replicas>,
+    factory: Arc<ReplicaFactory>,
+    /// The settings of the main group.
+    config: Arc<GroupConfig>,
     reporter: Arc<Reporter>,
     dispatcher: Arc<dyn LocalServer>,
     metrics: Metrics,
@@ -322,6 +326,8 @@ impl<R> Clone for Server<R> {
             metadata: Arc::clone(&self.metadata),
             pool: Arc::clone(&self.pool),
             replicas: Arc::clone(&self.replicas),
+            factory: Arc::clone(&self.factory),
+            config: Arc::clone(&self.config),
             reporter: Arc::clone(&self.reporter),
             dispatcher: Arc::clone(&self.dispatcher),
             metrics: self.metrics.clone(),
@@ -333,6 +339,6 @@ impl<R> Clone for Server<R> {
 
 impl<R> fmt::Debug for Server<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("status", &self.replicas.main_status()).finish_non_exhaustive()
+        f.debug_struct("Server").field("status", &self.reporter.main_status()).finish_non_exhaustive()
     }
 }

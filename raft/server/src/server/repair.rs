@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::assembly::StartingServer;
+use super::assembly::{Components, StartingServer};
 use crate::{
-    client::{ConnectionPool, expand_seeds},
+    client::expand_seeds,
     cluster::{RemotePeers, discover},
     consensus::{Envelope, NodeId, SnapshotStatus},
     env::{Instant, thread},
@@ -13,7 +13,6 @@ use crate::{
     health::{Kind, raise},
     log::internals::LogRepair as _,
     repair::{RepairState, Repairer},
-    replica::Replicas,
     task::block_on,
     transport::Inbox,
     util::backoff::BackoffRange,
@@ -39,12 +38,12 @@ impl StartingServer {
     /// meantime.
     pub(super) fn repair(
         &self,
-        replicas: &Replicas,
-        pool: &ConnectionPool,
+        Components { metadata, runtime, peers, .. }: &Components,
         group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<(), ServerError> {
-        let Some(log) = replicas.log() else { return Ok(()) };
+        let pool = &peers.pool;
+        let Some(log) = runtime.log() else { return Ok(()) };
         let mut groups = vec![GroupId::METADATA, group];
         groups.dedup();
         groups.retain(|group| log.is_corrupt(*group));
@@ -55,7 +54,7 @@ impl StartingServer {
         let mut backoff = BACKOFF.start();
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
-            let peers = RemotePeers::new(pool, &replicas.metadata, &addresses);
+            let peers = RemotePeers::new(pool, metadata, &addresses);
             let reason = match repairer
                 .round(&log, &groups, &peers)
                 .into_iter()
@@ -84,8 +83,7 @@ impl StartingServer {
             // The servers may have moved, and only some of them may know where the others are.
             addresses.extend(block_on(expand_seeds(self.settings.mode.addresses())));
             addresses.extend(
-                block_on(discover(pool, &replicas.metadata, &self.address, addresses.clone()))
-                    .unwrap_or_default(),
+                block_on(discover(pool, metadata, &self.address, addresses.clone())).unwrap_or_default(),
             );
             thread::sleep(backoff.next());
         }

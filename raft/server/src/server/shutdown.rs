@@ -11,30 +11,45 @@ use crate::{
     util::{latch::Latch, oneshot},
 };
 
-/// How long shutdown waits for each watchdog thread.
-const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long shutdown waits for a thread that is either about to exit or stuck on a hung disk.
+const BRIEF_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The threads that must be stopped with the server, even if startup fails.
 pub(super) struct Threads {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
-    pub(super) replicas: Arc<Replicas>,
-    pub(super) peers: Arc<Peers>,
-
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
     pub(super) rpc: Option<Arc<RpcServer>>,
     pub(super) priorities: Option<PriorityController>,
     /// Dropping this stops the reconciler.
     pub(super) reconciler: Option<oneshot::Sender<()>>,
     /// Opens once the data directory is no longer used by the reconciler or by a replica that is being
     /// started, rebuilt or deleted.
-    pub(super) released: Option<Latch>,
+    released: Latch,
     pub(super) repairs: Workers,
     pub(super) watchdog: Workers,
     /// The result of the shutdown, once it is complete.
-    pub(super) stopped: Option<Result<(), StopReason>>,
+    stopped: Option<Result<(), StopReason>>,
 }
 
 impl Threads {
+    pub(super) fn new(replicas: &Arc<Replicas>, peers: &Arc<Peers>, released: Latch) -> Self {
+        Self {
+            #[cfg(feature = "dashboard")]
+            dashboard: None,
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            rpc: None,
+            priorities: None,
+            reconciler: None,
+            released,
+            repairs: Workers::default(),
+            watchdog: Workers::default(),
+            stopped: None,
+        }
+    }
+
     /// Shuts the server down. Later calls return the same result.
     pub(super) fn stop(&mut self) -> Result<(), StopReason> {
         if let Some(stopped) = &self.stopped {
@@ -45,30 +60,48 @@ impl Threads {
         stopped
     }
 
-    /// Stops all components in the required order.
+    /// Stops all components. This is the only place that determines their order.
     fn stop_components(&mut self) -> Result<(), StopReason> {
+        // 1. Stop the observers, which would report the following steps as failures.
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
+        self.watchdog.stop(BRIEF_STOP_TIMEOUT);
 
-        self.watchdog.stop(WATCHDOG_STOP_TIMEOUT);
+        // 2. Tell the controllers to stop, so that they begin no new work. They may be blocked on the disk,
+        // so only step 7 waits for them.
         self.reconciler = None;
+
+        // 3. Transfer leadership to preferred servers. This needs running replicas and peer connections.
         if let Some(priorities) = self.priorities.take() {
-            priorities.hand_over();
+            priorities.transfer_before_shutdown();
         }
+
+        // 4. Stop the replicas, which completes their requests. The remaining leaders transfer leadership, so
+        // the transport must still be open.
         let stopped = self.replicas.stop_all();
+
+        // 5. Send the responses to those requests, while the client connections are still open.
         if let Some(rpc) = self.rpc.take() {
             rpc.flush();
         }
-        // This also interrupts repair and rebuild downloads.
+
+        // 6. Close all connections. This interrupts the repair and rebuild downloads that the next two steps
+        // would otherwise wait for.
         self.peers.close();
-        // If a component hangs, the directory stays locked. If stopping the replicas has already timed out,
-        // wait only briefly for the directory to be released.
+
+        // 7. Wait until the data directory is released, so that another server can open it. If a component
+        // hangs, the directory stays locked. Do not wait for the whole timeout again if step 4 has timed out.
         let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
-        let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { STOP_TIMEOUT };
-        let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
+        let is_released = self.released.wait(if is_hung { BRIEF_STOP_TIMEOUT } else { STOP_TIMEOUT });
+
+        // 8. Stop the repair thread, which keeps the log open during a step.
         self.repairs.stop(STOP_TIMEOUT);
+
+        // 9. Flush the log messages of all steps, because the process may exit next.
         logging::flush();
-        stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })
+
+        stopped?;
+        if is_released { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) }
     }
 }
 

@@ -52,11 +52,7 @@ impl MembershipController {
         if self.peers.is_running(GroupId::METADATA, node).await {
             joiner.last_seen = Instant::now();
             if member.is_learner
-                && joiner
-                    .catch_up
-                    .blocker(&self.metadata, &self.peers, self.replicas.config(), node)
-                    .await
-                    .is_none()
+                && joiner.catch_up.blocker(&self.metadata, &self.peers, &self.config, node).await.is_none()
             {
                 submit(MemberChange::MarkConverged { node, generation: member.generation });
             }

@@ -9,12 +9,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use self::task::{MembershipTask, is_metadata_converging};
 pub(super) use self::{catch_up::CatchUp, task::desired_members};
-use super::{MetadataStore, Peers, reconciler::Ticker};
+use super::{MetadataStore, Peers, Services, reconciler::Ticker};
 use crate::{
     env::Instant,
     group::GroupId,
     health::{Conditions, Kind, raise},
-    replica::Replicas,
+    replica::{GroupConfig, Replicas},
     task::TaskSet,
     util::backoff::{Backoff, BackoffRange},
 };
@@ -30,21 +30,18 @@ const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), ma
 pub(crate) struct MembershipController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    config: Arc<GroupConfig>,
     peers: Arc<Peers>,
     conditions: Conditions,
 }
 
 impl MembershipController {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
-        conditions: &Conditions,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            config: Arc::clone(&services.config),
+            peers: Arc::clone(&services.peers),
             conditions: conditions.clone(),
         }
     }

@@ -124,17 +124,10 @@ pub(super) struct MembershipTask<'a> {
 
 impl<'a> MembershipTask<'a> {
     pub(super) fn new(
-        MembershipController { metadata, replicas, peers, .. }: &'a MembershipController,
+        MembershipController { metadata, peers, config, .. }: &'a MembershipController,
         replica: Arc<Replica>,
     ) -> Self {
-        Self {
-            metadata,
-            peers,
-            config: replicas.config(),
-            replica,
-            targets: BTreeMap::new(),
-            catch_ups: BTreeMap::new(),
-        }
+        Self { metadata, peers, config, replica, targets: BTreeMap::new(), catch_ups: BTreeMap::new() }
     }
 
     /// Runs steps until this leader has nothing left to do, or returns what is blocking it.

@@ -15,7 +15,7 @@ mod servers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Skipper};
+use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Services, Skipper};
 use crate::{
     admin::{AdminError, BlockedOn, Operation, RejectionCause, rejected, spawn_operation},
     env::{Instant, sync::Mutex},
@@ -23,7 +23,7 @@ use crate::{
     metadata::Placement,
     node::RejectionReason,
     protocol::{AdminCommand, ErrorResponse},
-    replica::Replicas,
+    replica::{GroupConfig, Replicas},
 };
 
 /// Maximum number of concurrent operations, each of which uses a thread.
@@ -36,6 +36,7 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(10);
 pub(crate) struct Operations {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    config: Arc<GroupConfig>,
     peers: Arc<Peers>,
     skipper: Arc<Skipper>,
     rebuilder: Rebuilder,
@@ -46,17 +47,16 @@ pub(crate) struct Operations {
 
 impl Operations {
     pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
+        services: &Services,
         skipper: &Arc<Skipper>,
         rebuilder: Rebuilder,
         conditions: &Conditions,
     ) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            config: Arc::clone(&services.config),
+            peers: Arc::clone(&services.peers),
             skipper: Arc::clone(skipper),
             rebuilder,
             conditions: conditions.clone(),

@@ -22,7 +22,7 @@ use crate::{
 impl Operations {
     /// Describes what a server's join or promotion is waiting for.
     pub(super) fn describe_join(&self, node: ServerId) -> String {
-        block_on(CatchUp::default().blocker(&self.metadata, &self.peers, self.replicas.config(), node))
+        block_on(CatchUp::default().blocker(&self.metadata, &self.peers, &self.config, node))
             .unwrap_or_else(|| format!("waiting for {node} to catch up and for its new role to be committed"))
     }
 

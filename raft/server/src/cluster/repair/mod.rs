@@ -16,7 +16,7 @@ use std::{
 };
 
 pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
-use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Workers};
+use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, Workers};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
@@ -27,7 +27,7 @@ use crate::{
     node::internals::HandleExt as _,
     protocol::{Batch, GroupRequest},
     repair::{RepairState, Repairer, Scrubber},
-    replica::{Replica, Replicas},
+    replica::{Replica, Replicas, Runtime},
     sessions::SessionCommand,
     task::{block_on, timeout},
 };
@@ -45,6 +45,7 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Repairs {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
     peers: Arc<Peers>,
     conditions: Conditions,
     repairer: Repairer,
@@ -59,17 +60,16 @@ pub(crate) struct Repairs {
 
 impl Repairs {
     pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
+        services: &Services,
         conditions: &Conditions,
         repairer: Repairer,
         seeds: Vec<String>,
     ) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            runtime: Arc::clone(&services.runtime),
+            peers: Arc::clone(&services.peers),
             conditions: conditions.clone(),
             repairer,
             seeds,
@@ -83,7 +83,7 @@ impl Repairs {
     /// thread, to interrupt any download.
     pub(crate) fn start(mut self, threads: &mut Workers, mut scrubber: Scrubber) -> io::Result<()> {
         threads.repeat("quorate-repair", Duration::ZERO, move || {
-            let Some(log) = self.replicas.log() else { return INTERVAL };
+            let Some(log) = self.runtime.log() else { return INTERVAL };
             self.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
             if self.run(&log) { Duration::ZERO } else { INTERVAL }
         })

@@ -19,7 +19,9 @@ use slog::info;
 use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected, rpc},
-    cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
+    cluster::{
+        MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Verifier, retry,
+    },
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
@@ -28,7 +30,7 @@ use crate::{
     metadata::ServerId,
     node::Export,
     protocol::{AdminCommand, AdminRequest, Response},
-    replica::{Replica, Replicas, Suspended},
+    replica::{Replica, Replicas, Runtime, Suspended},
     task::{block_on, timeout},
 };
 
@@ -66,23 +68,19 @@ impl RebuildError {
 pub(crate) struct Rebuilder {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
     peers: Arc<Peers>,
     verifier: Arc<Verifier>,
     conditions: Conditions,
 }
 
 impl Rebuilder {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
-        verifier: &Arc<Verifier>,
-        conditions: &Conditions,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>, conditions: &Conditions) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            runtime: Arc::clone(&services.runtime),
+            peers: Arc::clone(&services.peers),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
         }
@@ -210,7 +208,7 @@ impl Rebuilder {
     /// Installs the state from server `from` as the snapshot of a stopped replica.
     fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: ServerId) -> io::Result<()> {
         let group = stopped.group;
-        let log = self.replicas.log().ok_or(io::ErrorKind::Interrupted)?;
+        let log = self.runtime.log().ok_or(io::ErrorKind::Interrupted)?;
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The copy must be at least as recent as the replica's state, so that the applied index does not
         // regress.

@@ -20,7 +20,7 @@ use crate::{
         internals::{HandleExt as _, checkpoint_index},
     },
     protocol::{LogSummaries, ReplicaSummary},
-    replica::{Replica, Replicas},
+    replica::{MetadataCache, Replica, Replicas, Runtime},
     task::{block_on, timeout},
 };
 
@@ -28,22 +28,31 @@ use crate::{
 const RESPONSE_BYTES: usize = 256 << 10;
 
 /// Serves local data for repairs, even while this server is still starting.
+#[derive(Clone)]
 pub(crate) struct RepairSource {
+    metadata: Arc<MetadataCache>,
     replicas: Arc<Replicas>,
+    /// Not the log itself. Only the thread that reads the log may acquire it, because dropping the last
+    /// reference closes the log.
+    runtime: Arc<Runtime>,
 }
 
 impl RepairSource {
-    pub(crate) const fn new(replicas: Arc<Replicas>) -> Self {
-        Self { replicas }
+    pub(crate) fn new(
+        metadata: &Arc<MetadataCache>,
+        replicas: &Arc<Replicas>,
+        runtime: &Arc<Runtime>,
+    ) -> Self {
+        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), runtime: Arc::clone(runtime) }
     }
 
     fn log(&self) -> io::Result<DiskLog> {
-        self.replicas.log().ok_or_else(|| io::Error::other("the server is stopping"))
+        self.runtime.log().ok_or_else(|| io::Error::other("the server is stopping"))
     }
 
     pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<LogSummaries, StorageError> {
         let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<Vec<_>, _>>()?;
-        let metadata = &self.replicas.metadata;
+        let metadata = &self.metadata;
         let lost = metadata.snapshot().members.matching(|member| member.is_lost).collect();
         Ok((metadata.server, replicas, lost))
     }

@@ -29,7 +29,7 @@ impl Reporter {
     }
 
     fn collect(&self, out: &mut Encoder<'_>) {
-        self.replicas.main_status().collect(out);
+        self.main_status().collect(out);
         let main = self.replicas.main();
         main.session_usage().collect(out);
         main.node.collect_host(out);
@@ -54,7 +54,7 @@ impl Reporter {
         out.counter("quorate_group_entries_applied", help, main.node.group_entries_applied());
         let help = "Replicas on this server, including the main group's, that are halted because their state \
              machine failed";
-        out.gauge("quorate_groups_failed", help, self.replicas.halted().len() as u64);
+        out.gauge("quorate_groups_failed", help, self.failures.halted().len() as u64);
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups in the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);
@@ -79,7 +79,7 @@ impl Reporter {
     }
 
     fn collect_versions(&self, out: &mut Encoder<'_>) {
-        let versions = self.replicas.versions();
+        let versions = &self.versions;
         let help = "The main group's active state machine version";
         out.gauge("quorate_state_version", help, u64::from(versions.active(GroupId::MAIN)));
         let help = "The latest version of the main group's state machine that this server's build supports";

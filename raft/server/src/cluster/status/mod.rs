@@ -14,7 +14,8 @@ use std::{
 use slog::info;
 
 use super::{
-    EventLog, MetadataStore, Peers, Verifier, Watchdog, reconciler::Ticker, watchdog::UnhealthyServers,
+    EventLog, MetadataStore, Peers, Services, Verifier, Watchdog, reconciler::Ticker,
+    watchdog::UnhealthyServers,
 };
 use crate::{
     NodeId,
@@ -26,7 +27,7 @@ use crate::{
     metadata::{Member, MemberState, Placement, ServerId},
     node::NodeStatus,
     protocol::ReplicaProgress,
-    replica::{Replica, Replicas},
+    replica::{Failures, GroupConfig, Replica, Replicas, Versions},
     util::{list, millis},
 };
 
@@ -45,6 +46,9 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Reporter {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    config: Arc<GroupConfig>,
+    versions: Arc<Versions>,
+    failures: Arc<Failures>,
     peers: Arc<Peers>,
     watchdog: Arc<Watchdog>,
     verifier: Arc<Verifier>,
@@ -59,18 +63,21 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
+        services: &Services,
+        versions: &Arc<Versions>,
+        failures: &Arc<Failures>,
         watchdog: &Arc<Watchdog>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
         events: EventLog,
     ) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            config: Arc::clone(&services.config),
+            versions: Arc::clone(versions),
+            failures: Arc::clone(failures),
+            peers: Arc::clone(&services.peers),
             watchdog: Arc::clone(watchdog),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
@@ -86,25 +93,33 @@ impl Reporter {
         let metadata = &self.metadata;
         let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Active;
         let ready = || {
-            let main = metadata.has_synced().then(|| self.replicas.main_status().core)?;
+            let main = metadata.has_synced().then(|| self.main_status().core)?;
             let has_role = main.membership.voters.contains(main.id)
                 || metadata.snapshot().members.get(ServerId::of(main.id)).is_some_and(is_learner);
             (has_role && main.leader.is_some()).then_some(main)
         };
         let main = ticker.when(ready).await;
-        let commit = self.replicas.main_status().leader_commit;
-        ticker.when(|| (self.replicas.main_status().core.applied >= commit).then_some(())).await;
+        let commit = self.main_status().leader_commit;
+        ticker.when(|| (self.main_status().core.applied >= commit).then_some(())).await;
         let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
         let others = list(others);
         let together = if others.is_empty() { others } else { format!(", together with {others}") };
         info!(self.conditions.logger(), "ready for commands and reads{together}");
     }
 
+    /// Returns the main replica's status. It is reported as stopped only if the server has stopped, not
+    /// during a replica restart.
+    pub(crate) fn main_status(&self) -> NodeStatus {
+        let mut status = self.replicas.main().cumulative_status();
+        status.stopped = self.replicas.stop_reason();
+        status
+    }
+
     /// Returns this server's status without blocking.
     pub(crate) fn server_status(&self) -> ServerStatus {
         let unhealthy = self.watchdog.check_progress();
         let main = self.replicas.main();
-        let node = self.replicas.main_status();
+        let node = self.main_status();
         let disk = self.watchdog.disk_usage();
         let (quorums, unhealthy) = self.quorums(&node, unhealthy);
         let has_joined = |state| matches!(state, MemberState::Active | MemberState::Changing);
@@ -134,7 +149,7 @@ impl Reporter {
             divergences: self.verifier.divergences(),
             replicas_without_digest: self.verifier.replicas_without_digest(),
             failures: self
-                .replicas
+                .failures
                 .halted()
                 .into_values()
                 .take(FAILURES_MAX)
@@ -196,7 +211,7 @@ impl Reporter {
             } else {
                 // With `check_quorum`, a known leader implies a quorum, because a leader without a majority
                 // would have stepped down.
-                status.core.leader.is_some() && self.replicas.config().raft.check_quorum
+                status.core.leader.is_some() && self.config.raft.check_quorum
             };
             ReplicaProgress { applied: status.applied(), committed: works.then_some(committed.0), has_quorum }
         };

@@ -7,10 +7,10 @@ use slog::Logger;
 use super::Watchdog;
 use crate::{
     consensus::StorageError,
-    data_dir::{DataDir, MetaFile},
+    data_dir::{DataDir, MetaFile, Skips},
     env::{File, FileSystem, Instant, OpenMode, sync::Mutex},
     log::{DiskUsage, internals::LogRepair as _},
-    replica::Replicas,
+    replica::{Replicas, Runtime},
     util::resource_errors::is_exhausted,
 };
 
@@ -37,6 +37,8 @@ pub(super) struct DiskStatus {
 /// unnoticed until the log needs a new file.
 pub(super) struct DiskProbe {
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
+    skips: Arc<Skips>,
     status: Arc<Mutex<DiskStatus>>,
     logger: Logger,
     files: Arc<dyn FileSystem>,
@@ -50,9 +52,16 @@ pub(super) struct DiskProbe {
 }
 
 impl DiskProbe {
-    pub(super) fn new(watchdog: &Watchdog, directory: &DataDir) -> Self {
+    pub(super) fn new(
+        watchdog: &Watchdog,
+        directory: &DataDir,
+        runtime: &Arc<Runtime>,
+        skips: &Arc<Skips>,
+    ) -> Self {
         Self {
             replicas: Arc::clone(&watchdog.replicas),
+            runtime: Arc::clone(runtime),
+            skips: Arc::clone(skips),
             status: Arc::clone(&watchdog.disk),
             logger: watchdog.conditions.logger().clone(),
             files: directory.shared_files(),
@@ -98,7 +107,7 @@ impl DiskProbe {
     /// Checks that a restart would find the log and the `identity` file. Blocks until any write in progress
     /// completes.
     fn check_log(&self) -> Result<(), StorageError> {
-        let Some(log) = self.replicas.log() else { return Ok(()) };
+        let Some(log) = self.runtime.log() else { return Ok(()) };
         log.check()?;
         match self.files.open(&self.identity.path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -111,8 +120,8 @@ impl DiskProbe {
     /// Repairs the small files that the server needs to start. Returns a message if one remains corrupt.
     fn repair_files(&self) -> Option<String> {
         // Keep the log open during the repair, so that no other server can run in this directory meanwhile.
-        let _log = self.replicas.log()?;
-        self.identity.repair(&self.logger).or(self.replicas.repair_skips(&self.logger))
+        let _log = self.runtime.log()?;
+        self.identity.repair(&self.logger).or(self.skips.repair(&self.logger))
     }
 
     /// Returns a message if files cannot be created in one of the directories. The test write misses this,
@@ -141,7 +150,7 @@ impl DiskProbe {
     }
 
     pub(super) fn measure(&self) {
-        if let Some(usage) = self.replicas.log().and_then(|log| log.disk_usage()) {
+        if let Some(usage) = self.runtime.log().and_then(|log| log.disk_usage()) {
             self.status.lock().usage = usage;
         }
     }

@@ -24,18 +24,18 @@ use self::{
     disk_probe::{DiskProbe, DiskStatus, PROBE_INTERVAL},
     progress::{CheckTime, LagTimer, StallTimer},
 };
-use super::{MetadataStore, Peers, Verifier, Workers, verification::ADVICE};
+use super::{MetadataStore, Peers, Services, Verifier, Workers, verification::ADVICE};
 use crate::{
     consensus::{NodeId, StateRole, Term},
-    data_dir::DataDir,
+    data_dir::{DataDir, Skips},
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     health::{Conditions, Kind, event},
     log::DiskUsage,
     metadata::{MemberState, ServerId},
     node::{NodeStatus, internals::Call, internals::HandleExt as _},
-    replica::{GroupConfig, Replica, Replicas},
-    util::list,
+    replica::{GroupConfig, Replica, Replicas, Runtime},
+    util::{blocking_pool::BlockingPool, list},
 };
 
 /// Interval between watchdog checks.
@@ -120,6 +120,8 @@ impl Timers {
 pub(crate) struct Watchdog {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    config: Arc<GroupConfig>,
+    read_threads: Arc<BlockingPool>,
     peers: Arc<Peers>,
     verifier: Arc<Verifier>,
     conditions: Conditions,
@@ -131,22 +133,23 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
+        services: &Services,
+        read_threads: &Arc<BlockingPool>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
         dropped_lines: Arc<AtomicU64>,
     ) -> Self {
         Self {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            peers: Arc::clone(peers),
+            metadata: Arc::clone(&services.metadata),
+            replicas: Arc::clone(&services.replicas),
+            config: Arc::clone(&services.config),
+            read_threads: Arc::clone(read_threads),
+            peers: Arc::clone(&services.peers),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
             dropped_lines,
             disk: Arc::default(),
-            timers: Mutex::new(Timers::new(replicas.config())),
+            timers: Mutex::new(Timers::new(&services.config)),
         }
     }
 
@@ -155,9 +158,11 @@ impl Watchdog {
         self: Arc<Self>,
         threads: &mut Workers,
         directory: &DataDir,
+        runtime: &Arc<Runtime>,
+        skips: &Arc<Skips>,
         after_check: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
-        let mut probe = DiskProbe::new(&self, directory);
+        let mut probe = DiskProbe::new(&self, directory, runtime, skips);
         probe.measure();
         threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
         threads.repeat("quorate-watchdog", INTERVAL, move || {
@@ -265,7 +270,7 @@ impl Check<'_> {
                     .as_ref()
                     .is_none_or(|transport| transport.connected_peers().contains(leader))
         };
-        let leader = replicas.main_status().core.leader.filter(|leader| !is_connected(leader));
+        let leader = replicas.main().node.status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
             self.mark_unhealthy(GroupId::MAIN, metadata.server);
             let message = format!(
@@ -303,9 +308,9 @@ impl Check<'_> {
     /// Checks that background reads complete. They do not block a replica, so a hung read would otherwise go
     /// unnoticed.
     fn background_reads(&mut self, timer: &mut StallTimer) {
-        let replicas = &self.watchdog.replicas;
-        if let Some(lasted) = timer.observe(replicas.background_read_progress(), self.time) {
-            let count = replicas.background_reads();
+        let threads = &self.watchdog.read_threads;
+        if let Some(lasted) = timer.observe(threads.progress(), self.time) {
+            let count = threads.tasks();
             let message = format!(
                 "no background read has completed for {lasted:.0?} ({count} in progress); if this is \
                  unexpected, look for an infinite loop, a held lock or a slow disk (only a restart aborts \
@@ -537,7 +542,7 @@ impl Check<'_> {
 impl Check<'_> {
     /// Checks the fsync latency against the limit that `Config::election_ticks` documents.
     fn fsync_latency(&mut self) {
-        let GroupConfig { raft, node } = self.watchdog.replicas.config();
+        let GroupConfig { raft, node } = &*self.watchdog.config;
         let election_timeouts = if raft.pre_vote { 4 } else { 2 };
         let limit = node.tick.saturating_mul(raft.election_ticks).saturating_mul(election_timeouts);
         let fsync_time = self.watchdog.disk.lock().fsync_time;

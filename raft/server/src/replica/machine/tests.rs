@@ -8,7 +8,7 @@ pub(crate) use super::ReplicaMachine;
 use super::*;
 use crate::{
     consensus::NodeId,
-    data_dir::DataDir,
+    data_dir::{DataDir, Skips},
     env::file_system,
     logging,
     replica::Failures,
