@@ -6,8 +6,9 @@
 //!
 //! **Precondition: while the replica is stopped, the source can still learn of every commit that the replica
 //! applied.** This matters because the copy must not be older than the state it replaces. The precondition
-//! holds automatically if the other voters form a majority. Otherwise, the replica first stops committing and
-//! waits until the source reaches the replica's commit index.
+//! holds automatically if the other voters form a majority. In a group with two voters, the replica first
+//! steps down and waits until the source reaches the replica's commit index. A sole voter cannot step down, so
+//! it cannot be rebuilt.
 //!
 //! Replaying the entries that caused the divergence could cause it again, so the source also takes a
 //! snapshot, and both replicas discard those entries.
@@ -22,7 +23,7 @@ use crate::{
     cluster::{
         MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Verifier, retry,
     },
-    consensus::LogIndex,
+    consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,
     health::Conditions,
@@ -48,6 +49,8 @@ enum RebuildError {
     StateMachineFailed(ServerId),
     #[error("the group would have no majority during the rebuild; start its other servers first")]
     NoMajority,
+    #[error("it is the group's only voter; promote the read replica first")]
+    SoleVoter,
     #[error("the group has no leader or cannot transfer leadership; check its other voter")]
     CannotStepDown,
     #[error("{0} has not caught up with this replica; retry when it has")]
@@ -60,7 +63,7 @@ impl RebuildError {
             Self::NotRunning(_) | Self::NoMajority | Self::CannotStepDown | Self::SourceBehind(_) => {
                 RejectionCause::Unhealthy
             }
-            Self::NoReplica(_) | Self::StateMachineFailed(_) => RejectionCause::NotPossible,
+            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::SoleVoter => RejectionCause::NotPossible,
         }
     }
 }
@@ -177,17 +180,16 @@ impl Rebuilder {
         if membership.voters.is_quorum(is_running) {
             return Ok(());
         }
-        // The group would be unavailable during the rebuild. Allow that only for groups with one or two
-        // voters, which cannot avoid it.
+        // The group would be unavailable during the rebuild. Allow that only for a group with two voters, which
+        // cannot avoid it.
         if membership.voters.nodes().count() > 2 {
             return Err(RebuildError::NoMajority);
         }
-        let prepared =
-            stop_committing(replica).and_then(|commit| self.wait_for_source(replica, from, commit));
-        if prepared.is_err() {
-            let _resumed = replica.node.pause_commands(Duration::ZERO);
-        }
-        prepared
+        let Some(successor) = membership.voters.nodes().find(|voter| *voter != replica.id()) else {
+            return Err(RebuildError::SoleVoter);
+        };
+        let commit = step_down(replica, successor)?;
+        self.wait_for_source(replica, from, commit)
     }
 
     /// Waits until the server `from` knows that the log is committed up to `commit`.
@@ -227,20 +229,14 @@ impl Rebuilder {
     }
 }
 
-/// Stops `replica` from committing further entries on its own, and returns its commit index. A leader steps
-/// down. A sole voter cannot step down, so it pauses commands instead. Commands forwarded by a learner bypass
-/// the pause and can still make the copy fail (`docs/guide/limits.md`).
-fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
+/// Makes `replica` a follower, so that it commits no further entries on its own. Returns its commit index.
+fn step_down(replica: &Replica, successor: NodeId) -> Result<LogIndex, RebuildError> {
     let node = &replica.node;
     let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {
         let core = node.status().core;
         if core.leader? != core.id {
             return Some(Ok(core.hard_state.commit));
         }
-        let Some(successor) = core.membership.voters.nodes().find(|voter| *voter != core.id) else {
-            // The pause must also outlast the wait for the source.
-            return block_on(timeout(rest, node.pause_commands(2 * CATCH_UP_TIMEOUT)))?.applied().map(Ok);
-        };
         // The next iteration checks whether the transfer succeeded.
         block_on(timeout(rest, node.transfer_leader(successor)));
         None
