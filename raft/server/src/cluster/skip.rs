@@ -19,7 +19,7 @@ use crate::{
     group::GroupId,
     log::internals::LogRepair as _,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
-    node::{FailureCause, Method},
+    node::{Failure, FailureCause, Method},
     protocol::{ErrorResponse, Response},
     replica::{Failures, Replicas, Runtime},
     task::{TaskSet, block_on, join_all, sleep, timeout},
@@ -147,54 +147,30 @@ impl Skipper {
     }
 
     fn check_not_applied(&self, group: GroupId, index: u64) -> Result<Vec<NodeId>, ErrorResponse> {
+        let facts = self.facts(group);
         let server = self.metadata.server;
+        match facts.decide(index) {
+            Decision::Promise(members) => Ok(members),
+            Decision::Wait(reason) => Err(ErrorResponse::InProgress(format!("{server} {reason}"))),
+            Decision::Veto(reason) => Err(ErrorResponse::Failed(format!("{server} {reason}"))),
+        }
+    }
+
+    /// Collects what this server knows about its replica of the group. May block.
+    fn facts(&self, group: GroupId) -> Facts {
         let replica = self.replicas.running(group);
-        let waits = |reason: &str| Err(ErrorResponse::InProgress(format!("{server} {reason}")));
-        let has_applied = |advice: &str| {
-            Err(ErrorResponse::Failed(format!(
-                "{server} has applied index {index}, so it cannot be skipped; {advice}"
-            )))
-        };
-        if self.failures.applied_before_stop(group) >= index {
-            return Err(ErrorResponse::Failed(format!(
-                "{server} has applied index {index} in a previous run, so it cannot be skipped; roll back \
-                 to the previous application version"
-            )));
-        }
+        let applied_before_stop = self.failures.applied_before_stop(group);
         let log = self.runtime.log().and_then(|log| log.summary(group).ok()?);
-        if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
-            return Ok(Vec::new());
-        }
-        let Some(replica) = replica else { return waits("is not running a replica of the group") };
-        let Some(failure) = self.failures.of(group) else {
-            return match replica.node.last_applied().0 {
-                applied if applied < index => {
-                    waits(&format!("has applied the log only up to index {applied}"))
-                }
-                _ => has_applied(
-                    "if other replicas failed at that index, restart them with the same application \
-                     version as this server",
-                ),
-            };
+        let last_index = log.filter(|log| !log.has_lost_entries).map(|log| log.last);
+        let replica = match (replica, self.failures.of(group)) {
+            (None, _) => ReplicaState::Stopped,
+            (Some(replica), None) => ReplicaState::Applying { applied: replica.node.last_applied().0 },
+            (Some(replica), Some(failure)) => {
+                let members = replica.node.status().core.membership.members().collect();
+                ReplicaState::Halted { failure, members }
+            }
         };
-        match failure.index.0.cmp(&index) {
-            Ordering::Greater => {
-                has_applied(&format!("its replica failed later, at index {}", failure.index))
-            }
-            Ordering::Less => waits(&format!("failed earlier, at index {}", failure.index)),
-            Ordering::Equal if failure.cause == FailureCause::Promise => {
-                waits("is waiting for an earlier skip attempt to finish")
-            }
-            Ordering::Equal if failure.cause == FailureCause::BatchCommit => {
-                waits("is retrying a failed batch")
-            }
-            Ordering::Equal if failure.method != Method::Apply => Err(ErrorResponse::Failed(format!(
-                "`{}` failed on {server}, but only commands can be skipped; fix the application and \
-                 restart the servers",
-                failure.method
-            ))),
-            Ordering::Equal => Ok(Vec::from_iter(replica.node.status().core.membership.members())),
-        }
+        Facts { applied_before_stop, last_index, replica }
     }
 
     /// Restarts halted replicas whose command was skipped, whose promise has expired, or that must retry a
@@ -234,8 +210,7 @@ impl Skipper {
     /// leaders. Failures are retried by the next call.
     async fn try_to_unblock(&self) {
         for (group, failure) in self.failures.halted() {
-            let promised = self.skips.of(group).promises.remove(&failure.index.0);
-            if let Some(round) = promised
+            if let Some(round) = self.skips.promised_round(group, failure.index.0)
                 && failure.cause == FailureCause::Promise
             {
                 let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
@@ -256,5 +231,169 @@ impl Skipper {
                 timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
             }
         }
+    }
+}
+
+/// The input to a server's [decision](Facts::decide) about a skip.
+struct Facts {
+    /// The last index that the replica had applied when it was last stopped, or 0.
+    applied_before_stop: u64,
+    /// The last index in the log. `None` if the log cannot be read or has lost entries.
+    last_index: Option<u64>,
+    replica: ReplicaState,
+}
+
+enum ReplicaState {
+    Stopped,
+    Applying { applied: u64 },
+    Halted { failure: Arc<Failure>, members: Vec<NodeId> },
+}
+
+#[derive(PartialEq, Eq, Debug)]
+enum Decision {
+    /// The replica has not applied the command. Holds the group's members if the replica failed on it.
+    Promise(Vec<NodeId>),
+    /// The replica may still apply the command or fail on it, so the caller should ask again.
+    Wait(WaitReason),
+    /// The command can never be skipped.
+    Veto(VetoReason),
+}
+
+/// Each message follows the name of a server.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+enum WaitReason {
+    #[error("is not running a replica of the group")]
+    Stopped,
+    #[error("has applied the log only up to index {0}")]
+    Behind(u64),
+    #[error("failed earlier, at index {0}")]
+    FailedEarlier(u64),
+    #[error("is waiting for an earlier skip attempt to finish")]
+    EarlierPromise,
+    #[error("is retrying a failed batch")]
+    RetryingBatch,
+}
+
+/// Each message follows the name of a server.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+enum VetoReason {
+    #[error(
+        "has applied index {0} in a previous run, so it cannot be skipped; roll back to the previous \
+         application version"
+    )]
+    AppliedInPreviousRun(u64),
+    #[error(
+        "has applied index {0}, so it cannot be skipped; if other replicas failed at that index, restart them \
+         with the same application version as this server"
+    )]
+    Applied(u64),
+    #[error(
+        "has applied index {index}, so it cannot be skipped; its replica failed later, at index {failed}"
+    )]
+    FailedLater { index: u64, failed: u64 },
+    #[error("failed in `{0}`, but only commands can be skipped; fix the application and restart the servers")]
+    NotACommand(Method),
+}
+
+impl Facts {
+    /// Decides whether this server can promise that it has not applied the command at `index`. It can only if
+    /// its log ends before that command, or if its replica failed on it.
+    fn decide(self, index: u64) -> Decision {
+        use Decision::{Promise, Veto, Wait};
+        if self.applied_before_stop >= index {
+            return Veto(VetoReason::AppliedInPreviousRun(index));
+        }
+        if self.last_index.is_some_and(|last| last < index) {
+            return Promise(Vec::new());
+        }
+        let (failure, members) = match self.replica {
+            ReplicaState::Stopped => return Wait(WaitReason::Stopped),
+            ReplicaState::Applying { applied } if applied < index => {
+                return Wait(WaitReason::Behind(applied));
+            }
+            ReplicaState::Applying { .. } => return Veto(VetoReason::Applied(index)),
+            ReplicaState::Halted { failure, members } => (failure, members),
+        };
+        let failed = failure.index.0;
+        match (failed.cmp(&index), failure.cause) {
+            (Ordering::Greater, _) => Veto(VetoReason::FailedLater { index, failed }),
+            (Ordering::Less, _) => Wait(WaitReason::FailedEarlier(failed)),
+            (Ordering::Equal, FailureCause::Promise) => Wait(WaitReason::EarlierPromise),
+            (Ordering::Equal, FailureCause::BatchCommit) => Wait(WaitReason::RetryingBatch),
+            (Ordering::Equal, _) if failure.method == Method::Apply => Promise(members),
+            (Ordering::Equal, _) => Veto(VetoReason::NotACommand(failure.method)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Decision::{Promise, Veto, Wait},
+        *,
+    };
+
+    const INDEX: u64 = 7;
+
+    fn decide(replica: ReplicaState) -> Decision {
+        Facts { applied_before_stop: INDEX - 1, last_index: Some(INDEX), replica }.decide(INDEX)
+    }
+
+    fn halted(index: u64, method: Method, cause: FailureCause) -> ReplicaState {
+        let failure = Failure {
+            group: String::new(),
+            index: LogIndex(index),
+            method,
+            cause,
+            message: String::new(),
+            command: None,
+        };
+        ReplicaState::Halted { failure: Arc::new(failure), members: vec![NodeId(1)] }
+    }
+
+    #[test]
+    fn replica_that_failed_on_the_command_promises() {
+        assert_eq!(decide(halted(INDEX, Method::Apply, FailureCause::Panic)), Promise(vec![NodeId(1)]));
+    }
+
+    #[test]
+    fn short_log_allows_a_promise_only_if_it_is_complete() {
+        let decide = |last_index| {
+            Facts { applied_before_stop: 0, last_index, replica: ReplicaState::Stopped }.decide(INDEX)
+        };
+        assert_eq!(decide(Some(INDEX - 1)), Promise(Vec::new()));
+        assert_eq!(decide(Some(INDEX)), Wait(WaitReason::Stopped));
+        assert_eq!(decide(None), Wait(WaitReason::Stopped));
+    }
+
+    #[test]
+    fn replica_that_applied_the_command_vetoes() {
+        assert_eq!(decide(ReplicaState::Applying { applied: INDEX }), Veto(VetoReason::Applied(INDEX)));
+        assert_eq!(
+            decide(halted(INDEX + 1, Method::Apply, FailureCause::Panic)),
+            Veto(VetoReason::FailedLater { index: INDEX, failed: INDEX + 1 })
+        );
+    }
+
+    #[test]
+    fn command_applied_in_a_previous_run_is_vetoed_despite_a_failure() {
+        let replica = halted(INDEX, Method::Apply, FailureCause::Panic);
+        let facts = Facts { applied_before_stop: INDEX, last_index: Some(INDEX - 1), replica };
+        assert_eq!(facts.decide(INDEX), Veto(VetoReason::AppliedInPreviousRun(INDEX)));
+    }
+
+    #[test]
+    fn failure_outside_apply_is_vetoed() {
+        let method = Method::BeginEpoch;
+        assert_eq!(decide(halted(INDEX, method, FailureCause::Panic)), Veto(VetoReason::NotACommand(method)));
+    }
+
+    #[test]
+    fn replica_that_has_not_tried_the_command_waits() {
+        let halted = |index, cause| decide(halted(index, Method::Apply, cause));
+        assert_eq!(decide(ReplicaState::Applying { applied: 6 }), Wait(WaitReason::Behind(6)));
+        assert_eq!(halted(6, FailureCause::Panic), Wait(WaitReason::FailedEarlier(6)));
+        assert_eq!(halted(INDEX, FailureCause::Promise), Wait(WaitReason::EarlierPromise));
+        assert_eq!(halted(INDEX, FailureCause::BatchCommit), Wait(WaitReason::RetryingBatch));
     }
 }

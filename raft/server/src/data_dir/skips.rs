@@ -52,6 +52,12 @@ impl Skips {
         self.groups.lock().get(&group).cloned().unwrap_or_default()
     }
 
+    /// Returns the round that must end before the replica may apply the command at `index`, if this server has
+    /// promised to wait.
+    pub(crate) fn promised_round(&self, group: GroupId, index: u64) -> Option<u64> {
+        self.groups.lock().get(&group)?.promises.get(&index).copied()
+    }
+
     /// Returns whether the command at `index` is skipped, or `None` if this server has promised to await the
     /// decision.
     pub(crate) fn is_skipped(&self, group: GroupId, index: u64) -> Option<bool> {

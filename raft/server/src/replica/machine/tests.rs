@@ -26,7 +26,8 @@ impl Host {
     pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::open(file_system(), directory.path()).unwrap();
-        Self { failures: Arc::new(Failures::open(&data, &logging::discard()).unwrap()), directory }
+        let skips = Arc::new(Skips::open(file_system(), data.join("skips")).unwrap());
+        Self { failures: Arc::new(Failures::open(&data, &skips, &logging::discard()).unwrap()), directory }
     }
 
     pub(crate) fn states(&self) -> PathBuf {
