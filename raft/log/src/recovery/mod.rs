@@ -6,6 +6,7 @@
 //! like a log whose older segments were deleted. A log can be opened if there is no gap in the segments that
 //! it still needs.
 
+mod tail;
 pub(super) mod walk;
 mod window;
 

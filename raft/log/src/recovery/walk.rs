@@ -1,22 +1,15 @@
-//! Scans the writes of one segment in order, and distinguishes the end of the log from lost writes.
-//! `docs/design.md` explains why this is safe.
+//! Scans the writes of one segment in order.
 //!
-//! After the last record, the walk looks at the next **slot** in both zones:
-//!
-//! | slot contents | meaning |
-//! |---|---|
-//! | a record in one or both | another write. A lost copy is restored from the other |
-//! | an end marker in one or both | end of the log |
-//! | a partial record in both | end of the log: the next write was torn |
-//! | unchanged by the last write, although both its heads are present | end of the log: that write was torn before its end markers |
-//! | anything else | a **gap**: acknowledged writes may be lost |
-//!
-//! There is also a gap if the next segment's header records a later end offset, or if a valid head from a
-//! later write appears anywhere further on.
+//! At each position, the walk looks at the next **slot** in both zones. A record in either one is another
+//! write, and a lost copy is restored from the other. Otherwise, [`tail`](super::tail) decides whether the log
+//! ends there or has a gap.
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
-use super::window::Window;
+use super::{
+    tail::{Evidence, PreviousHeads, SlotKind, Tail, classify},
+    window::Window,
+};
 use crate::{
     consensus::EntryId,
     error::{Corruption, OpenError},
@@ -51,24 +44,50 @@ pub(crate) struct Write {
     pub(crate) invalid: Vec<(GroupId, EntryId, Position)>,
 }
 
-/// The contents of a location that may hold a record.
+/// A write that was read, but not accepted yet.
+struct Candidate<'a> {
+    write: Write,
+    /// The encoded record.
+    bytes: &'a [u8],
+    /// Whether the write is known to have been durable.
+    is_confirmed: bool,
+}
+
+/// The contents of a location that may hold a record. [`SlotKind`] describes the variants.
 enum Slot {
-    /// No valid record header.
     Missing,
     Unused,
-    /// A record header whose body is missing or invalid.
     Begun(Head),
     End(Head),
     Record(Head, Vec<u8>),
 }
 
 impl Slot {
+    const fn kind(&self) -> SlotKind {
+        match self {
+            Self::Missing => SlotKind::Missing,
+            Self::Unused => SlotKind::Unused,
+            Self::Begun(_) => SlotKind::Begun,
+            Self::End(_) => SlotKind::End,
+            Self::Record(..) => SlotKind::Record,
+        }
+    }
+
     const fn head(&self) -> Option<Head> {
         if let Self::Begun(head) | Self::End(head) | Self::Record(head, _) = self {
             Some(*head)
         } else {
             None
         }
+    }
+}
+
+/// Compares the record headers in the two slots of a write.
+fn compare_heads([index, data]: &[Slot; 2]) -> PreviousHeads {
+    match (index.head(), data.head()) {
+        (Some(index), Some(data)) if index == data => PreviousHeads::Equal,
+        (Some(_), Some(_)) => PreviousHeads::Different,
+        (None, _) | (_, None) => PreviousHeads::Missing,
     }
 }
 
@@ -98,8 +117,9 @@ pub(crate) struct Walk {
     limit: Option<u64>,
     /// The offsets of the next write.
     at: Offsets,
-    /// The offsets of the previous write, and its record headers if both copies are present.
-    last: (Offsets, Option<(Head, Head)>),
+    /// The offsets of the previous write.
+    previous: Offsets,
+    previous_heads: PreviousHeads,
     is_done: bool,
     findings: Findings,
 }
@@ -124,7 +144,8 @@ impl Walk {
             end: None,
             is_torn: false,
         };
-        let mut walk = Self { window, limit, at, last: (at, None), is_done: false, findings };
+        let previous_heads = PreviousHeads::Missing;
+        let mut walk = Self { window, limit, at, previous: at, previous_heads, is_done: false, findings };
         if walk.window.size < segment.header.size {
             walk.findings.truncation =
                 Some(Corruption::new(&segment.path, walk.window.size, "the file is truncated"));
@@ -148,36 +169,31 @@ impl Walk {
         if self.is_done || self.limit.is_some_and(|limit| self.at.data >= limit) {
             return Ok(None);
         }
-        let at = self.at;
         let slots = self.slots(self.at)?;
-        if let Some(write) = self.read_write(&slots)? {
-            return Ok(Some(Step::Write(write)));
+        if let Some(candidate) = self.read_write(&slots)? {
+            if !self.has_torn_entries(&candidate, &slots) {
+                return Ok(Some(Step::Write(self.accept(candidate, &slots))));
+            }
+            self.findings.is_torn = true;
         }
         let (has_later_writes, resume) = self.find_later_write()?;
-        self.at = resume.unwrap_or(at);
-        self.is_done = resume.is_none();
-        let (last, heads) = self.last;
-        let is_end = match slots {
-            [Slot::End(_), _] | [_, Slot::End(_)] => true,
-            [Slot::Begun(_), Slot::Begun(_)] => true,
-            [Slot::Unused, Slot::Missing] => heads.is_some(),
-            // Both slots can be missing after a torn write in two cases. A record longer than a page can end
-            // beyond the unused markers. And if a write was retried after the disk filled up, parts of both
-            // attempts may be on disk, so that its two heads differ.
-            [Slot::Missing, Slot::Missing] => heads.is_some_and(|(index, data)| {
-                index != data || at.index >= self.findings.segment.zones().unused(last.index).end
-            }),
-            _ => self.findings.is_torn,
+        let unused = self.findings.segment.zones().unused(self.previous.index);
+        let evidence = Evidence {
+            index_slot: slots[0].kind(),
+            data_slot: slots[1].kind(),
+            previous_heads: self.previous_heads,
+            is_past_unused_markers: self.at.index >= unused.end,
+            has_torn_entries: self.findings.is_torn,
+            has_later_writes,
+            is_before_limit: self.limit.is_some(),
         };
-        if is_end && !has_later_writes && self.limit.is_none() {
-            self.end(&slots);
-            return Ok(None);
+        match classify(evidence) {
+            Tail::End => {
+                self.end(&slots);
+                Ok(None)
+            }
+            Tail::Gap => Ok(Some(Step::Gap(self.skip_gap(resume)))),
         }
-        self.last.1 = None;
-        let reason = "both copies of a record are lost, so acknowledged data may be missing";
-        let gap = Corruption::new(&self.findings.segment.path, at.data, reason);
-        self.findings.corruption.push(gap.clone());
-        Ok(Some(Step::Gap(gap)))
     }
 
     pub(crate) fn finish(self) -> Findings {
@@ -225,10 +241,9 @@ impl Walk {
         (end.index < limits.index && end.data < limits.data).then_some((record, bytes, end))
     }
 
-    /// Reads the write whose record is in one of these slots, and moves past it.
-    fn read_write(&mut self, slots: &[Slot; 2]) -> Result<Option<Write>, OpenError> {
+    /// Reads the write whose record is in one of these slots, and verifies its entries.
+    fn read_write<'a>(&mut self, slots: &'a [Slot; 2]) -> Result<Option<Candidate<'a>>, OpenError> {
         let at = self.at;
-        let seed = self.findings.segment.seed;
         let found = slots.iter().find_map(|slot| self.decode(slot, at.data));
         let Some((record, bytes, end)) = found.filter(|(record, ..)| record.index_offset == at.index) else {
             return Ok(None);
@@ -241,14 +256,26 @@ impl Walk {
         let invalid = Vec::new();
         let mut write = Write { record, entries, end, defects, invalid };
         self.verify_entries(&mut write, if is_confirmed { Defect::Corrupt } else { Defect::Unconfirmed })?;
-        let heads = slots[0].head().zip(slots[1].head());
+        Ok(Some(Candidate { write, bytes, is_confirmed }))
+    }
+
+    /// Returns whether the write must be discarded, because a crash interrupted it between its record and the
+    /// end of its entries.
+    fn has_torn_entries(&self, candidate: &Candidate<'_>, slots: &[Slot; 2]) -> bool {
+        let Candidate { write, is_confirmed, .. } = candidate;
         // Without a server, torn entries cannot be fetched from peers. Discard the write, because a power
         // failure must not require operator intervention.
         let is_atomic = self.window.on_corruption == OnCorruption::Reject || write.record.is_atomic;
-        if is_atomic && !is_confirmed && heads.is_some() && !write.invalid.is_empty() {
-            self.findings.is_torn = true;
-            return Ok(None);
-        }
+        // A lost record header points to corruption rather than to a crash.
+        let has_both_heads = compare_heads(slots) != PreviousHeads::Missing;
+        is_atomic && !is_confirmed && has_both_heads && !write.invalid.is_empty()
+    }
+
+    /// Moves past a write, restores a lost copy of its record, and reports its invalid entries.
+    fn accept(&mut self, candidate: Candidate<'_>, slots: &[Slot; 2]) -> Write {
+        let Candidate { write, bytes, is_confirmed } = candidate;
+        let at = self.at;
+        let seed = self.findings.segment.seed;
         for (slot, offset) in slots.iter().zip(at.both()) {
             if !matches!(slot, Slot::Record(_, copy) if copy == bytes) {
                 let copy = Head::new(seed, at, bytes).encode(seed, offset, bytes);
@@ -270,9 +297,23 @@ impl Walk {
                 reason,
             ));
         }
-        self.last = (at, heads);
-        self.at = end;
-        Ok(Some(write))
+        self.previous = at;
+        self.previous_heads = compare_heads(slots);
+        self.at = write.end;
+        write
+    }
+
+    /// Reports a gap at the current position. The walk continues at `resume`, or ends if there is none.
+    fn skip_gap(&mut self, resume: Option<Offsets>) -> Corruption {
+        let reason = "both copies of a record are lost, so acknowledged data may be missing";
+        let gap = Corruption::new(&self.findings.segment.path, self.at.data, reason);
+        self.findings.corruption.push(gap.clone());
+        self.previous_heads = PreviousHeads::Missing;
+        match resume {
+            Some(resume) => self.at = resume,
+            None => self.is_done = true,
+        }
+        gap
     }
 
     /// Verifies the entries of a write, marking invalid ones with `defect`.
@@ -340,8 +381,9 @@ impl Walk {
 
     /// Marks the current position, which holds `slots`, as the end of the log.
     fn end(&mut self, slots: &[Slot; 2]) {
+        self.is_done = true;
         let findings = &mut self.findings;
-        let (last, _) = self.last;
+        let last = self.previous;
         // Rewrite the last write: after a failed fsync, it may be in the page cache without having reached
         // the disk.
         let ranges = last.both().into_iter().zip(self.at.both()).map(|(start, end)| start..end + HEAD_BYTES);
