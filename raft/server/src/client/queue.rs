@@ -40,7 +40,7 @@ use crate::{
     node::RejectionReason,
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions},
-    task::{TimerGuard, wake_after},
+    task::{TimerGuard, sleep},
     util::{
         backoff::Backoff,
         latch::{Latch, LatchGuard},
@@ -171,7 +171,7 @@ impl RequestQueue {
         }
         if let Some(time) = timer {
             let queue = Arc::clone(self);
-            wake_after(time - Instant::now(), move || queue.on_timer(time));
+            sleep(time - Instant::now()).on_done(move || queue.on_timer(time));
         }
         result
     }

@@ -19,7 +19,7 @@ use std::{
 pub(crate) use self::{
     inline::{InlineTask, spawn_inline},
     set::TaskSet,
-    timer::{Sleep, TimerGuard, retry_spawn, sleep, wake_after},
+    timer::{Sleep, TimerGuard, retry_spawn, sleep},
 };
 use crate::env::{Instant, thread};
 

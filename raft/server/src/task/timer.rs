@@ -105,16 +105,19 @@ pub(crate) fn retry_spawn() -> bool {
     state.is_running || !state.needs_thread()
 }
 
-/// Calls `wake` after `length`, and never earlier.
-pub(crate) fn wake_after(length: Duration, wake: impl Fn() + Send + Sync + 'static) {
-    TIMER.get().wake_at(sleep(length).end, super::waker_of(wake));
-}
-
 /// Returns a future that completes after `length`.
 pub(crate) fn sleep(length: Duration) -> Sleep {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let end = (Instant::now() + length.min(WAIT_MAX), NUMBER.fetch_add(1, Ordering::Relaxed));
     Sleep { end, timer: None }
+}
+
+impl Sleep {
+    /// Calls `callback` on the timer thread at the deadline, and never earlier. For callers that have no task
+    /// that could await the future.
+    pub(crate) fn on_done(self, callback: impl Fn() + Send + Sync + 'static) {
+        TIMER.get().wake_at(self.end, super::waker_of(callback));
+    }
 }
 
 impl Future for Sleep {

@@ -5,17 +5,17 @@
 //! they discover. A server without a replica [forwards](super::forwarder) requests, and is used only until a
 //! server with a replica responds.
 //!
-//! While its current server is unresponsive, the router probes the others. The [`failover`](super::failover)
-//! module interprets their responses.
+//! # Probes
+//! A **probe** asks a server for the group's topology, and the [`failover`](super::failover) module interprets
+//! the response. The router probes its current server periodically, and all others while a request is overdue.
 //!
-//! While a server is unresponsive or does not know the leader, the client also sends the others a
-//! long-polling probe that returns only once there is a leader. The client thus learns of a new leader as
-//! soon as it is elected, without waiting for the next probe or retry.
+//! A [long poll](ProbeKind::LongPoll) is a probe that the server answers only once it knows a leader. The client
+//! thus learns of a new leader as soon as it is elected, without waiting for the next probe or retry.
 //!
 //! # Locking
-//! A connection may invoke a callback synchronously, so requests are never sent or completed under the lock.
-//! [`RouterState`] records each event and returns the resulting work, which [`Router`] performs after
-//! releasing the lock.
+//! [`RouterState`] makes all decisions under the lock, and records them as [`Action`]s. [`Router`] executes
+//! them after releasing it, because a connection may invoke a callback synchronously. Each event handler is a
+//! single call to [`update`](Router::update).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +37,7 @@ use crate::{
     group::GroupId,
     node::RejectionReason,
     protocol::{GroupRequest, PONG_INTERVAL, Read, Request, Response, STALL_TIMEOUT, Topology},
-    task::wake_after,
+    task::sleep,
     util::oneshot,
 };
 
@@ -49,14 +49,24 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Initial probe interval when a leader change is suspected. Doubles with each probe.
-const PROBE_SOON: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// Sends the requests for one group to other servers.
 pub(crate) struct Router {
-    pool: Arc<ConnectionPool>,
     target: Arc<GroupRef>,
-    preference: Preference,
     state: Mutex<RouterState>,
+}
+
+/// Work that must be done after releasing the lock.
+enum Action {
+    Send(Transmission, Request, Attempt),
+    Probe(Probe, Attempt),
+    StartStallTimer,
+    /// Passes the result to the caller.
+    Complete(OnResponse, RpcResult),
+    /// Gives up on a request to a stalled server, so that the caller retries it elsewhere.
+    Abandon(InFlight),
+    WakeLeaderWaiter(oneshot::Sender<()>),
 }
 
 /// The servers known not to have executed a request, each with the reason.
@@ -81,16 +91,26 @@ struct Transmission {
     sent_at: Instant,
 }
 
-/// The actions required by a [failover decision](super::failover).
-struct FailoverWork {
-    /// The requests to move off stalled servers.
-    moved: Vec<InFlight>,
-    next_probe: Option<NextProbe>,
+/// A probe of the server behind `connection`.
+struct Probe {
+    kind: ProbeKind,
+    connection: Arc<Connection>,
+    /// `None` if the group's ID was unknown. The probe then asks about the main group.
+    group: Option<GroupId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ProbeKind {
+    /// The server responds immediately: [`GroupRequest::Topology`].
+    Immediate,
+    /// The server responds once it knows a leader: [`GroupRequest::AwaitLeader`].
+    LongPoll,
 }
 
 impl Router {
     pub(crate) fn new(pool: &Arc<ConnectionPool>, to: &Arc<GroupRef>, preference: Preference) -> Arc<Self> {
-        Arc::new(Self { pool: Arc::clone(pool), target: Arc::clone(to), preference, state: Mutex::default() })
+        let state = Mutex::new(RouterState::new(pool, to, preference));
+        Arc::new(Self { target: Arc::clone(to), state })
     }
 
     /// Sends an arbitrary request to one of the group's servers. Does not block.
@@ -121,7 +141,7 @@ impl Router {
         let on_found = move |outcome| match outcome {
             Ok(Response::Group(group)) => {
                 router.target.suggest(group);
-                router.state.lock().probed_at = None;
+                router.update(|state| state.schedule.probe_now());
                 router.send_to_group(request, attempt, on_response);
             }
             // Only the lookup was sent, not the request itself, so do not report an unknown outcome.
@@ -136,10 +156,7 @@ impl Router {
     /// it. Also signals it once all servers have responded, because the leader may be unreachable
     /// from this client.
     pub(crate) fn await_leader(self: &Arc<Self>, on_leader: oneshot::Sender<()>) {
-        self.state.lock().leader_waiters.push(on_leader);
-        for address in &self.all_candidates() {
-            self.probe(address, Probe::AwaitLeader, Attempt::Retry);
-        }
+        self.update(|state| state.await_leader(on_leader));
     }
 
     /// Returns whether servers have responded, and none of them knows the group.
@@ -158,8 +175,8 @@ impl Router {
 
     /// Returns whether no server is connected and at least one connection failed authentication.
     pub(crate) fn is_unauthenticated(&self) -> bool {
-        let addresses = self.all_candidates();
-        let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
+        let state = self.state.lock();
+        let connections: Vec<_> = state.candidates().iter().map(|address| state.pool.to(address)).collect();
         connections.iter().all(|connection| connection.liveness() == Liveness::Disconnected)
             && connections.iter().any(|connection| connection.last_error().is_credentials_error())
     }
@@ -170,195 +187,70 @@ impl Router {
     }
 
     fn start(self: &Arc<Self>, request: Request, attempt: Attempt, on_response: OnResponse) {
-        self.try_next_server(RoutedRequest { request, attempt, on_response, skipped: Vec::new() });
+        let routed = RoutedRequest { request, attempt, on_response, skipped: Vec::new() };
+        self.update(|state| state.send(routed));
     }
 
-    /// Sends a request to the best server not yet tried, or fails the request if none is left.
-    fn try_next_server(self: &Arc<Self>, routed: RoutedRequest) {
-        let request = routed.request.clone();
-        let attempt = routed.attempt;
-
+    /// Applies `event` to the state, and then executes the resulting actions in order.
+    fn update(self: &Arc<Self>, event: impl FnOnce(&mut RouterState)) {
         let mut state = self.state.lock();
-        let Some(connection) = self.choose(&mut state, &routed.skipped) else {
-            drop(state);
-            return (routed.on_response)(Err(error_of(&routed.skipped)));
-        };
-        let sent = state.add_in_flight(&connection, routed);
-        let is_probe_due = state.begin_probe(sent.sent_at);
-        let needs_timer = !state.has_timer;
-        state.has_timer = true;
+        event(&mut state);
+        let actions = mem::take(&mut state.actions);
         drop(state);
-
-        // Probe first, so that the client knows the other servers by the time the caller has its response.
-        if is_probe_due {
-            self.probe(&connection.address, Probe::AtOnce, attempt);
+        for action in actions {
+            self.execute(action);
         }
-        if needs_timer {
-            self.start_stall_timer();
-        }
-        let router = Arc::clone(self);
-        connection.send_with(
-            sent.id,
-            &request,
-            attempt,
-            Box::new(move |outcome| router.on_outcome(&sent, outcome)),
-        );
     }
 
-    /// Completes a request, or tries the next server if this one definitely did not execute it.
-    fn on_outcome(self: &Arc<Self>, sent: &Transmission, outcome: RpcResult) {
-        let Some(mut routed) = self.state.lock().on_outcome(sent, &outcome) else { return };
-        if let Ok(Response::Rejected { redirect: Some(address), .. }) = &outcome {
-            self.probe(address, Probe::AtOnce, Attempt::First);
-        }
-        match reason_to_skip(&outcome) {
-            Some(reason) => {
-                routed.skipped.push((sent.connection.address.clone(), reason));
-                self.try_next_server(routed);
+    fn execute(self: &Arc<Self>, action: Action) {
+        match action {
+            Action::Send(sent, request, attempt) => {
+                let router = Arc::clone(self);
+                let connection = Arc::clone(&sent.connection);
+                let id = sent.id;
+                let on_outcome = move |outcome| router.update(|state| state.on_outcome(&sent, outcome));
+                connection.send_with(id, &request, attempt, Box::new(on_outcome));
             }
-            None => (routed.on_response)(outcome),
-        }
-    }
-
-    /// Returns the connection to the current server or the best alternative, or `None` if all servers were
-    /// `skipped`.
-    fn choose(&self, state: &mut RouterState, skipped: &Skipped) -> Option<Arc<Connection>> {
-        let is_untried = |address: &String| skipped.iter().all(|(tried, _)| tried != address);
-        if let Some(current) =
-            state.current.as_ref().filter(|current| is_untried(&current.connection.address))
-        {
-            return Some(Arc::clone(&current.connection));
-        }
-        let untried = self.candidates(state).into_iter().filter(is_untried);
-        let connection = untried.map(|address| self.pool.to(&address)).min_by_key(|connection| {
-            // Prefer a connected server, because any other address may be unreachable from this client.
-            let is_unproven =
-                self.preference == Preference::Leader && connection.liveness() == Liveness::Disconnected;
-            (state.errors.order_of(&connection.address), is_unproven)
-        })?;
-        if state.current.is_none() {
-            state.switch_to(&connection);
-        }
-        Some(connection)
-    }
-
-    /// Returns all known server addresses in order of preference.
-    fn candidates(&self, state: &RouterState) -> Vec<String> {
-        let replicas = state.replicas.clone();
-        let members = self.pool.members();
-        let seeds = self.pool.seeds();
-        let lists = match self.preference {
-            Preference::Leader => [replicas, members, seeds],
-            Preference::First => [seeds, replicas, members],
-        };
-        let mut seen = BTreeSet::new();
-        lists.into_iter().flatten().filter(|address| seen.insert(address.clone())).collect()
-    }
-
-    fn all_candidates(&self) -> Vec<String> {
-        self.candidates(&self.state.lock())
-    }
-
-    /// Probes the other servers if one does not respond. Returns whether to check again.
-    fn check_stalls(self: &Arc<Self>) -> bool {
-        let Some(stalled) = self.state.lock().on_stall_timer() else { return false };
-        if !stalled.is_empty() {
-            for address in self.all_candidates().iter().filter(|address| !stalled.contains_key(*address)) {
-                self.probe(address, Probe::AtOnce, Attempt::Retry);
-                self.probe(address, Probe::AwaitLeader, Attempt::Retry);
+            Action::Probe(probe, attempt) => {
+                let router = Arc::clone(self);
+                let connection = Arc::clone(&probe.connection);
+                let request = probe.request();
+                let on_outcome = move |outcome| router.update(|state| state.on_probe(&probe, outcome));
+                connection.send_with(connection.next_id(), &request, attempt, Box::new(on_outcome));
             }
-        }
-        true
-    }
-
-    /// Periodically [checks for stalls](Self::check_stalls) while requests are in flight.
-    fn start_stall_timer(self: &Arc<Self>) {
-        let router = Arc::downgrade(self);
-        wake_after(PONG_INTERVAL, move || {
-            let Some(router) = router.upgrade() else { return };
-            if router.check_stalls() {
-                router.start_stall_timer();
+            Action::StartStallTimer => {
+                let router = Arc::downgrade(self);
+                sleep(PONG_INTERVAL).on_done(move || {
+                    if let Some(router) = router.upgrade() {
+                        router.update(RouterState::on_stall_timer);
+                    }
+                });
             }
-        });
-    }
-
-    /// Asks a server for the group's topology, unless the same probe is already in flight.
-    fn probe(self: &Arc<Self>, address: &str, probe: Probe, attempt: Attempt) {
-        if !self.state.lock().probing.insert((probe, address.to_owned())) {
-            return;
-        }
-        let router = Arc::clone(self);
-        let connection = self.pool.to(address);
-        let source = Arc::clone(&connection);
-        let group = self.target.id();
-        let on_outcome = move |outcome| router.on_probe(&source, probe, group, outcome);
-        let request = match probe {
-            Probe::AtOnce => GroupRequest::Topology,
-            Probe::AwaitLeader => GroupRequest::AwaitLeader,
-        };
-        let request = request.to(group.unwrap_or(GroupId::MAIN));
-        connection.send_with(connection.next_id(), &request, attempt, Box::new(on_outcome));
-    }
-
-    /// Handles the outcome of a probe. If `group` is `None`, the group ID was unknown and the probe asked
-    /// about the main group.
-    fn on_probe(
-        self: &Arc<Self>,
-        source: &Arc<Connection>,
-        probe: Probe,
-        group: Option<GroupId>,
-        outcome: RpcResult,
-    ) {
-        let waiters = self.state.lock().end_probe(source, probe, &outcome);
-        if let Ok(Response::Topology(mut topology)) = outcome {
-            self.pool.learn(mem::take(&mut topology.members), topology.has_synced);
-            let is_about_target = group == self.target.id();
-            if !topology.has_synced || !is_about_target {
-                self.state.lock().probed_at = None;
+            Action::Complete(on_response, outcome) => on_response(outcome),
+            Action::Abandon(request) => {
+                request.connection.cancel(request.id);
+                (request.routed.on_response)(Err(CallError::UNDECIDED));
             }
-            if is_about_target {
-                self.fail_over(source, topology);
-            }
-        }
-        for waiter in waiters {
-            waiter.send(());
-        }
-    }
-
-    /// Makes and executes a [failover decision](super::failover) based on the topology reported by `source`.
-    fn fail_over(self: &Arc<Self>, source: &Arc<Connection>, topology: Topology) {
-        let FailoverWork { moved, next_probe } =
-            self.state.lock().fail_over(self.preference, source, topology);
-        for request in moved {
-            request.connection.cancel(request.id);
-            (request.routed.on_response)(Err(CallError::UNDECIDED));
-        }
-        let (better, attempt) = match next_probe {
-            Some(NextProbe::Leader(address)) => (vec![address], Attempt::First),
-            Some(NextProbe::All) => (self.all_candidates(), Attempt::Retry),
-            None => return,
-        };
-        for address in better.iter().filter(|address| **address != source.address) {
-            self.probe(address, Probe::AtOnce, attempt);
+            Action::WakeLeaderWaiter(waiter) => waiter.send(()),
         }
     }
 }
 
-/// Returns the error for a request that no server accepted. A cluster mismatch is fatal only if all servers
-/// report it, because a server that is down may still belong to the right cluster. The client also gives up
-/// if the state machine has failed on all responding servers.
-fn error_of(skipped: &Skipped) -> CallError {
-    let rank = |error: &&CallError| match error {
-        CallError::Rejected(_) => 0,
-        CallError::Unreachable(_) => 1,
-        _ => 2,
-    };
-    skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
+impl Probe {
+    fn request(&self) -> Request {
+        let request = match self.kind {
+            ProbeKind::Immediate => GroupRequest::Topology,
+            ProbeKind::LongPoll => GroupRequest::AwaitLeader,
+        };
+        request.to(self.group.unwrap_or(GroupId::MAIN))
+    }
 }
 
 /// A router's view of the servers, and its in-flight requests.
-#[derive(Default)]
 struct RouterState {
+    pool: Arc<ConnectionPool>,
+    target: Arc<GroupRef>,
+    preference: Preference,
     current: Option<Current>,
     /// Number of times commands were rerouted to a non-leader since the last fast response.
     reroutes: u32,
@@ -368,19 +260,18 @@ struct RouterState {
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
     errors: LastErrors,
-    /// When the current server was last probed.
-    probed_at: Option<Instant>,
-    /// The shortened probe interval, used while a leader change is suspected.
-    probe_after: Option<Duration>,
+    schedule: ProbeSchedule,
     /// In-flight probes and their target addresses.
-    probing: BTreeSet<(Probe, String)>,
-    /// Request queues that are backing off until a leader responds to a [`Probe::AwaitLeader`].
+    probing: BTreeSet<(ProbeKind, String)>,
+    /// Request queues that are backing off until a leader responds to a long poll.
     leader_waiters: Vec<oneshot::Sender<()>>,
     /// In-flight requests, keyed by transmission number.
     in_flight: BTreeMap<u64, InFlight>,
     next_number: u64,
     /// Whether the timer that checks for stalls is running.
     has_timer: bool,
+    /// The decisions made for the current event.
+    actions: Vec<Action>,
 }
 
 /// The server that receives new requests.
@@ -400,12 +291,39 @@ impl Current {
     }
 }
 
-/// Determines when a server responds to a topology probe.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Probe {
-    AtOnce,
-    /// See [`GroupRequest::AwaitLeader`].
-    AwaitLeader,
+/// Decides when the current server is probed. A probe is sent only along with a request, so an idle router
+/// sends none.
+struct ProbeSchedule {
+    last_probe: Instant,
+    interval: Duration,
+    /// Whether the next probe is due regardless of the interval.
+    is_urgent: bool,
+}
+
+impl ProbeSchedule {
+    fn new() -> Self {
+        Self { last_probe: Instant::now(), interval: PROBE_INTERVAL, is_urgent: true }
+    }
+
+    /// Sends a probe with the next request.
+    const fn probe_now(&mut self) {
+        self.is_urgent = true;
+    }
+
+    /// Probes often for a while, because the leader may be changing.
+    const fn probe_often(&mut self) {
+        self.interval = PROBE_INTERVAL_MIN;
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.is_urgent || now >= self.last_probe + self.interval
+    }
+
+    fn on_probe(&mut self, now: Instant) {
+        self.last_probe = now;
+        self.interval = PROBE_INTERVAL.min(self.interval * 2);
+        self.is_urgent = false;
+    }
 }
 
 /// A request awaiting a response.
@@ -420,6 +338,82 @@ struct InFlight {
 }
 
 impl RouterState {
+    fn new(pool: &Arc<ConnectionPool>, target: &Arc<GroupRef>, preference: Preference) -> Self {
+        Self {
+            pool: Arc::clone(pool),
+            target: Arc::clone(target),
+            preference,
+            current: None,
+            reroutes: 0,
+            avoided: None,
+            replicas: Vec::new(),
+            errors: LastErrors::default(),
+            schedule: ProbeSchedule::new(),
+            probing: BTreeSet::new(),
+            leader_waiters: Vec::new(),
+            in_flight: BTreeMap::new(),
+            next_number: 0,
+            has_timer: false,
+            actions: Vec::new(),
+        }
+    }
+
+    /// Sends a request to the best server not yet tried, or fails the request if none is left.
+    fn send(&mut self, routed: RoutedRequest) {
+        let Some(connection) = self.choose(&routed.skipped) else {
+            self.actions.push(Action::Complete(routed.on_response, Err(error_of(&routed.skipped))));
+            return;
+        };
+        let request = routed.request.clone();
+        let attempt = routed.attempt;
+        let sent = self.add_in_flight(&connection, routed);
+        // Probe first, so that the client knows the other servers by the time the caller has its response.
+        if self.schedule.is_due(sent.sent_at) {
+            self.schedule.on_probe(sent.sent_at);
+            self.probe(&connection.address, ProbeKind::Immediate, attempt);
+        }
+        if !self.has_timer {
+            self.has_timer = true;
+            self.actions.push(Action::StartStallTimer);
+        }
+        self.actions.push(Action::Send(sent, request, attempt));
+    }
+
+    /// Returns the connection to the current server or the best alternative, or `None` if all servers were
+    /// `skipped`.
+    fn choose(&mut self, skipped: &Skipped) -> Option<Arc<Connection>> {
+        let is_untried = |address: &String| skipped.iter().all(|(tried, _)| tried != address);
+        if let Some(current) = &self.current
+            && is_untried(&current.connection.address)
+        {
+            return Some(Arc::clone(&current.connection));
+        }
+        let untried = self.candidates().into_iter().filter(is_untried);
+        let connection = untried.map(|address| self.pool.to(&address)).min_by_key(|connection| {
+            // Prefer a connected server, because any other address may be unreachable from this client.
+            let is_unproven =
+                self.preference == Preference::Leader && connection.liveness() == Liveness::Disconnected;
+            (self.errors.order_of(&connection.address), is_unproven)
+        })?;
+        if self.current.is_none() {
+            self.switch_to(&connection);
+        }
+        Some(connection)
+    }
+
+    /// Returns all known server addresses in order of preference.
+    fn candidates(&self) -> Vec<String> {
+        let replicas = self.replicas.clone();
+        let members = self.pool.members();
+        let seeds = self.pool.seeds();
+        let lists = match self.preference {
+            Preference::Leader => [replicas, members, seeds],
+            Preference::First => [seeds, replicas, members],
+        };
+        let mut seen = BTreeSet::new();
+        lists.into_iter().flatten().filter(|address| seen.insert(address.clone())).collect()
+    }
+
     fn add_in_flight(&mut self, connection: &Arc<Connection>, routed: RoutedRequest) -> Transmission {
         debug_assert!(
             routed.skipped.iter().all(|(tried, _)| *tried != connection.address),
@@ -441,59 +435,98 @@ impl RouterState {
         Transmission { number, connection: Arc::clone(connection), id, is_read, sent_at: now }
     }
 
-    /// Records the outcome, and returns the request, or `None` if a failover has already moved it. A late
-    /// response still counts as proof that the server works; otherwise the requests queued behind the late
-    /// one would be moved over and over.
-    fn on_outcome(&mut self, sent: &Transmission, outcome: &RpcResult) -> Option<RoutedRequest> {
-        self.record(&sent.connection, outcome, sent.is_read, sent.sent_at.elapsed());
-        Some(self.in_flight.remove(&sent.number)?.routed)
+    /// Completes a request, or tries the next server if this one definitely did not execute it.
+    fn on_outcome(&mut self, sent: &Transmission, outcome: RpcResult) {
+        // Record the outcome even if a failover has abandoned the request. A late response still proves that
+        // the server works, and the requests queued behind it would otherwise be moved over and over.
+        self.record(&sent.connection, &outcome, sent.is_read, sent.sent_at.elapsed());
+        let Some(InFlight { mut routed, .. }) = self.in_flight.remove(&sent.number) else { return };
+        if let Ok(Response::Rejected { redirect: Some(address), .. }) = &outcome {
+            self.probe(address, ProbeKind::Immediate, Attempt::First);
+        }
+        match reason_to_skip(&outcome) {
+            Some(reason) => {
+                routed.skipped.push((sent.connection.address.clone(), reason));
+                self.send(routed);
+            }
+            None => self.actions.push(Action::Complete(routed.on_response, outcome)),
+        }
     }
 
-    /// Returns the stalled servers. If no request is in flight, stops the timer and returns `None`.
-    fn on_stall_timer(&mut self) -> Option<BTreeMap<String, Arc<Connection>>> {
+    /// Probes the other servers if one does not respond. Restarts the timer while requests are in flight.
+    fn on_stall_timer(&mut self) {
         if self.in_flight.is_empty() {
             self.has_timer = false;
-            return None;
+            return;
         }
         // Ignore slow reads on a live server other than the current one. Probing would not help, because a
         // read is never moved off a live server, regardless of what other servers report.
-        Some(self.stalled(|request| {
+        let stalled = self.stalled(|request| {
             request.is_command
                 || self.is_current(&request.connection)
                 || request.connection.liveness() != Liveness::Alive
-        }))
+        });
+        if !stalled.is_empty() {
+            for address in self.candidates().iter().filter(|address| !stalled.contains_key(*address)) {
+                self.probe(address, ProbeKind::Immediate, Attempt::Retry);
+                self.probe(address, ProbeKind::LongPoll, Attempt::Retry);
+            }
+        }
+        self.actions.push(Action::StartStallTimer);
     }
 
-    /// Records the outcome of a probe. Returns the leader waiters to wake.
-    fn end_probe(
-        &mut self,
-        source: &Connection,
-        probe: Probe,
-        outcome: &RpcResult,
-    ) -> Vec<oneshot::Sender<()>> {
-        self.probing.remove(&(probe, source.address.clone()));
+    fn await_leader(&mut self, waiter: oneshot::Sender<()>) {
+        self.leader_waiters.push(waiter);
+        for address in self.candidates() {
+            self.probe(&address, ProbeKind::LongPoll, Attempt::Retry);
+        }
+    }
+
+    /// Probes a server, unless the same probe is already in flight.
+    fn probe(&mut self, address: &str, kind: ProbeKind, attempt: Attempt) {
+        let is_new = self.probing.insert((kind, address.to_owned()));
+        if is_new {
+            let probe = Probe { kind, connection: self.pool.to(address), group: self.target.id() };
+            self.actions.push(Action::Probe(probe, attempt));
+        }
+    }
+
+    fn on_probe(&mut self, probe: &Probe, outcome: RpcResult) {
+        let source = &probe.connection;
+        self.probing.remove(&(probe.kind, source.address.clone()));
         match outcome {
             Ok(_) => self.errors.on_reached(&source.address),
             Err(_) => self.errors.record(&source.address, ServerProblem::Down(source.last_error())),
         }
-        let leads = matches!(outcome, Ok(Response::Topology(topology)) if topology.leads);
-        let is_last = self.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
-        let ends_wait = probe == Probe::AwaitLeader && (leads || is_last);
-        if ends_wait { mem::take(&mut self.leader_waiters) } else { Vec::new() }
+        let leads = matches!(&outcome, Ok(Response::Topology(topology)) if topology.leads);
+        if let Ok(Response::Topology(topology)) = outcome {
+            self.on_topology(probe, topology);
+        }
+        let is_polling = self.probing.iter().any(|(kind, _)| *kind == ProbeKind::LongPoll);
+        if probe.kind == ProbeKind::LongPoll && (leads || !is_polling) {
+            self.actions.extend(self.leader_waiters.drain(..).map(Action::WakeLeaderWaiter));
+        }
     }
 
-    /// Switches servers if the `topology` from `source` calls for it.
-    fn fail_over(
-        &mut self,
-        preference: Preference,
-        source: &Arc<Connection>,
-        topology: Topology,
-    ) -> FailoverWork {
+    fn on_topology(&mut self, probe: &Probe, mut topology: Topology) {
+        self.pool.learn(mem::take(&mut topology.members), topology.has_synced);
+        let is_about_target = probe.group == self.target.id();
+        if !topology.has_synced || !is_about_target {
+            // The response may be stale, or is about another group.
+            self.schedule.probe_now();
+        }
+        if is_about_target {
+            self.fail_over(&probe.connection, topology);
+        }
+    }
+
+    /// Makes a [failover decision](super::failover) based on the topology reported by `source`.
+    fn fail_over(&mut self, source: &Arc<Connection>, topology: Topology) {
         let stalled = self.stalled(|_| true);
         let liveness: Vec<_> =
             stalled.iter().map(|(address, connection)| (address.as_str(), connection.liveness())).collect();
         let observation = Observation {
-            preference,
+            preference: self.preference,
             source: &source.address,
             topology: &topology,
             current: self.observe_current(),
@@ -516,11 +549,20 @@ impl RouterState {
         for address in &failover.lost {
             self.errors.record(address, ServerProblem::Down(stalled[address].last_error()));
         }
-        let moved = self.take_in_flight(|request| {
+        let abandoned = self.take_in_flight(|request| {
             let address = &request.connection.address;
             failover.lost.contains(address) || (request.is_command && failover.slow.contains(address))
         });
-        FailoverWork { moved, next_probe: failover.next_probe }
+        self.actions.extend(abandoned.into_iter().map(Action::Abandon));
+
+        let (better, attempt) = match failover.next_probe {
+            Some(NextProbe::Leader(address)) => (vec![address], Attempt::First),
+            Some(NextProbe::All) => (self.candidates(), Attempt::Retry),
+            None => return,
+        };
+        for address in better.iter().filter(|address| **address != source.address) {
+            self.probe(address, ProbeKind::Immediate, attempt);
+        }
     }
 
     fn is_current(&self, connection: &Arc<Connection>) -> bool {
@@ -556,17 +598,6 @@ impl RouterState {
         })
     }
 
-    /// Returns whether the current server is due for a probe, and if so schedules the next one.
-    fn begin_probe(&mut self, now: Instant) -> bool {
-        let interval = self.probe_after.unwrap_or(PROBE_INTERVAL);
-        let is_due = self.probed_at.is_none_or(|probed_at| now >= probed_at + interval);
-        if is_due {
-            self.probed_at = Some(now);
-            self.probe_after = if interval * 2 < PROBE_INTERVAL { Some(interval * 2) } else { None };
-        }
-        is_due
-    }
-
     /// Records the outcome of a request and the time it `took`. Abandons the server if another one may do
     /// better.
     fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, is_read: bool, took: Duration) {
@@ -588,11 +619,11 @@ impl RouterState {
                 problem = Some(ServerProblem::Rejected("server is busy"));
             }
             if problem.is_some() || rejection == Some(RejectionReason::TransferringLeadership) {
-                self.probe_after = Some(PROBE_SOON);
+                self.schedule.probe_often();
             }
             if problem.is_some() {
                 self.current = None;
-                self.probed_at = None;
+                self.schedule.probe_now();
             } else if took < REROUTE_AFTER {
                 // Reset the reroute backoff only on a fast response. If all servers are slow, frequent
                 // rerouting would pile up duplicate commands on each of them.
@@ -642,6 +673,18 @@ impl RouterState {
     }
 }
 
+/// Returns the error for a request that no server accepted. A cluster mismatch is fatal only if all servers
+/// report it, because a server that is down may still belong to the right cluster. The client also gives up
+/// if the state machine has failed on all responding servers.
+fn error_of(skipped: &Skipped) -> CallError {
+    let rank = |error: &&CallError| match error {
+        CallError::Rejected(_) => 0,
+        CallError::Unreachable(_) => 1,
+        _ => 2,
+    };
+    skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
+}
+
 /// Returns an error if the server definitely did not execute the request, so that another server can be tried
 /// immediately.
 fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
@@ -667,6 +710,47 @@ mod tests {
     use super::{super::cluster_pin::ClusterPin, *};
     use crate::{node::UnknownReason, tcp::TcpOptions};
 
+    fn router_of(servers: &'static [&str]) -> RouterState {
+        let seeds = || servers.iter().map(ToString::to_string).collect();
+        let pool =
+            ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), seeds);
+        RouterState::new(&pool, &GroupRef::main(), Preference::Leader)
+    }
+
+    fn request() -> RoutedRequest {
+        let request = GroupRequest::Topology.to(GroupId::MAIN);
+        RoutedRequest { request, attempt: Attempt::First, on_response: Box::new(drop), skipped: Vec::new() }
+    }
+
+    #[test]
+    fn unreachable_servers_are_tried_once_each() {
+        let mut state = router_of(&["a:7000", "b:7000"]);
+        state.send(request());
+        for address in ["a:7000", "b:7000"] {
+            let actions = mem::take(&mut state.actions);
+            let [Action::Probe(probe, _), .., Action::Send(sent, ..)] = &actions[..] else {
+                panic!("a new server is probed before it gets the request");
+            };
+            assert_eq!([&probe.connection.address, &sent.connection.address], [address; 2]);
+            state.on_outcome(sent, Err(CallError::unreachable()));
+        }
+        assert!(matches!(state.actions[..], [Action::Complete(_, Err(CallError::Unreachable(_)))]));
+    }
+
+    #[test]
+    fn leader_wait_ends_once_all_long_polls_have_failed() {
+        let mut state = router_of(&["a:7000", "b:7000"]);
+        state.await_leader(oneshot::channel().0);
+        let polls = mem::take(&mut state.actions);
+        let [Action::Probe(first, _), Action::Probe(second, _)] = &polls[..] else {
+            panic!("each server is polled");
+        };
+        state.on_probe(first, Err(CallError::unreachable()));
+        assert!(state.actions.is_empty());
+        state.on_probe(second, Err(CallError::unreachable()));
+        assert!(matches!(state.actions[..], [Action::WakeLeaderWaiter(_)]));
+    }
+
     #[test]
     fn request_with_an_unknown_outcome_does_not_count_as_rejected() {
         assert!(reason_to_skip(&Err(CallError::unreachable())).is_some());
@@ -675,10 +759,8 @@ mod tests {
 
     #[test]
     fn busy_rejection_does_not_clear_server_error() {
-        let pool =
-            ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
-        let server = pool.to("a:7000");
-        let mut state = RouterState::default();
+        let mut state = router_of(&["a:7000"]);
+        let server = state.pool.to("a:7000");
         let mut is_avoided_after = |response| {
             state.record(&server, &Ok(response), true, Duration::ZERO);
             state.errors.order_of(&server.address) > 0

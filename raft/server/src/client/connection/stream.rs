@@ -25,7 +25,7 @@ use crate::{
     },
     node::{Consistency, RejectionReason, SizeLimit},
     protocol::{self, BATCH_MAX, GroupRequest, PONG_INTERVAL, Replies, Request, Response, STALL_TIMEOUT},
-    task::{block_on, wake_after},
+    task::{block_on, sleep},
     tcp::internals::{
         ReadHalf, ServerConnection, Socket, WriteHalf,
         frame::{self, FrameError, FrameReader, Kind},
@@ -350,7 +350,7 @@ impl Stream {
     /// connections.
     fn start_silence_timer(self: &Arc<Self>) {
         let stream = Arc::downgrade(self);
-        wake_after(PONG_INTERVAL, move || {
+        sleep(PONG_INTERVAL).on_done(move || {
             if let Some(stream) = stream.upgrade().filter(|stream| stream.check_silence()) {
                 stream.start_silence_timer();
             }
