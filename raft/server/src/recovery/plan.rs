@@ -258,6 +258,10 @@ impl<'a> Survivors<'a> {
             let mut replicas = self.replicas.iter().map(|(_, held)| held);
             replicas.any(|held| held.replica == Some(node) && held.is_end_known && !held.has_lost_entries())
         };
+        let has_known_replica = |server: NodeId| {
+            let mut survivors = self.replicas.iter().filter_map(|(_, held)| held.replica);
+            survivors.any(|node| group.server_of(node) == server && is_known(node))
+        };
         let unknown: BTreeSet<_> = match &membership {
             Some(Membership { voters, .. }) if voters.is_quorum(|node| !is_known(node)) => {
                 voters.nodes().filter(|node| !is_known(*node)).map(|node| group.server_of(node)).collect()
@@ -268,7 +272,7 @@ impl<'a> Survivors<'a> {
                 .members
                 .matching(|_| true)
                 .map(ServerId::node_id)
-                .filter(|server| !is_known(*server))
+                .filter(|server| !has_known_replica(*server))
                 .collect(),
         };
         let is_unreadable = |server: &NodeId| {

@@ -10,7 +10,7 @@ use crate::{
     consensus::{ChangeStep, ConfChange, EntryId, EntryKind, Membership, NodeId, Proposal},
     data_dir::{Predecessor, RestoredCluster, Skips, example, initial_snapshot},
     env::file_system,
-    group::GroupId,
+    group::{GroupId, replica_on},
     log::{CorruptEntries, internals::LogSummary},
     sessions::SystemState,
 };
@@ -216,6 +216,18 @@ fn only_survivors_that_can_start_count_for_a_majority() {
     assert!(repairable.has_majority() && repairable.groups()[0].missing.is_empty());
     let waiting = plan([whole().corrupt(5), log(1, &[(1, 4)])]);
     assert!(waiting.has_loss() && waiting.has_majority(), "only n3 knows whether 5 is committed");
+}
+
+#[test]
+fn survivor_is_not_reported_missing_if_the_membership_is_unknown() {
+    let whole = || log(1, &[(1, 5)]);
+    let mut orders = whole();
+    orders.snapshots[0].membership = None;
+    let mut survivor = report(1, [whole(), whole(), orders]);
+    // This is the group's second replica on the server, so its ID differs from the server's.
+    survivor.groups.get_mut(&ORDERS).unwrap().replica = Some(replica_on(NodeId(1), 1));
+    let plan = RecoveryPlan::of_reports(vec![survivor]).unwrap();
+    assert_eq!(plan.groups()[2].missing, [NodeId(2), NodeId(3)]);
 }
 
 #[test]
