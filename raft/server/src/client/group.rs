@@ -28,9 +28,6 @@ use crate::{
     state::{self, State},
 };
 
-/// The default call timeout: long enough for a leader election, and for a busy server to apply a command.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
-
 /// A handle to the replicated state machine of the main group or a [named group](crate::Server::group).
 ///
 /// [`Server`](crate::Server) and [`Client`](super::Client) dereference to the main group's handle, and their

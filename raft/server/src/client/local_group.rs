@@ -3,12 +3,13 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
-    CallError, ConnectionPool, Group, GroupLeadership, GroupRef, Pending, SessionUsage, group::TIMEOUT, read,
+    CallError, ConnectionPool, Group, GroupLeadership, GroupRef, Pending, SessionUsage, read,
     route::GroupRoute,
 };
 use crate::{
     consensus::NodeId,
     node::{Consistency, NodeStatus},
+    protocol::CALL_TIMEOUT,
     replica::ReplicaSlot,
     state::State,
 };
@@ -34,7 +35,7 @@ impl<S: State> LocalGroup<S> {
     pub(crate) fn new(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
         let target = GroupRef::new(slot.name.clone(), Some(slot.group));
         let route = GroupRoute::new(target, pool.for_groups(), Some(Arc::clone(&slot)));
-        Self { group: Group::new(route, TIMEOUT, None), slot }
+        Self { group: Group::new(route, CALL_TIMEOUT, None), slot }
     }
 
     /// Like [`Group::with_timeout`], but returns a `LocalGroup`.

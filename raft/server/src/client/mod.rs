@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
-use crate::{node::Consistency, state::State};
+use crate::{node::Consistency, protocol::CALL_TIMEOUT, state::State};
 
 /// A client for a cluster of [`Server`](crate::Server)s, for applications that do not run a server
 /// themselves. It dereferences to the main [`Group`], which has the methods for commands and reads.
@@ -75,7 +75,7 @@ impl<S: State> Client<S> {
     /// Returns a client builder. `addresses` lists some of the cluster's servers, at least one of which must
     /// be running when the client first connects.
     pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
-        ClientBuilder::new(addresses, group::TIMEOUT)
+        ClientBuilder::new(addresses, CALL_TIMEOUT)
     }
 
     /// Returns a client for servers that run without a secret. For other servers, use

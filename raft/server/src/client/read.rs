@@ -44,6 +44,11 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// stuck, so the stuck attempt is the real cause.
 const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
+const _: () = assert!(
+    CONFIRM_INTERVAL.as_millis() < LAST_ERROR_LIFETIME.as_millis(),
+    "an attempt that waits for a change must not count as stuck"
+);
+
 /// Bounds for the time between the requests of a [`watch`] whose answer changes only in its encoding. That can
 /// happen in every response, so the watch would otherwise be a busy loop. The maximum also limits how late such a
 /// watch sees a real change.

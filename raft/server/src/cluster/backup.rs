@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use super::{COPY_TIMEOUT, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services};
+use super::{COPY_TIMEOUT, MetadataStore, PAUSE_MAX, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services};
 use crate::{
     admin::{ClusterStatus, rpc},
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
@@ -343,9 +343,6 @@ impl Backups {
         Ok((Cut { local, remote }, indexes))
     }
 }
-
-/// Maximum time for which a backup pauses commands.
-const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// Point-in-time copies of local states, unaffected by later commands.
 struct Exports(Vec<(GroupManifest, WriteSnapshotFn)>);

@@ -15,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, membership::desired_members};
+use super::{
+    CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, membership::desired_members,
+    reconciler::Ticker,
+};
 use crate::{
     admin::{VoterHealth, rpc},
     consensus::NodeId,
@@ -27,19 +30,20 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// Interval between checks. A replica counts as caught up if it has applied everything that its leader had
-/// applied one interval earlier.
-const INTERVAL: Duration = Duration::from_secs(1);
-
 /// Minimum and maximum time a candidate must stay ready before leadership is transferred to it.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(5), max: Duration::from_secs(320) };
 
 /// A replica's backoff is reset once it has not been a candidate for this long.
 const BACKOFF_RESET: Duration = Duration::from_secs(1_800);
 
-/// Maximum lag of a transfer target during shutdown. `STOP_TIMEOUT` bounds the total wait for the transfers.
+/// Maximum lag of a transfer target during shutdown.
 const STOP_LAG: Duration = Duration::from_millis(100);
+
+/// How long shutdown waits for leadership transfers, including the [`STOP_LAG`].
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const _: () =
+    assert!(2 * STOP_LAG.as_millis() < STOP_TIMEOUT.as_millis(), "the transfers need most of the time");
 
 /// Transfers group leadership to preferred servers.
 #[derive(Clone)]
@@ -80,11 +84,13 @@ impl PriorityController {
         }
     }
 
-    pub(crate) async fn run(&self) {
+    /// Checks the preferred voters periodically. A voter counts as caught up if it has applied everything that
+    /// its leader had applied one interval earlier.
+    pub(crate) async fn run(&self, ticker: &Ticker) {
         let mut histories = BTreeMap::new();
         loop {
             let mut candidates = self.candidates(self.metadata.priority);
-            sleep(INTERVAL).await;
+            ticker.tick_after(CHECK_INTERVAL).await;
             self.add_survivors(&mut candidates);
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
@@ -221,7 +227,7 @@ impl TransferBackoff {
         self.checked = now;
         // Cap the ready time at the server's uptime, because the server may have restarted between checks.
         let uptime = candidate.ready_uptime.unwrap_or_default();
-        self.ready_for = uptime.min(self.ready_for + INTERVAL);
+        self.ready_for = uptime.min(self.ready_for + CHECK_INTERVAL);
         let since_attempt = self.last_attempt.map_or(Duration::MAX, |attempt| now - attempt);
         let healthy_for = if candidate.is_survivor { uptime.min(since_attempt) } else { self.ready_for };
         let is_due = healthy_for >= self.backoff;

@@ -23,6 +23,7 @@ mod rivals;
 mod skip;
 mod startup;
 mod status;
+mod timing;
 mod upgrade;
 mod verification;
 mod watchdog;
@@ -30,6 +31,10 @@ mod workers;
 
 use std::{sync::Arc, time::Duration};
 
+use self::timing::{
+    CATCH_UP_TIMEOUT, CHECK_INTERVAL, COPY_TIMEOUT, GRACE_PERIOD, OPERATION_TIMEOUT, PAUSE_MAX,
+    PROBE_TIMEOUT, RESPONSE_TIMEOUT,
+};
 pub(crate) use self::{
     backup::Backups,
     discovery::{Discovery, discover, serve_announce},
@@ -68,24 +73,6 @@ pub(crate) struct Services {
     /// The settings of the main group.
     pub(crate) config: Arc<GroupConfig>,
 }
-
-/// How long to wait for a peer's response, or for the outcome of a proposed command.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A server counts as down if it does not respond within this time.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Interval for checks and retries that need network or disk I/O.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a backup or repair waits for a replica to provide a copy of its state.
-const COPY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Timeout for admin operations. It is generous because a new replica may have to receive a large state.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-
-/// How long an operation waits for an unhealthy server that may just be starting up.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Retries `attempt`, passing it the remaining time, until it returns a result, `replica` stops, or `limit`
 /// elapses.

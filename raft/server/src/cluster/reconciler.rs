@@ -10,6 +10,7 @@ use std::{
 };
 
 use crate::{
+    env::Instant,
     group::GroupId,
     task::{TaskSet, any, block_on_timeout, until},
     util::oneshot,
@@ -50,6 +51,14 @@ impl Ticker {
         let (sender, tick) = oneshot::channel();
         self.waiters.borrow_mut().push(sender);
         tick.await;
+    }
+
+    /// Waits for the first tick that is at least `interval` from now.
+    pub(super) async fn tick_after(&self, interval: Duration) {
+        let start = Instant::now();
+        while start.elapsed() < interval {
+            self.tick().await;
+        }
     }
 
     /// Calls `check` now and at each tick, until it returns `Some`.

@@ -1,7 +1,5 @@
 //! The requests that every group serves, and the types used in their responses.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +27,7 @@ pub(crate) enum GroupRequest {
 pub(crate) enum Read {
     /// Returns the answer to a query.
     Query(Bytes),
-    /// Like `Query`, but waits up to [`Read::WATCH_TIMEOUT`] for the reply to differ from `seen`. Does not
+    /// Like `Query`, but waits up to [`WATCH_TIMEOUT`](super::WATCH_TIMEOUT) for the reply to differ from `seen`. Does not
     /// wait if batched with other reads.
     Watch { query: Bytes, seen: Bytes },
     /// Returns the whole state.
@@ -90,10 +88,6 @@ impl GroupRequest {
 }
 
 impl Read {
-    /// How long a watch waits for a change. The client then reissues it, so that a leader confirms that the
-    /// server is not partitioned.
-    pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
-
     /// Returns the size of the application data, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {

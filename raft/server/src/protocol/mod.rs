@@ -1,7 +1,7 @@
 //! The requests that clients and other servers send to a server, and its responses: see
 //! `docs/wire-format.md`.
 //!
-//! This module contains only data types and the [permissions] table. Values are [encoded](codec) with
+//! This module contains only data types, the [permissions] table and the [timing]. Values are [encoded](codec) with
 //! postcard, so add new variants at the end.
 
 mod admin;
@@ -9,8 +9,7 @@ mod batch;
 mod group;
 mod peer;
 mod permissions;
-
-use std::time::Duration;
+mod timing;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -23,19 +22,13 @@ pub(crate) use self::{
         AnnounceReply, BootstrapState, LogSummaries, PeerRequest, ReplicaProgress, ReplicaSummary,
         VersionSupport,
     },
+    timing::{
+        BACKLOG_TIMEOUT, CALL_TIMEOUT, CLIENT_IDLE_TIMEOUT, DEAD_PONGS, NO_LEADER_TIMEOUT, PONG_INTERVAL,
+        QUIET_PONGS, SERVER_IDLE_TIMEOUT, STALL_TIMEOUT, SUSPECT_PONGS, WATCH_TIMEOUT,
+    },
 };
 pub(crate) use crate::sessions::Reply;
 use crate::{group::GroupId, metadata::ServerId, node::RejectionReason, tcp::Role, util::codec};
-
-/// The interval at which a server sends pongs while a response is pending, and at which the client checks for
-/// them. Both sides count intervals rather than elapsed time, so that a local process pause does not cause a
-/// timeout.
-pub(crate) const PONG_INTERVAL: Duration = Duration::from_millis(250);
-
-/// A live server is considered stalled if it serves no request for this long. It then rejects reads that have
-/// not started, and clients send their reads to another server. Clients wait out shorter overloads, so that a
-/// read replica's load does not shift to a voter.
-pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request to a server. The first two variants are client requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -26,13 +26,15 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use super::window::Window;
 use crate::{
-    env::sync::Mutex,
+    env::{Instant, sync::Mutex},
     group::GroupId,
     metrics::{Encoder, MetricSource},
+    protocol::STALL_TIMEOUT,
 };
 
 /// The per-connection allowance that does not count toward the total.
@@ -48,15 +50,11 @@ const SMALL_REPLY_BYTES: usize = 256;
 /// The maximum window size for reads.
 const READS_MAX: usize = 2_048;
 
-/// A lane is dropped after being idle for this many ticks (10 s).
-const IDLE_TICKS: u64 = 40;
+/// A lane is dropped after being idle for this long.
+const LANE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Once a request has been queued for this many ticks (3 s), all requests queued in its lane
-/// [expire](Permit::is_expired).
-const EXPIRY_TICKS: u64 = 12;
-
-/// A request queued for this many ticks (5 s) indicates overload.
-const OVERLOAD_TICKS: u64 = 20;
+/// A request that has been queued for this long indicates overload.
+const OVERLOAD_DELAY: Duration = Duration::from_secs(5);
 
 /// Admission state shared by all of a server's connections.
 #[derive(Default)]
@@ -129,7 +127,8 @@ pub(super) struct Lanes<T> {
     /// The lanes with queued requests, in round-robin order.
     backlogged: VecDeque<LaneId>,
     control: Arc<AdmissionControl>,
-    ticks: u64,
+    /// The time of the last tick, which is precise enough for the timeouts of lanes.
+    now: Instant,
 }
 
 struct Lane<T> {
@@ -138,8 +137,8 @@ struct Lane<T> {
     expired: usize,
     in_flight: Arc<Account>,
     window: Arc<Window>,
-    /// The last tick at which the lane had a request.
-    used_at: u64,
+    /// When the lane last had a request.
+    used_at: Instant,
 }
 
 struct Waiting<T> {
@@ -147,8 +146,7 @@ struct Waiting<T> {
     /// The number of commands or reads in the request.
     count: usize,
     bytes: Arc<Charge>,
-    /// The tick at which the request was queued.
-    since: u64,
+    queued_at: Instant,
 }
 
 /// A request's window slot and memory charge. The permit is held for as long as a replica or another server
@@ -158,7 +156,7 @@ pub(crate) struct Permit {
     pub(super) window: Arc<Window>,
     /// Whether the lane had nothing in flight when this request started.
     pub(super) is_first: bool,
-    /// Whether this request, or one ahead of it, was queued for too long. Expired reads are rejected, because
+    /// Whether this request, or one ahead of it, was queued for [`STALL_TIMEOUT`]. Expired reads are rejected, because
     /// the caller may have given up. The whole lane expires together, so that the client retries the
     /// remaining reads in order.
     pub(super) is_expired: bool,
@@ -240,12 +238,12 @@ impl AdmissionControl {
         self.windows.lock().retain(|_, window| window.strong_count() > 0);
     }
 
-    fn new_lane<T>(&self, id: LaneId) -> Lane<T> {
+    fn new_lane<T>(&self, id: LaneId, now: Instant) -> Lane<T> {
         let mut windows = self.windows.lock();
         let window = windows.get(&id).and_then(Weak::upgrade).unwrap_or_default();
         windows.insert(id, Arc::downgrade(&window));
         let in_flight = Account::new(Arc::clone(&window.in_flight), 0);
-        Lane { queue: VecDeque::new(), expired: 0, in_flight, window, used_at: 0 }
+        Lane { queue: VecDeque::new(), expired: 0, in_flight, window, used_at: now }
     }
 }
 
@@ -314,25 +312,25 @@ impl Drop for Charge {
 }
 
 impl<T> Lane<T> {
-    /// Returns whether the lane's first request [has expired](Permit::is_expired) at tick `now`.
-    fn is_expired(&self, now: u64) -> bool {
-        self.expired > 0 || self.queue.front().is_some_and(|first| now >= first.since + EXPIRY_TICKS)
+    /// Returns whether the lane's first request [has expired](Permit::is_expired).
+    fn is_expired(&self, now: Instant) -> bool {
+        self.expired > 0 || self.queue.front().is_some_and(|first| now >= first.queued_at + STALL_TIMEOUT)
     }
 }
 
 impl<T> Lanes<T> {
     pub(super) fn new(control: Arc<AdmissionControl>) -> Self {
-        Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), control, ticks: 0 }
+        Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), control, now: Instant::now() }
     }
 
     /// Adds a request with `count` commands or reads to the end of its lane.
     pub(super) fn push(&mut self, id: LaneId, count: usize, request: T, bytes: Arc<Charge>) {
-        let lane = self.lanes.entry(id).or_insert_with(|| self.control.new_lane(id));
+        let lane = self.lanes.entry(id).or_insert_with(|| self.control.new_lane(id, self.now));
         if lane.queue.is_empty() {
             self.backlogged.push_back(id);
         }
-        lane.used_at = self.ticks;
-        lane.queue.push_back(Waiting { request, count, bytes, since: self.ticks });
+        lane.used_at = self.now;
+        lane.queue.push_back(Waiting { request, count, bytes, queued_at: self.now });
     }
 
     /// Dequeues the next request that may start. After returning `None`, it keeps doing so until one of this
@@ -342,7 +340,7 @@ impl<T> Lanes<T> {
         self.backlogged.rotate_left(turn);
         let id = self.backlogged.pop_front()?;
         let lane = self.lanes.get_mut(&id)?;
-        let is_expired = lane.is_expired(self.ticks);
+        let is_expired = lane.is_expired(self.now);
         let Waiting { request, count, bytes, .. } = lane.queue.pop_front()?;
         if is_expired {
             lane.expired = lane.expired.checked_sub(1).unwrap_or(lane.queue.len());
@@ -374,21 +372,21 @@ impl<T> Lanes<T> {
             RequestKind::Command => self.control.max_commands,
             // An expired read will just be rejected, so it must not wait for a slot. A hung read never
             // releases its slot.
-            RequestKind::Read | RequestKind::Watch if lane.is_expired(self.ticks) => return true,
+            RequestKind::Read | RequestKind::Watch if lane.is_expired(self.now) => return true,
             RequestKind::Read | RequestKind::Watch => self.control.max_reads,
         };
         own == 0 || count + own / 4 <= window.room(max)
     }
 
-    pub(super) fn tick(&mut self) {
-        self.ticks += 1;
+    pub(super) fn tick(&mut self, now: Instant) {
+        self.now = now;
         self.lanes.retain(|_, lane| {
             if lane.queue.is_empty() && lane.in_flight.held() == 0 {
                 lane.queue.shrink_to_fit();
             } else {
-                lane.used_at = self.ticks;
+                lane.used_at = self.now;
             }
-            self.ticks < lane.used_at + IDLE_TICKS
+            self.now < lane.used_at + LANE_IDLE_TIMEOUT
         });
     }
 
@@ -397,10 +395,10 @@ impl<T> Lanes<T> {
         !self.backlogged.is_empty()
     }
 
-    /// Returns whether any request has been queued for at least [`OVERLOAD_TICKS`].
+    /// Returns whether any request has been queued for at least [`OVERLOAD_DELAY`].
     pub(super) fn is_overloaded(&self) -> bool {
         let mut firsts = self.backlogged.iter().filter_map(|id| self.lanes.get(id)?.queue.front());
-        firsts.any(|first| self.ticks >= first.since + OVERLOAD_TICKS)
+        firsts.any(|first| self.now >= first.queued_at + OVERLOAD_DELAY)
     }
 }
 
@@ -492,7 +490,7 @@ mod tests {
         let push = |lanes: &mut Lanes<()>| lanes.push(READS, 1, (), Arc::clone(&bytes));
         let is_expired = |lanes: &mut Lanes<()>| lanes.begin().unwrap().1.is_expired;
         push(&mut lanes);
-        (0..EXPIRY_TICKS).for_each(|_| lanes.tick());
+        lanes.tick(lanes.now + STALL_TIMEOUT);
         push(&mut lanes);
         assert!(is_expired(&mut lanes));
         push(&mut lanes);

@@ -18,7 +18,9 @@ use super::{
 use crate::{
     env::Instant,
     health::event,
-    protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
+    protocol::{
+        self, AdminRequest, NOTICE_ID, PeerRequest, QUIET_PONGS, Request, Response, SERVER_IDLE_TIMEOUT,
+    },
     tcp,
     tcp::{
         Role,
@@ -35,18 +37,11 @@ const STEPS_PER_TURN: usize = 8;
 /// A connection also yields once it has run for this long, after finishing the current step.
 const TURN_TIME: Duration = Duration::from_millis(1);
 
-/// The number of ticks to wait before sending pongs to a client that has only watches pending. There may be
-/// thousands of such clients, and they expect slow responses.
-const QUIET_TICKS: u32 = 4;
-
 /// The connection is closed if the client makes no progress reading a response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection is closed if a partially received request makes no progress for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The connection is closed after being idle for this long. The client reconnects for its next request.
-const IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// A buffer of up to this size is kept for later requests.
 const KEPT_BYTES: usize = 64 << 10;
@@ -85,8 +80,8 @@ pub(super) struct Connection {
     is_incomplete: bool,
     /// Whether bytes have arrived since the last tick.
     has_received: bool,
-    /// The number of ticks that the client has been waiting since the last response.
-    waited_ticks: u32,
+    /// The number of pongs that were sent or omitted since the last response.
+    pongs: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
     /// Whether the client has sent a group request, which subscribes it to address changes. Any group request
@@ -132,7 +127,7 @@ impl Connection {
             last_used: Instant::now(),
             is_incomplete: false,
             has_received: false,
-            waited_ticks: 0,
+            pongs: 0,
             is_pong_due: false,
             follows_members: false,
             download_timeout: None,
@@ -173,17 +168,17 @@ impl Connection {
     ///
     /// A connection with a stalled response must also run. The socket is reported writable only once much of
     /// its buffer is free, which on a slow link may take longer than [`WRITE_TIMEOUT`].
-    pub(super) fn tick(&mut self) -> bool {
+    pub(super) fn tick(&mut self, now: Instant) -> bool {
         // Withhold pongs if the rest of a request stops arriving: the link is dead in that direction, and the
         // client must detect it.
         let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
         if is_receiving || self.is_throttled || (!self.requests.is_empty() && !self.is_incomplete) {
-            self.waited_ticks = self.waited_ticks.saturating_add(1);
-            let quiet_ticks =
-                if !is_receiving && !self.is_throttled && self.is_idle() { QUIET_TICKS } else { 0 };
-            self.is_pong_due = self.waited_ticks > quiet_ticks && !self.is_sending();
+            self.pongs = self.pongs.saturating_add(1);
+            let has_only_watches = !is_receiving && !self.is_throttled && self.is_idle();
+            let is_omitted = has_only_watches && self.pongs <= QUIET_PONGS;
+            self.is_pong_due = !is_omitted && !self.is_sending();
         }
-        self.requests.tick() || self.is_throttled || self.is_pong_due || self.is_sending()
+        self.requests.tick(now) || self.is_throttled || self.is_pong_due || self.is_sending()
     }
 
     /// Notifies a client that has sent group requests of changed server addresses. Otherwise an idle client
@@ -206,7 +201,7 @@ impl Connection {
             Some("the client is not reading its responses")
         } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
             Some("timed out waiting for the rest of a request")
-        } else if self.is_idle() && is_over(self.last_used, IDLE_MAX) {
+        } else if self.is_idle() && is_over(self.last_used, SERVER_IDLE_TIMEOUT) {
             Some("idle timeout")
         } else {
             None
@@ -239,7 +234,7 @@ impl Connection {
             }
             has_progressed |= self.requests.poll();
             if let Some((rest, charge)) = self.requests.take_output() {
-                self.waited_ticks = 0;
+                self.pongs = 0;
                 self.last_used = Instant::now();
                 self.responses =
                     Some(Responses { size: rest.len(), rest, since: self.last_used, _charge: charge });
@@ -306,7 +301,7 @@ impl Connection {
             return NextStep::Ready(rejection);
         }
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
-            self.download_timeout = Some(IDLE_MAX);
+            self.download_timeout = Some(SERVER_IDLE_TIMEOUT);
         } else if let Request::Peer(PeerRequest::Export(_)) = request {
             // Disable the timeout, because a server taking a backup starts all its downloads at once but
             // reads them sequentially.

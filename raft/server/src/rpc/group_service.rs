@@ -25,8 +25,8 @@ use crate::{
     metadata::ServerId,
     node::{Consistency, Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
-        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, Topology,
-        reply_size,
+        BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read, ReadResult, Reply,
+        Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
     },
     replica::{MetadataCache, NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
@@ -37,16 +37,6 @@ use crate::{
 
 /// The maximum size of a response, excluding application data.
 pub(super) const HEAD_BYTES: usize = 64;
-
-/// A read that needs a leader is rejected after this short timeout if the replica knows no leader. Reads thus
-/// fail over from a partitioned leader as soon as it steps down. The other replicas elect its successor at
-/// about the same time.
-const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// A read that started behind others from the same connection is rejected as busy if the state machine does
-/// not reach it within this time. Otherwise a full window of slow reads could make all other connections'
-/// reads time out.
-const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time limit for a batch of reads, which run back to back. The client must retry any remaining reads,
 /// each as a separate request.
@@ -104,7 +94,7 @@ pub(super) fn serve(
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
-            let watch_end = is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT);
+            let watch_end = is_watch.then(|| Instant::now() + WATCH_TIMEOUT);
             let options = ReadOptions { consistency, in_background };
             PendingRead { metadata: Arc::clone(metadata), replica, max_bytes, reads, options, watch_end }
                 .queue()

@@ -285,7 +285,7 @@ impl IoThread {
         let members = &self.members;
         self.connections.retain(|number, connection| {
             let has_news = have_changed && connection.notify_members(members);
-            if connection.tick() || has_news {
+            if connection.tick(now) || has_news {
                 ready.push(*number);
             }
             let reason = connection.timeout_reason(now);

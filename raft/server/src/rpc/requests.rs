@@ -18,6 +18,7 @@ use super::{
     group_service::HEAD_BYTES,
 };
 use crate::{
+    env::Instant,
     group::GroupId,
     protocol::{self, BATCH_BYTES, Request, Response, batch_len, reply_size},
     task::{BoxFuture, TaskSet},
@@ -204,8 +205,8 @@ impl Requests {
 
     /// Schedules a poll of the in-flight requests, so that reads can check their timeouts without a timer.
     /// Returns whether there is anything to [poll](Self::poll).
-    pub(super) fn tick(&mut self) -> bool {
-        self.lanes.tick();
+    pub(super) fn tick(&mut self, now: Instant) -> bool {
+        self.lanes.tick(now);
         self.tasks.wake_matching(|task| task.permit.is_some());
         !self.is_empty() || !self.output.is_empty()
     }

@@ -130,7 +130,7 @@ impl Controllers {
             Box::pin(self.membership.watch_joins(ticker, self.join_timeout)),
             Box::pin(self.membership.run(ticker)),
             Box::pin(self.upgrader.report_program(ticker)),
-            Box::pin(self.priorities.run()),
+            Box::pin(self.priorities.run(ticker)),
             Box::pin(self.upgrader.run(ticker)),
             Box::pin(verifier.compare_fresh(ticker)),
             Box::pin(verifier.run(ticker)),

@@ -1,8 +1,10 @@
 //! Futures without an async runtime.
 //!
 //! A thread runs one future with [`block_on`], or many with a [`TaskSet`]. Both poll a future only on that
-//! thread, and only when it is woken; [`inline`] is the one exception. Periodic work either waits on a
-//! [timer](sleep) or is woken by its thread's tick.
+//! thread, and only when it is woken; [`inline`] is the one exception.
+//!
+//! A task waits for a deadline or a backoff with [`sleep`]. Periodic work runs on its thread's tick instead,
+//! which costs one wakeup however many tasks there are.
 
 mod inline;
 mod set;

@@ -36,7 +36,7 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::RejectionReason,
-    protocol::{GroupRequest, PONG_INTERVAL, Read, Request, Response, STALL_TIMEOUT, Topology},
+    protocol::{GroupRequest, PONG_INTERVAL, Request, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT},
     task::sleep,
     util::oneshot,
 };
@@ -424,7 +424,7 @@ impl RouterState {
         let is_read = matches!(request, Some(GroupRequest::Read { .. }));
         let is_watch = request.is_some_and(GroupRequest::is_watch);
         let now = Instant::now();
-        let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
+        let expected_at = if is_watch { now + WATCH_TIMEOUT } else { now };
         let id = connection.next_id();
         let number = self.next_number;
         self.next_number += 1;

@@ -10,7 +10,6 @@ use std::{
     io::{self, ErrorKind},
     mem,
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use super::cluster_pin::ClusterPin;
@@ -24,27 +23,16 @@ use crate::{
         thread,
     },
     node::{Consistency, RejectionReason, SizeLimit},
-    protocol::{self, BATCH_MAX, GroupRequest, PONG_INTERVAL, Replies, Request, Response, STALL_TIMEOUT},
+    protocol::{
+        self, BATCH_MAX, CLIENT_IDLE_TIMEOUT, DEAD_PONGS, GroupRequest, PONG_INTERVAL, QUIET_PONGS, Replies,
+        Request, Response, STALL_TIMEOUT, SUSPECT_PONGS,
+    },
     task::{block_on, sleep},
     tcp::internals::{
         ReadHalf, ServerConnection, Socket, WriteHalf,
         frame::{self, FrameError, FrameReader, Kind},
     },
 };
-
-/// After this many liveness checks with no data received, the client suspects the server is dead and switches
-/// to a better one if available.
-const SUSPECT_CHECKS: u32 = 3;
-
-/// Extra liveness checks to allow when only watches are outstanding, because the server then starts sending
-/// pongs later.
-const QUIET_CHECKS: u32 = 4;
-
-/// After this many liveness checks with no data received, the client closes the stream.
-const DEAD_CHECKS: u32 = 12;
-
-/// The client closes an unused stream after receiving nothing for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Maximum number of requests queued while connecting or while the server is unresponsive.
 pub(super) const QUEUED_MAX: usize = 4_096;
@@ -109,7 +97,7 @@ struct Requests {
     received_bytes: u64,
     /// Number of consecutive liveness checks with no data received.
     silent_checks: u32,
-    /// Number of silent checks during which only watches were outstanding, capped at [`QUIET_CHECKS`].
+    /// Number of silent checks during which only watches were outstanding, capped at [`QUIET_PONGS`].
     /// Silence was expected then, so these checks do not make the server suspect, even if the client has
     /// since sent other requests.
     quiet_checks: u32,
@@ -156,7 +144,7 @@ impl Stream {
     ) -> (Arc<Self>, ReadHalf) {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
         // Failing to set the timeout is harmless: an unused stream just stays open longer.
-        let _limit = socket.set_read_timeout(Some(IDLE_TIMEOUT));
+        let _limit = socket.set_read_timeout(Some(CLIENT_IDLE_TIMEOUT));
         let writing = Mutex::new(writing);
         let requests = Mutex::default();
         let writer = OnceLock::new();
@@ -325,7 +313,7 @@ impl Stream {
     /// Returns whether the server has missed enough pong intervals to be suspected dead.
     pub(super) fn is_suspect(&self) -> bool {
         let requests = self.requests.lock();
-        requests.silent_checks >= SUSPECT_CHECKS + requests.quiet_checks
+        requests.silent_checks >= SUSPECT_PONGS + requests.quiet_checks
     }
 
     /// Closes the stream immediately. The reader thread then fails all outstanding requests.
@@ -361,7 +349,7 @@ impl Stream {
     fn check_silence(&self) -> bool {
         let mut requests = self.requests.lock();
         requests.count_check(self.socket.received_bytes());
-        let is_dead = requests.silent_checks >= DEAD_CHECKS;
+        let is_dead = requests.silent_checks >= DEAD_PONGS;
         if is_dead {
             self.close();
         }
@@ -401,7 +389,7 @@ impl Requests {
             return;
         }
         self.silent_checks += 1;
-        if self.has_sent_only_watches() && self.quiet_checks < QUIET_CHECKS {
+        if self.has_sent_only_watches() && self.quiet_checks < QUIET_PONGS {
             self.quiet_checks += 1;
         }
     }

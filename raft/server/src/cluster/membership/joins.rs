@@ -16,7 +16,7 @@ use crate::{
     env::Instant,
     group::GroupId,
     metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
-    task::{join_all, sleep},
+    task::join_all,
 };
 
 struct Joiner {
@@ -41,7 +41,11 @@ impl MembershipController {
                     .or_insert(Joiner { last_seen: Instant::now(), catch_up: CatchUp::default() });
             }
             join_all(joiners.iter_mut().map(|(node, joiner)| self.check_join(*node, joiner, timeout))).await;
-            if joiners.is_empty() { ticker.tick().await } else { sleep(CHECK_INTERVAL).await }
+            if joiners.is_empty() {
+                ticker.tick().await;
+            } else {
+                ticker.tick_after(CHECK_INTERVAL).await;
+            }
         }
     }
 

@@ -13,7 +13,7 @@
 //! Replaying the entries that caused the divergence could cause it again, so the source also takes a
 //! snapshot, and both replicas discard those entries.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
 use slog::info;
 
@@ -21,22 +21,20 @@ use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected, rpc},
     cluster::{
-        MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Verifier, retry,
+        CATCH_UP_TIMEOUT, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services,
+        Verifier, retry,
     },
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,
     health::Conditions,
     log::{internals::LogRepair as _, internals::ReaderRepair as _},
-    metadata::ServerId,
+    metadata::{Placement, ServerId},
     node::Export,
     protocol::{AdminCommand, AdminRequest, Response},
     replica::{Replica, Replicas, Runtime, Suspended},
     task::{block_on, timeout},
 };
-
-/// A rebuild fails if the source does not catch up with the diverged replica within this time.
-pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a replica cannot be rebuilt from the chosen source.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +49,12 @@ enum RebuildError {
     NoMajority,
     #[error("it is the group's only voter; promote the read replica first")]
     SoleVoter,
+    /// Promoting the source would delete its replica, which holds the correct state.
+    #[error(
+        "it is the only voter of a group that was created with one replica; replace its server with the read \
+         replica (`quorate replace`)"
+    )]
+    SingleReplica,
     #[error("the group has no leader or cannot transfer leadership; check its other voter")]
     CannotStepDown,
     #[error("{0} has not caught up with this replica; retry when it has")]
@@ -63,7 +67,9 @@ impl RebuildError {
             Self::NotRunning(_) | Self::NoMajority | Self::CannotStepDown | Self::SourceBehind(_) => {
                 RejectionCause::Unhealthy
             }
-            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::SoleVoter => RejectionCause::NotPossible,
+            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::SoleVoter | Self::SingleReplica => {
+                RejectionCause::NotPossible
+            }
         }
     }
 }
@@ -186,7 +192,9 @@ impl Rebuilder {
             return Err(RebuildError::NoMajority);
         }
         let Some(successor) = membership.voters.nodes().find(|voter| *voter != replica.id()) else {
-            return Err(RebuildError::SoleVoter);
+            let metadata = self.metadata.snapshot();
+            let is_single = metadata.groups.group(replica.group).is_some_and(Placement::is_single_replica);
+            return Err(if is_single { RebuildError::SingleReplica } else { RebuildError::SoleVoter });
         };
         let commit = step_down(replica, successor)?;
         self.wait_for_source(replica, from, commit)

@@ -7,11 +7,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{rebuild::CATCH_UP_TIMEOUT, state_copy};
+use super::state_copy;
 use crate::{
     admin::AdminError,
     backup::export_of,
-    cluster::{COPY_TIMEOUT, OPERATION_TIMEOUT, retry},
+    cluster::{CATCH_UP_TIMEOUT, COPY_TIMEOUT, OPERATION_TIMEOUT, retry},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::{DiskLog, internals::LogRepair as _},

@@ -24,7 +24,7 @@ use self::{
     disk_probe::{DiskProbe, DiskStatus, PROBE_INTERVAL},
     progress::{CheckTime, LagTimer, StallTimer},
 };
-use super::{MetadataStore, Peers, Services, Verifier, Workers, verification::ADVICE};
+use super::{CHECK_INTERVAL, MetadataStore, Peers, Services, Verifier, Workers, verification::ADVICE};
 use crate::{
     consensus::{NodeId, StateRole, Term},
     data_dir::{DataDir, Skips},
@@ -37,9 +37,6 @@ use crate::{
     replica::{GroupConfig, Replica, Replicas, Runtime},
     util::{blocking_pool::BlockingPool, list},
 };
-
-/// Interval between watchdog checks.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work counts as stalled after this many election timeouts without progress, but not before
 /// [`STALL_TIME_MIN`].
@@ -111,7 +108,7 @@ impl Timers {
     /// threads could not make progress either.
     fn advance(&mut self) -> CheckTime {
         let before = std::mem::replace(&mut self.last_check, Instant::now());
-        self.time.now += (self.last_check - before).min(2 * INTERVAL);
+        self.time.now += (self.last_check - before).min(2 * CHECK_INTERVAL);
         self.time
     }
 }
@@ -165,10 +162,10 @@ impl Watchdog {
         let mut probe = DiskProbe::new(&self, directory, runtime, skips);
         probe.measure();
         threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
-        threads.repeat("quorate-watchdog", INTERVAL, move || {
+        threads.repeat("quorate-watchdog", CHECK_INTERVAL, move || {
             self.check_progress();
             after_check();
-            INTERVAL
+            CHECK_INTERVAL
         })
     }
 

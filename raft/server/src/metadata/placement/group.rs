@@ -101,6 +101,11 @@ impl Placement {
         self.replica_count.map_or(replicas_for(servers), |replica_count| servers.min(replica_count as usize))
     }
 
+    /// Returns whether the group keeps one voter however many servers the cluster has.
+    pub(crate) fn is_single_replica(&self) -> bool {
+        self.replica_count == Some(1)
+    }
+
     pub(crate) fn initial_members(&self) -> Membership {
         Membership {
             learners: self.initial_learners.clone(),
