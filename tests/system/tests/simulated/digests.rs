@@ -528,3 +528,26 @@ fn replica_with_a_long_backlog_is_reported_as_unchecked() {
         assert_eq!(states(&admin.group("slow").verify().unwrap()), [[1, 2, 3]]);
     });
 }
+
+/// Promoting the read replica would delete its copy of the group, so the rejection must not advise that.
+#[test]
+fn single_replica_group_gets_the_state_of_its_read_replica_by_replacement() {
+    simulate(|| {
+        let [first, second] = &addresses();
+        let voter = growable(first).start(Jobs::default()).unwrap();
+        let learner = server(second).join(first).learner().start(Jobs::default()).unwrap();
+        let start = |server: &Server<Jobs>| server.group("jobs").on([first]).start(Jobs::default()).unwrap();
+        let [diverged, correct] = [&voter, &learner].map(start);
+        diverged.call(Change::AddRandom).unwrap();
+        let expected = correct.read(Jobs::clone).unwrap();
+        assert_ne!(diverged.read(Jobs::clone).unwrap(), expected);
+
+        let admin = learner.admin();
+        assert_contains(
+            &rejection(admin.group("jobs").replica(first).rebuild_from(second)),
+            "quorate replace",
+        );
+        admin.replace(first, second).wait(TIMEOUT).unwrap();
+        assert_eq!(correct.read(Jobs::clone).unwrap(), expected);
+    });
+}

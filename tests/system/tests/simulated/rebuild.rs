@@ -79,6 +79,8 @@ fn rebuild_the_leader_of_two(is_source_a_learner: bool) {
     let _servers = starts.map(|start| start.join().unwrap().unwrap());
     if is_source_a_learner {
         admin(&two).demote(two[1]).wait(TIMEOUT).unwrap();
+        assert_contains(&rejection(rebuild(&ON_MACHINES, 0)), "promote the read replica first");
+        admin(&two).promote(two[1]).wait(TIMEOUT).unwrap();
     }
     os().set_default_link(Link { min_latency: MILLISECOND, max_latency: 4 * MILLISECOND, ..Link::default() });
     let writers = machine(3).start_process("clients");
@@ -104,7 +106,7 @@ fn leader_of_two_voters_is_rebuilt_under_load() {
 }
 
 #[test]
-fn only_voter_is_rebuilt_from_a_read_replica_under_load() {
+fn only_voter_is_rebuilt_once_the_read_replica_is_promoted() {
     simulate(|| rebuild_the_leader_of_two(true));
 }
 

@@ -13,7 +13,7 @@ use quorate::admin::Comparison;
 use crate::{
     counts::Count,
     os::Process,
-    plan::{PowerLoss, Target},
+    plan::{PowerLoss, Target, Via},
     servers::{
         Abort, Step,
         api::Request,
@@ -21,7 +21,7 @@ use crate::{
         hosts::RESTART_AFTER,
         ledger::Command,
         names,
-        operators::AdminTask,
+        operators::{AdminTask, Goal},
         require,
         shared::{Context, name_of},
         workload,
@@ -33,28 +33,28 @@ const NO_FALSE_ALARMS: &str = "absence of false alarms";
 const DETECTION: &str = "divergence detection";
 const REBUILD: &str = "effect of a rebuild";
 
-/// How often an operator tries a rebuild, or a comparison, while nothing fails.
+/// The maximum number of attempts for a rebuild or a comparison in a healthy cluster.
 const ATTEMPTS: usize = 3;
 
 thread_local! {
-    /// The number of the command that is not deterministic, and the machine on which it has another effect.
-    /// All simulated threads run on this real thread.
+    /// The number of the nondeterministic command, and the machine on which its effect differs. All simulated
+    /// threads run on one OS thread, so they share this value.
     static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
 }
 
-/// Returns whether the command with this number has another effect on this machine than on the others.
+/// Returns whether the command with this number has a different effect on the current machine.
 pub(in crate::servers) fn is_planted(number: u64) -> bool {
     PLANTED
         .get()
         .is_some_and(|(planted, host)| planted == number && Process::current().machine().host() == host)
 }
 
-/// Corrects the program, so that the command has the same effect everywhere if it is applied again.
+/// Fixes the simulated application, so that replaying the command has the same effect on every replica.
 pub(in crate::servers) fn correct_program() {
     PLANTED.set(None);
 }
 
-/// Checks the divergences that a server reports, or that an operator has found.
+/// Reports a violation if a comparison shows divergence in a group without a nondeterministic command.
 pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
     let planted = context.lock().diverged.map(name_of);
     for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
@@ -63,10 +63,10 @@ pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Compari
     }
 }
 
-/// Whether the state on each host with a replica shows the planted command.
+/// For each host with a replica, whether the nondeterministic command has made its state diverge.
 type Marks = BTreeMap<usize, bool>;
 
-/// Lets a command have another effect on one server, waits until that is found, and repairs it.
+/// Makes one replica diverge, waits until the servers detect that, and repairs the replica.
 pub(super) fn diverge(
     cluster: &mut ServerCluster,
     group: usize,
@@ -79,7 +79,8 @@ pub(super) fn diverge(
         let is_rebuilding = cluster.operators.rebuilds.iter().any(|(_, task)| !task.is_finished());
         is_rebuilding.then(|| "a rebuild has not completed".to_owned())
     })?;
-    let (at, replicas) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    let at = cluster.hosts.resolve(group, target)?;
+    let replicas = cluster.hosts.replica_hosts(group);
     let group = if replicas.len() > 1 && replicas.contains(&at) { group } else { 0 };
     require(cluster.hosts.wanted().len() > 1, "a single replica cannot differ")?;
     cluster.context.lock().diverged = Some(group);
@@ -89,7 +90,7 @@ pub(super) fn diverge(
         PLANTED.set(Some((number, host)));
         caller.send(Request::Call(Command::Append(number)))
     })?;
-    // A snapshot may have spread the difference, or ended it.
+    // A snapshot may have copied the diverged state to other replicas, or overwritten it.
     let marks = marks(cluster, group)?;
     let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
     // If no correct replica remains, all replicas agree, but a new one might diverge. Further alarms would
@@ -114,7 +115,8 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
         let hosts = marks.iter().filter(|(_, is_marked)| **is_marked == mark);
         hosts.filter_map(|(at, _)| Some(cluster.hosts[*at].status()?.node)).collect::<BTreeSet<_>>()
     };
-    let (name, expected) = (name_of(group), BTreeSet::from([servers(true), servers(false)]));
+    let name = name_of(group);
+    let expected = BTreeSet::from([servers(true), servers(false)]);
     let is_right = |it: &Comparison| {
         it.group == name
             && it.states.iter().map(|servers| servers.iter().copied().collect()).collect::<BTreeSet<_>>()
@@ -144,9 +146,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     Ok(())
 }
 
-/// Rebuilds the replicas with the wrong state while clients use them. Their power fails as soon as that is
-/// reported as done, and the program still has its bug, so neither the log nor an old snapshot may be used
-/// again.
+/// Repairs the diverged replicas while clients use them.
 fn repair(
     cluster: &mut ServerCluster,
     group: usize,
@@ -162,24 +162,11 @@ fn repair(
             cluster.hosts.disturb();
             let _interrupted = cluster.await_admin(task, "a rebuild")?;
         }
-        for attempt in 1.. {
-            cluster.expect(ServerCluster::why_unsettled)?;
-            let task = start_rebuild(cluster, group, at, from);
-            match cluster.await_admin(task, "a rebuild")? {
-                Ok(()) => break,
-                Err(_) if attempt < ATTEMPTS => {}
-                Err(error) => {
-                    return Err(cluster.context.violate(
-                        group,
-                        REBUILD,
-                        format!("the rebuild keeps failing: {error}"),
-                    ));
-                }
-            }
-        }
-        cluster.context.count(Count::Rebuilds);
-        // Another wrong replica could lead, and send its snapshot to a server that was down.
-        if wrong.len() == 1 {
+        rebuild(cluster, group, at, from)?;
+        // Cut the power as soon as the rebuild completes. The application still has its bug, so the replica
+        // diverges again if it restarts from its old log or snapshot. Skip this if another diverged replica
+        // exists, because that one could become the leader and send its snapshot.
+        if wrong.len() == 1 && cluster.hosts[at].is_wanted {
             cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
             cluster.hosts.disturb();
         }
@@ -194,9 +181,47 @@ fn repair(
     }
 }
 
+/// Rebuilds the replica on host `at`. If it is the group's only voter, follows the advice in the rejection.
+fn rebuild(cluster: &mut ServerCluster, group: usize, at: usize, from: usize) -> Step {
+    let mut failures = 0;
+    loop {
+        cluster.expect(ServerCluster::why_unsettled)?;
+        let task = start_rebuild(cluster, group, at, from);
+        let Err(error) = cluster.await_admin(task, "a rebuild")? else {
+            cluster.context.count(Count::Rebuilds);
+            return Ok(());
+        };
+        let message = error.to_string();
+        if message.contains("`quorate replace`") {
+            return make_voter(cluster, from, Goal::Replace { old: at, new: from });
+        }
+        if message.contains("promote the read replica") && cluster.hosts[from].options.is_learner {
+            make_voter(cluster, from, Goal::Promote(from))?;
+            continue;
+        }
+        failures += 1;
+        if failures == ATTEMPTS {
+            return Err(cluster.context.violate(
+                group,
+                REBUILD,
+                format!("the rebuild keeps failing: {error}"),
+            ));
+        }
+    }
+}
+
+/// Completes an operation that turns the read replica on host `at` into a voter.
+fn make_voter(cluster: &mut ServerCluster, at: usize, goal: Goal) -> Step {
+    cluster.hosts[at].options.is_learner = false;
+    cluster.hosts.disturb();
+    cluster.operators.begin_job(&mut cluster.hosts, 0, goal, Via::Admin, Duration::ZERO, false);
+    cluster.expect(ServerCluster::why_unsettled)
+}
+
 /// Starts rebuilding a healthy replica. The plan's faults continue, so the rebuild may fail.
 pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
-    let (at, mut others) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    let at = cluster.hosts.resolve(group, target)?;
+    let mut others = cluster.hosts.replica_hosts(group);
     others.retain(|other| *other != at);
     let from = *cluster.random.pick(&others).ok_or(Abort::Skipped("there is no other replica"))?;
     let task = start_rebuild(cluster, group, at, from);
@@ -208,7 +233,8 @@ pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, targe
 /// Checks that a comparison shows all replicas to be equal. They must have converged.
 pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
     for comparison in verify(cluster)? {
-        // A user's state need not have a digest, and a plan for it may have a network that is too slow.
+        // Comparisons of a user's state machine may be incomplete: it may have no digest, or be too large for
+        // the plan's network.
         let has_one_replica = comparison.states.is_empty() && comparison.unchecked.len() == 1;
         if !comparison.unchecked.is_empty() && !has_one_replica && !workload::exists() {
             return Err(cluster.context.violate(
@@ -237,13 +263,11 @@ fn verify(cluster: &mut ServerCluster) -> Step<Vec<Comparison>> {
     Ok(comparisons)
 }
 
-/// Waits until the replicas have applied the same commands, and looks at their states.
+/// Waits until the replicas have applied the same commands, and returns which of them have diverged.
 fn marks(cluster: &mut ServerCluster, group: usize) -> Step<Marks> {
-    cluster
-        .hosts
-        .iter()
-        .filter_map(|host| host.running.as_ref())
-        .for_each(|it| it.output.lock().samples.clear());
+    for running in cluster.hosts.iter().filter_map(|host| host.running.as_ref()) {
+        running.output.lock().samples.clear();
+    }
     cluster.converge()?;
     let mark = |at: usize| {
         let output = cluster.hosts[at].running.as_ref()?.output.lock();
