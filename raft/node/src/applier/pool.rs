@@ -180,6 +180,7 @@ impl ApplyTask {
         let next = self.queue.end_run(applier.as_ref().is_some_and(|(applier, _)| applier.has_backlog()));
         if next == Next::End {
             // This thread also serves other nodes, so it must survive a state machine that panics on drop.
+            // Only the panic hook reports such a panic; the node does not log it.
             call(drop, applier.take());
         }
         next == Next::Again

@@ -32,7 +32,7 @@ enum Sink {
 
 impl Output {
     /// Opens the destination, following symlinks. Pipes and devices are written to directly; any other file
-    /// is replaced.
+    /// is replaced. A killed backup leaves its `.unfinished` file behind, which the next backup overwrites.
     pub(crate) fn create(path: &Path) -> Result<Self, RecoveryError> {
         let failed = RecoveryError::io(USE, path);
         if let Some(stream) = fs::open_special(path).map_err(&failed)? {
