@@ -131,10 +131,13 @@ impl Counts {
     /// as `Fault Crash`.
     #[must_use]
     pub fn executed(&self, kind: &str) -> u64 {
-        self.actions()
-            .filter(|(own, skipped, _)| own.starts_with(kind) && skipped.is_none())
-            .map(|it| it.2)
-            .sum()
+        let mut total = 0;
+        for (action_kind, skipped, times) in self.actions() {
+            if action_kind.starts_with(kind) && skipped.is_none() {
+                total += times;
+            }
+        }
+        total
     }
 
     /// Returns the number of executed actions, excluding admin operations.
@@ -146,17 +149,26 @@ impl Counts {
 
 impl AddAssign<&Counts> for Counts {
     fn add_assign(&mut self, other: &Counts) {
-        other.events.iter().for_each(|(what, times)| self.add(*what, *times));
-        other.actions.iter().for_each(|(key, times)| *self.actions.entry(key.clone()).or_default() += times);
+        for (what, times) in &other.events {
+            self.add(*what, *times);
+        }
+        for (key, times) in &other.actions {
+            *self.actions.entry(key.clone()).or_default() += times;
+        }
     }
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.events.iter().try_for_each(|(what, times)| writeln!(f, "{times:>12}  {}", what.name()))?;
-        self.actions().try_for_each(|(kind, skipped, times)| match skipped {
-            Some(reason) => writeln!(f, "{times:>12}  {kind}, skipped because {reason}"),
-            None => writeln!(f, "{times:>12}  {kind}"),
-        })
+        for (what, times) in &self.events {
+            writeln!(f, "{times:>12}  {}", what.name())?;
+        }
+        for (kind, skipped, times) in self.actions() {
+            match skipped {
+                Some(reason) => writeln!(f, "{times:>12}  {kind}, skipped because {reason}")?,
+                None => writeln!(f, "{times:>12}  {kind}")?,
+            }
+        }
+        Ok(())
     }
 }

@@ -61,34 +61,35 @@ impl Failure {
         let until = thread_cpu_time() + SHRINK_TIME_MAX;
         // Skip shrinking if the failure does not reproduce, because it would only exhaust the time budget.
         let repeated = (0..ATTEMPTS).find_map(|_| FailedRun::from_report(run(&original, false)));
-        let repeats = repeated.is_some();
+        let is_reproduced = repeated.is_some();
+        let runs_max = if is_reproduced { RUNS } else { 0 };
         let activity = repeated.map(|failed| failed.activity).unwrap_or_default();
         let failed = FailedRun { violation, activity };
-        let shrunk = shrink(original.clone(), failed, if repeats { RUNS } else { 0 }, |plan| {
+        let shrunk = shrink(original.clone(), failed, runs_max, |plan| {
             if thread_cpu_time() < until { FailedRun::from_report(run(plan, false)) } else { None }
         });
         let is_cut_short = thread_cpu_time() >= until;
         let mut report = run(&shrunk.plan, true);
-        let once = shrunk.violation;
-        let is_repeatable = report.violation.as_ref() == Some(&once);
+        let expected = shrunk.violation;
+        let is_repeatable = report.violation.as_ref() == Some(&expected);
+        // A nondeterministic failure may need several runs to produce a trace that contains it.
         for _ in 0..ATTEMPTS {
-            if report.violation.is_some() || !repeats || is_cut_short {
+            if report.violation.is_some() || !is_reproduced || is_cut_short {
                 break;
             }
             report = run(&shrunk.plan, true);
         }
         let violation = report.violation.get_or_insert_with(|| {
-            let message = format!("the same plan passed in one run and failed in another: {once}");
-            Violation { guarantee: Violation::DETERMINISM, message, ..once }
+            let message = format!("the same plan passed in one run and failed in another: {expected}");
+            Violation { guarantee: Violation::DETERMINISM, message, ..expected }
         });
         let violation = violation.clone();
-        let (plan, runs) = (shrunk.plan, shrunk.runs);
         Self {
             violation,
             original,
-            plan,
+            plan: shrunk.plan,
             broken_assumptions: Vec::new(),
-            runs,
+            runs: shrunk.runs,
             is_cut_short,
             is_repeatable,
             report,
@@ -99,7 +100,10 @@ impl Failure {
     /// Stores the failure in Cargo's build directory. Errors are ignored.
     pub(super) fn keep(mut self) -> Self {
         let directory = directory_of(self.original.seed);
-        self.directory = self.store(&directory).is_ok().then_some(directory);
+        self.directory = match self.store(&directory) {
+            Ok(()) => Some(directory),
+            Err(_) => None,
+        };
         self
     }
 
@@ -131,10 +135,11 @@ impl Failure {
     }
 }
 
-/// Returns the flags that select this program. `cargo test` does not find the tests of all packages and
-/// examples otherwise.
+/// Returns the `cargo test` flags that select the running test binary. Without them, Cargo may skip its package
+/// or example.
 fn target_flags() -> Option<String> {
-    let (package, program) = (env::var("CARGO_PKG_NAME").ok()?, env::current_exe().ok()?);
+    let package = env::var("CARGO_PKG_NAME").ok()?;
+    let program = env::current_exe().ok()?;
     if !program.parent()?.ends_with("examples") {
         return Some(format!("-p {package} "));
     }
@@ -142,7 +147,7 @@ fn target_flags() -> Option<String> {
     Some(format!("-p {package} --all-features --example {name} "))
 }
 
-/// Returns the name of the current test, if this is one. The test runner names the thread of a test after it.
+/// Returns the name of the running test, if any. The test runner names each thread after its test.
 fn test_name() -> Option<String> {
     thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
@@ -160,10 +165,12 @@ fn directory_of(seed: u64) -> PathBuf {
 
 /// Returns Cargo's build directory: the one that contains this program, or else the default.
 fn build_directory() -> PathBuf {
-    let is_built_in = |directory: &&Path| directory.join("CACHEDIR.TAG").exists();
-    let found =
-        env::current_exe().ok().and_then(|path| path.ancestors().find(is_built_in).map(Path::to_owned));
-    found.unwrap_or_else(|| "target".into())
+    if let Ok(program) = env::current_exe()
+        && let Some(directory) = program.ancestors().find(|directory| directory.join("CACHEDIR.TAG").exists())
+    {
+        return directory.to_owned();
+    }
+    "target".into()
 }
 
 impl std::error::Error for Failure {}
@@ -180,8 +187,10 @@ impl fmt::Display for Failure {
                 "  your code may be correct, because this run breaks an assumption of the guarantees: {assumption}"
             )?;
         }
-        // The trace of a run in which nothing went wrong would only mislead.
-        if let Some(story) = self.report.trace.story().filter(|story| story.has_ended()) {
+        // Omit the history if the recorded run did not reproduce the violation, because it would mislead.
+        if let Some(story) = self.report.trace.story()
+            && story.has_ended()
+        {
             writeln!(f, "\n{story}")?;
             self.describe_plan(f)?;
         }
@@ -192,7 +201,8 @@ impl fmt::Display for Failure {
 impl Failure {
     fn describe_plan(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { original, plan, runs, .. } = self;
-        let (planned, left) = (original.actions.len(), plan.actions.len());
+        let planned = original.actions.len();
+        let left = plan.actions.len();
         writeln!(
             f,
             "  seed {}, {}: shrunk from {planned} actions to {left} in {runs} runs",

@@ -14,11 +14,11 @@ thread_local! {
     static LISTENS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `run` and catches a panic. The first result is the return value or the message of the panic. The
-/// second one is the message and the location of the first panic, even if that was caught inside `run`.
+/// Calls `run` and catches any panic. Returns its result or panic message, followed by the message and location
+/// of the first panic, even one that was caught inside `run`.
 pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<String>) {
     static HOOK: Once = Once::new();
-    // Panics of other threads, and those of this thread outside of `listen`, are printed as before.
+    // The hook is process-wide, so it forwards panics outside of `listen` to the previous hook.
     HOOK.call_once(|| {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
@@ -27,10 +27,11 @@ pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<S
             }
         }));
     });
-    let before = LISTENS.replace(true);
-    let end = catch_unwind(AssertUnwindSafe(run));
-    LISTENS.set(before);
-    (end.map_err(|payload| panic_message(&*payload).to_owned()), HEARD.take())
+    let was_listening = LISTENS.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(run));
+    LISTENS.set(was_listening);
+    let result = result.map_err(|payload| panic_message(&*payload).to_owned());
+    (result, HEARD.take())
 }
 
 /// Takes the message and the location of the first panic since the last call, while [`listen`] is running.
@@ -44,8 +45,12 @@ fn record(info: &PanicHookInfo<'_>) -> bool {
         return false;
     }
     let place = info.location().map_or(String::new(), |location| format!(", at {location}"));
-    let words = format!("{}{place}", panic_message(info.payload()));
-    HEARD.with_borrow_mut(|heard| _ = heard.get_or_insert(words));
+    let message = format!("{}{place}", panic_message(info.payload()));
+    HEARD.with_borrow_mut(|heard| {
+        if heard.is_none() {
+            *heard = Some(message);
+        }
+    });
     true
 }
 

@@ -22,7 +22,7 @@ use crate::{
 /// The environment variable that limits the number of simulations that a process runs at the same time.
 const JOBS: &str = "QUORATE_JOBS";
 
-/// The number of simulations that run in this process, for all of its tests together.
+/// The number of running simulations, across all tests in this process.
 static RUNNING: Mutex<u64> = Mutex::new(0);
 static HAS_ENDED: Condvar = Condvar::new();
 
@@ -30,7 +30,7 @@ static HAS_ENDED: Condvar = Condvar::new();
 pub(crate) struct Job(());
 
 impl Job {
-    /// Waits until fewer simulations run than the limit allows.
+    /// Blocks until the number of running simulations is below the limit, then takes a permit.
     #[track_caller]
     pub(crate) fn wait() -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get) as u64;
@@ -58,17 +58,17 @@ pub(crate) fn run_all(
 ) -> Result<CheckSummary, Box<(Plan, Violation)>> {
     let has_failed = &AtomicBool::new(false);
     let progress = Progress::new();
-    let mut checked = CheckSummary::default();
-    let mut collect = |thread: ScopedJoinHandle<'_, (Plan, Report)>| {
-        let (plan, report) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
-        if let Some(violation) = report.violation {
-            return Err(Box::new((plan, violation)));
-        }
-        checked.add(&report);
-        progress.show(&checked.to_string());
-        Ok(())
-    };
     thread::scope(|scope| {
+        let mut checked = CheckSummary::default();
+        let mut collect = |thread: ScopedJoinHandle<'_, (Plan, Report)>| {
+            let (plan, report) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+            if let Some(violation) = report.violation {
+                return Err(Box::new((plan, violation)));
+            }
+            checked.add(&report);
+            progress.show(&checked.to_string());
+            Ok(())
+        };
         let mut threads = VecDeque::new();
         for plan in plans {
             let job = Job::wait();
@@ -77,16 +77,22 @@ pub(crate) fn run_all(
             }
             threads.push_back(scope.spawn(move || {
                 let report = run(plan.clone(), workload(), false);
-                has_failed.fetch_or(report.violation.is_some(), Ordering::Relaxed);
+                if report.violation.is_some() {
+                    has_failed.store(true, Ordering::Relaxed);
+                }
                 drop(job);
                 (plan, report)
             }));
             let finished = threads.iter().take_while(|thread| thread.is_finished()).count();
-            threads.drain(..finished).try_for_each(&mut collect)?;
+            for thread in threads.drain(..finished) {
+                collect(thread)?;
+            }
         }
-        threads.into_iter().try_for_each(&mut collect)
-    })?;
-    Ok(checked)
+        for thread in threads {
+            collect(thread)?;
+        }
+        Ok(checked)
+    })
 }
 
 /// A progress line, shown only on a terminal and cleared on drop.
@@ -101,8 +107,8 @@ impl Progress {
 
     pub(crate) fn show(&self, text: &str) {
         if self.is_shown {
-            // The cursor returns to where it was, so that the test runner writes over the line. The runner
-            // would hide the output of `eprint!`.
+            // Save and restore the cursor, so that the test runner's output overwrites this line. Write to
+            // stderr directly, because the runner captures `eprint!`.
             let _shown = io::stderr().write_all(format!("\x1b7{text}\x1b[K\x1b8").as_bytes());
         }
     }

@@ -1,6 +1,6 @@
 //! Configures and runs simulations.
 
-use std::{env, panic::panic_any, time::Duration};
+use std::{env, iter, panic::panic_any, time::Duration};
 
 use super::{
     counts::Counts,
@@ -216,7 +216,10 @@ impl Simulation {
         let seeds = selected(seeds, number_from_environment(SEED), number_from_environment(SEEDS));
         match run_all(seeds.map(|seed| settings(Self::new(seed)).to_valid_plan()), &workload) {
             Ok(checked) => Ok(checked),
-            Err(failed) => Err(explain(failed.0, failed.1, &workload)),
+            Err(failed) => {
+                let (plan, violation) = *failed;
+                Err(explain(plan, violation, &workload))
+            }
         }
     }
 
@@ -240,8 +243,12 @@ impl Simulation {
 
     #[track_caller]
     fn to_valid_plan(&self) -> Plan {
-        let plan = check_size(self.nodes, self.groups).map(|()| self.to_plan());
-        let valid = plan.and_then(|plan| plan.validate().map(|()| plan));
+        // Check the sizes first, because the plan is generated from them.
+        let valid = check_size(self.nodes, self.groups).and_then(|()| {
+            let plan = self.to_plan();
+            plan.validate()?;
+            Ok(plan)
+        });
         match valid {
             Ok(plan) => plan,
             Err(error) => fail(&format!("invalid simulation plan: {error}")),
@@ -251,7 +258,8 @@ impl Simulation {
 
 /// Shrinks a failed plan and stores it with its trace.
 fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> Box<Failure> {
-    let (_job, progress) = (Job::wait(), Progress::new());
+    let _job = Job::wait();
+    let progress = Progress::new();
     progress.show(&format!("seed {} failed; shrinking the plan", plan.seed));
     let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
     let mut failure = Failure::explain(plan, violation, &again);
@@ -259,7 +267,8 @@ fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> B
     Box::new(failure.keep())
 }
 
-/// Fails the test at the caller's location. A closure would report this file instead.
+/// Unwraps the result, or fails the test at the caller's location. `unwrap_or_else` would report a location in
+/// this file, because closures do not track their caller.
 #[track_caller]
 fn or_fail<T>(result: Result<T, Box<Failure>>) -> T {
     match result {
@@ -270,17 +279,18 @@ fn or_fail<T>(result: Result<T, Box<Failure>>) -> T {
 
 /// Returns `count` consecutive seeds starting at `from`, which defaults to the first of `seeds`. Returns
 /// `seeds` if neither is set.
-fn selected(
-    seeds: impl IntoIterator<Item = u64>,
+fn selected<'a>(
+    seeds: impl IntoIterator<Item = u64> + 'a,
     from: Option<u64>,
     count: Option<u64>,
-) -> impl Iterator<Item = u64> {
+) -> Box<dyn Iterator<Item = u64> + 'a> {
     let mut seeds = seeds.into_iter();
-    let first = from.or_else(|| seeds.next());
-    let last = first.map(|first| first.saturating_add(count.unwrap_or(1).saturating_sub(1)));
-    let range = first.zip(last).map(|(first, last)| first..=last);
-    let rest = (from.is_none() && count.is_none()).then_some(seeds);
-    range.into_iter().flatten().chain(rest.into_iter().flatten())
+    if from.is_none() && count.is_none() {
+        return Box::new(seeds);
+    }
+    let Some(first) = from.or_else(|| seeds.next()) else { return Box::new(iter::empty()) };
+    let last = first.saturating_add(count.unwrap_or(1).saturating_sub(1));
+    Box::new(first..=last)
 }
 
 /// Returns the number in an environment variable, if it is set.
@@ -357,7 +367,7 @@ mod tests {
         fn query(&self, (): ()) {}
     }
 
-    /// A workload that adds numbers, with the check for the sum of every replica.
+    /// A workload that adds numbers. The function checks each replica's sum.
     struct Adding(fn(u64) -> Result<(), String>);
 
     impl TypedWorkload for Adding {
@@ -482,7 +492,7 @@ mod tests {
 
         fn apply(&mut self, key: u64) -> Option<u64> {
             *self.counts.entry(key).or_default() += 1;
-            self.counts.keys().next().copied().filter(|_| REPLY_DEPENDS_ON_ORDER)
+            if REPLY_DEPENDS_ON_ORDER { self.counts.keys().next().copied() } else { None }
         }
 
         fn query(&self, (): ()) {}

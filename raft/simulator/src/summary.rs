@@ -30,7 +30,8 @@ impl CheckSummary {
 impl fmt::Display for CheckSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seeds, requests, counts, .. } = self;
-        let (seconds, faults) = (self.simulated.as_secs_f64(), counts.faults());
+        let seconds = self.simulated.as_secs_f64();
+        let faults = counts.faults();
         write!(f, "{seeds} seeds, {seconds:.0} s of simulated time, {requests} requests, {faults} faults")
     }
 }

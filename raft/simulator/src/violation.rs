@@ -26,7 +26,7 @@ impl Violation {
     pub const DETERMINISM: &str = "determinism";
     /// After the last fault, the cluster must work again within a time limit.
     pub(crate) const RECOVERY: &str = "recovery after all faults";
-    /// In the end, all members must have the same state.
+    /// Replicas that have applied the same commands must have the same state and give the same replies.
     pub(crate) const EQUAL_STATES: &str = "equality of states";
 }
 
@@ -42,6 +42,7 @@ impl BrokenGuarantee {
         Self { guarantee, message: message.into() }
     }
 
+    /// Adds the time and location at which the violation was detected.
     pub(crate) fn seen(self, at: Duration, group: String, node: Option<NodeId>) -> Violation {
         Violation { guarantee: self.guarantee, message: self.message, at, group, node }
     }
