@@ -39,7 +39,7 @@ pub struct SimulatedClient<S> {
     state: PhantomData<fn() -> S>,
 }
 
-/// An encoded request of the user's code.
+/// An encoded request from a workload.
 #[derive(Clone)]
 pub(crate) enum UserRequest {
     Call(Bytes),
@@ -47,7 +47,7 @@ pub(crate) enum UserRequest {
     Watch { query: Bytes, seen: Bytes, consistency: Consistency },
 }
 
-/// The thread of a client, with encoded commands and replies.
+/// The simulated thread behind a [`SimulatedClient`]. It handles encoded requests and replies.
 pub(crate) trait ClientThread {
     fn number(&self) -> usize;
     fn now(&self) -> Duration;

@@ -18,7 +18,7 @@ pub(crate) trait AnyDatabase: Send {
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError>;
     fn time_until_deadline(&self) -> Option<Duration>;
     fn set_epoch(&mut self, epoch: u64);
-    /// Returns the new reply if the command is rejected.
+    /// Commits. If the database rejects the command, returns the reply that replaces the one from `apply`.
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
     fn sync(&mut self) -> Result<(), DatabaseError>;
@@ -42,7 +42,7 @@ pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
 
 struct Database<D> {
     state: D,
-    /// Whether a server would give the last command a transaction of its own.
+    /// Whether `commit` may reject the last command. That is only allowed if a server would not batch it.
     may_reject: bool,
 }
 

@@ -119,10 +119,13 @@ impl Initial {
 }
 
 impl Typed {
-    /// Returns this workload, followed by those for up to `named` further groups.
+    /// Returns one workload per group: this one, followed by the workloads of up to `named` additional groups.
     pub(crate) fn for_groups(self, named: usize) -> Vec<Rc<dyn AnyTypedWorkload>> {
-        let mut workloads: Vec<_> =
-            (1..=named).map_while(|group| Some(self.0.for_another_group(group)?.0.into())).collect();
+        let mut workloads = Vec::new();
+        for group in 1..=named {
+            let Some(Self(workload)) = self.0.for_another_group(group) else { break };
+            workloads.push(workload.into());
+        }
         workloads.insert(0, self.0.into());
         workloads
     }
@@ -172,12 +175,12 @@ pub(crate) trait AnyTypedWorkload {
     fn for_another_group(&self, number: usize) -> Option<Typed>;
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
-    /// Returns the digest of a reply as the clients decode it.
+    /// Returns the digest of the decoded reply. Unlike the encoding, it is the same for equal replies.
     fn reply_digest(&self, reply: &Bytes) -> Result<state::Digest, EncodingError>;
     fn query_text(&self, query: &Bytes) -> String;
     fn answer_text(&self, answer: &Bytes) -> String;
     fn answer_digest(&self, answer: &Bytes) -> Result<state::Digest, EncodingError>;
-    /// Returns the hash by which a watch compares an answer.
+    /// Returns the hash that a watch uses to detect a changed answer.
     fn answer_hash(&self, answer: &Bytes) -> Result<u64, EncodingError>;
 }
 
@@ -273,7 +276,7 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 
     fn run_client(&self, thread: Rc<dyn ClientThread>, group: usize, random: &mut Random) {
-        // Requests may fail at any time, and the simulator has checked each error.
+        // A failed task is not a violation: requests may fail at any time, and the simulator checks each error.
         let _ended = self.workload.run_client(&SimulatedClient::new(thread, group), random);
     }
 
@@ -301,11 +304,13 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 
     fn check(&self, state: &dyn Any) -> Result<(), String> {
-        state.downcast_ref().map_or(Ok(()), |state| self.workload.check(state))
+        let Some(state) = state.downcast_ref() else { return Ok(()) };
+        self.workload.check(state)
     }
 
     fn check_end(&self, state: &dyn Any) -> Result<(), String> {
-        state.downcast_ref().map_or(Ok(()), |state| self.workload.check_end(state))
+        let Some(state) = state.downcast_ref() else { return Ok(()) };
+        self.workload.check_end(state)
     }
 
     fn for_another_group(&self, number: usize) -> Option<Typed> {
@@ -345,7 +350,10 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
 /// express it, returns its length.
 fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
     let json = state::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
-    json.map_or_else(|| format!("{} bytes", bytes.len()), |json| json.chars().take(TEXT_MAX).collect())
+    match json {
+        Some(json) => json.chars().take(TEXT_MAX).collect(),
+        None => format!("{} bytes", bytes.len()),
+    }
 }
 
 pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {

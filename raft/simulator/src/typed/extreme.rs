@@ -18,7 +18,8 @@ const NUMBERS: [i128; 9] = [
     u64::MAX as i128,
 ];
 
-/// How many changes are tried for one variant. Many have no effect, or give a value that the type does not allow.
+/// The maximum number of mutations to try per command. Many have no effect, or give a value that does not
+/// deserialize.
 const ATTEMPTS: usize = 32;
 
 /// The per-mille probability of another mutation. It is low because a command usually needs its other fields,
@@ -43,26 +44,33 @@ pub(super) fn variant<T: Serialize + DeserializeOwned>(command: &T, random: &mut
     T::deserialize(json).ok()
 }
 
+/// Descends along a random path into `value`, and may replace what it finds with an extreme value.
 fn change_one(value: &mut Value, random: &mut Random) {
-    let part = match value {
-        Value::Array(items) if random.per_mille(100) => return items.clear(),
-        Value::Array(items) => random.pick(&(0..items.len()).collect::<Vec<_>>()).map(|at| &mut items[*at]),
+    match value {
+        Value::Array(items) if random.per_mille(100) => items.clear(),
+        Value::Array(items) => {
+            let indexes: Vec<_> = (0..items.len()).collect();
+            if let Some(&at) = random.pick(&indexes) {
+                change_one(&mut items[at], random);
+            }
+        }
         Value::Object(fields) if !fields.is_empty() => {
             let at = random.index(fields.len());
-            fields.values_mut().nth(at)
+            if let Some(field) = fields.values_mut().nth(at) {
+                change_one(field, random);
+            }
         }
         Value::Number(_) | Value::Null => {
             // Bias toward the largest number, which triggers the most bugs.
-            let number = NUMBERS[random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1)];
-            return *value = serde_json::to_value(number).unwrap_or_default();
+            let at = random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1);
+            *value = serde_json::to_value(NUMBERS[at]).unwrap_or_default();
         }
         // Strings are often keys. Change them rarely, so that the command still finds its data.
         Value::String(text) if random.per_mille(200) => {
-            return *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
+            *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
         }
-        Value::String(_) | Value::Object(_) | Value::Bool(_) => None,
-    };
-    part.into_iter().for_each(|part| change_one(part, random));
+        Value::String(_) | Value::Object(_) | Value::Bool(_) => {}
+    }
 }
 
 #[cfg(test)]
@@ -87,8 +95,8 @@ mod tests {
     #[test]
     fn numbers_reach_the_limits_of_their_types() {
         type Command = (String, u32, i64, Duration, Option<u64>);
-        let (command, mut random): (Command, _) =
-            (("key".to_owned(), 7, 7, Duration::from_secs(7), None), Random::new(1, "test"));
+        let command: Command = ("key".to_owned(), 7, 7, Duration::from_secs(7), None);
+        let mut random = Random::new(1, "test");
         let all: Vec<_> = (0..500).map(|_| variant(&command, &mut random).unwrap()).collect();
         let is_found = |test: fn(&Command) -> bool| all.iter().any(test);
         assert!(is_found(|found| found.0.is_empty()) && is_found(|found| found.1 == u32::MAX));
