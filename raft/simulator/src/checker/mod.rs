@@ -52,7 +52,7 @@ struct View {
     last: EntryId,
 }
 
-/// What is known about the disk of a node.
+/// A node's durable state and its writes in progress.
 struct Disk {
     durable: View,
     /// The writes that were not reported as durable yet, each with the number of its `Ready`.
@@ -72,6 +72,7 @@ struct Group {
     stored: BTreeMap<(NodeId, Term), LogIndex>,
     /// The last entry that was committed in each term.
     commits: BTreeMap<Term, EntryId>,
+    /// The highest commit index of any node.
     commit: LogIndex,
     memberships: BTreeMap<EntryId, Membership>,
     /// Disk state, keyed by machine and node.
@@ -85,7 +86,7 @@ impl Group {
             let parent = *self.parents.get(&last.term)?;
             last = if index > parent.index { EntryId { index, ..last } } else { parent };
         }
-        Some(last).filter(|last| last.index == index)
+        if last.index == index { Some(last) } else { None }
     }
 
     /// Returns false if the log that ends with `last` certainly lacks `id`.
@@ -101,7 +102,7 @@ impl Group {
         })
     }
 
-    /// Checks a node that starts on a machine.
+    /// Checks that a starting node has recovered the term, vote and log that were durable on its machine.
     fn on_start(&mut self, host: usize, node: View) -> Checked {
         if self.leaders.is_empty() {
             // A restored cluster begins with committed entries.
@@ -110,16 +111,18 @@ impl Group {
         self.on_stored(node);
         let disk = Disk { durable: node, pending: VecDeque::new() };
         let Some(Disk { durable, pending }) = self.disks.insert((host, node.id), disk) else { return Ok(()) };
-        let (before, now) = (durable.hard_state, node.hard_state);
+        let before = durable.hard_state;
+        let now = node.hard_state;
         let has_vote = now.term > before.term
             || (now.term == before.term && before.vote.is_none_or(|vote| now.vote == Some(vote)));
         // A write that was in progress may have replaced entries.
-        let mut ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
+        let mut possible_ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
+        let has_log = possible_ends.any(|last| self.may_hold(node.last, last));
         // Repairing a torn write may have stored a committed snapshot from a later term, which replaces
         // entries just like a snapshot from the leader.
         let is_replaced =
             node.last.term > durable.last.term && node.last.index <= now.commit.min(self.commit);
-        ensure(has_vote && (is_replaced || ends.any(|last| self.may_hold(node.last, last))), RECOVERY, || {
+        ensure(has_vote && (is_replaced || has_log), RECOVERY, || {
             format!("node started with {node:?}, but {durable:?} was durable")
         })
     }
@@ -129,15 +132,18 @@ impl Group {
         *stored = node.last.index.max(*stored);
     }
 
-    /// Records that the `Ready` with this number has the changes up to `node`.
+    /// Records a pending write: once the `Ready` with this number is durable, so is the state `node`.
     fn on_write(&mut self, host: usize, number: u64, node: View) {
-        self.disks.entry((host, node.id)).and_modify(|disk| disk.pending.push_back((number, node)));
+        if let Some(disk) = self.disks.get_mut(&(host, node.id)) {
+            disk.pending.push_back((number, node));
+        }
     }
 
     /// Records that the `Ready`s up to this number are durable.
     fn on_written(&mut self, host: usize, id: NodeId, number: u64) {
         while let Some(disk) = self.disks.get_mut(&(host, id))
-            && let Some(&(_, node)) = disk.pending.front().filter(|(write, _)| *write <= number)
+            && let Some(&(write, node)) = disk.pending.front()
+            && write <= number
         {
             disk.pending.pop_front();
             disk.durable = node;
@@ -145,28 +151,32 @@ impl Group {
         }
     }
 
-    /// Checks how a call has changed a node, whose configuration is `members` now.
+    /// Checks a node's transition from `before` to `node`. `members` is its configuration after the call.
     fn on_change(&mut self, before: View, node: View, members: &Membership) -> Checked {
-        let (was, is) = (before.hard_state, node.hard_state);
-        let goes_on_leading = before.is_leader && node.is_leader && was.term == is.term;
-        let has_appended = node.last.term == is.term && node.last.index >= before.last.index;
-        ensure(
-            is.term >= was.term && is.commit >= was.commit && (has_appended || !goes_on_leading),
-            MONOTONIC,
-            || format!("node regressed from {before:?} to {node:?}"),
-        )?;
-        if node.is_leader && !goes_on_leading {
+        let old = before.hard_state;
+        let new = node.hard_state;
+        let remains_leader = before.is_leader && node.is_leader && old.term == new.term;
+        let has_only_appended = node.last.term == new.term && node.last.index >= before.last.index;
+        let is_monotonic =
+            new.term >= old.term && new.commit >= old.commit && (has_only_appended || !remains_leader);
+        ensure(is_monotonic, MONOTONIC, || format!("node regressed from {before:?} to {node:?}"))?;
+        if node.is_leader && !remains_leader {
             self.on_elected(before.last, node, members)?;
         }
-        if is.commit > self.commit {
+        if new.commit > self.commit {
             return self.on_commit(before.is_leader || node.is_leader, node, members);
         }
-        let committed = self.id_at(node.last, is.commit).filter(|_| is.commit > was.commit);
-        committed.map_or(Ok(()), |id| self.check_committed(id))
+        if new.commit > old.commit
+            && let Some(committed) = self.id_at(node.last, new.commit)
+        {
+            self.check_committed(committed)?;
+        }
+        Ok(())
     }
 
     fn on_elected(&mut self, parent: EntryId, node: View, members: &Membership) -> Checked {
-        let (id, term) = (node.id, node.hard_state.term);
+        let id = node.id;
+        let term = node.hard_state.term;
         let earlier = self.leaders.insert(term, id);
         ensure(earlier.is_none(), ELECTION_SAFETY, || {
             format!("{earlier:?} was already elected in term {term}")
@@ -192,7 +202,7 @@ impl Group {
         })
     }
 
-    /// Checks a commit index that no node has had before.
+    /// Checks a node that advances the group's highest commit index.
     fn on_commit(&mut self, leads: bool, node: View, members: &Membership) -> Checked {
         let id = EntryId { term: node.hard_state.term, index: node.hard_state.commit };
         ensure(leads && self.id_at(node.last, id.index) == Some(id), COMMITMENT, || {
@@ -214,7 +224,8 @@ impl Group {
     /// Checks an entry that is written or applied, in a log that ends with `last`.
     fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
         let checksum = crc32fast::hash(entry.data());
-        let is_equal = *self.checksums.entry(entry.id).or_insert(checksum) == checksum;
+        let first_checksum = *self.checksums.entry(entry.id).or_insert(checksum);
+        let is_equal = first_checksum == checksum;
         ensure(is_equal, LOG_MATCHING, || format!("entry {} has different contents in two logs", entry.id))?;
         ensure(self.may_hold(last, entry.id), LOG_MATCHING, || {
             format!("no leader's log contains {} before {last}", entry.id)
@@ -252,7 +263,9 @@ impl Group {
             }
             _ => return Ok(()),
         };
-        vote.map_or(Ok(()), |candidate| self.on_vote(from, term, candidate))?;
+        if let Some(candidate) = vote {
+            self.on_vote(from, term, candidate)?;
+        }
         let Some(Disk { durable, .. }) = self.disks.get(&(host, from)) else { return Ok(()) };
         let has_promise = match message {
             Message::AppendAccepted { matched } => durable.last.index >= *matched,

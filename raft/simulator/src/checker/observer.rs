@@ -28,10 +28,11 @@ pub(crate) struct Checker {
     nodes: BTreeMap<(usize, GroupId), View>,
     /// The highest applied index per machine and group since the disk was last replaced.
     applied: BTreeMap<(usize, GroupId), LogIndex>,
+    /// The machines whose disks were corrupted.
     corrupt: BTreeSet<usize>,
-    /// The machines that have an old copy of their directory.
+    /// The machines whose data directory was replaced with an older copy.
     restored: BTreeSet<usize>,
-    /// The last node that has given up its leader, or its leadership, without hearing of a later term.
+    /// The machine and group of the last node that lost its leader, or stepped down, without a term change.
     pub(crate) lost_leader: Option<(usize, GroupId)>,
 }
 
@@ -40,9 +41,14 @@ impl Checker {
     pub(crate) fn on_disk_replaced(&mut self, host: usize, is_old_copy: bool) {
         self.applied.retain(|(at, _), _| *at != host);
         self.corrupt.remove(&host);
-        self.restored.remove(&host);
-        self.restored.extend(is_old_copy.then_some(host));
-        self.groups.values_mut().for_each(|group| group.disks.retain(|(at, _), _| *at != host));
+        if is_old_copy {
+            self.restored.insert(host);
+        } else {
+            self.restored.remove(&host);
+        }
+        for group in self.groups.values_mut() {
+            group.disks.retain(|(at, _), _| *at != host);
+        }
     }
 
     /// Records that a disk was corrupted. Its nodes may then start without their last writes.
@@ -78,7 +84,7 @@ impl Checker {
         self.applied.get(&(host, group)).copied().unwrap_or_default()
     }
 
-    /// Returns whether the latest change of a group has left this server without a vote.
+    /// Returns whether the group's latest membership change left no voter on this server.
     pub(crate) fn has_lost_vote(&self, id: GroupId, server: NodeId) -> bool {
         let latest = self.groups.get(&id).and_then(|group| group.memberships.values().next_back());
         latest.is_some_and(|membership| membership.voters.nodes().all(|node| id.server_of(node) != server))
@@ -92,7 +98,7 @@ impl Checker {
         })
     }
 
-    /// Returns how many committed entries of the main group a machine lacks, if its node runs.
+    /// Returns how many committed entries of the main group a machine lacks, or `None` if its node is down.
     pub(crate) fn lag(&self, host: usize) -> Option<u64> {
         // A bare node has only one group.
         let main = if self.groups.contains_key(&GroupId::MAIN) { GroupId::MAIN } else { GroupId::DEFAULT };
@@ -109,8 +115,9 @@ pub(crate) struct Observer {
     group: GroupId,
     /// The node's known leader, role and term.
     leadership: Option<(Option<NodeId>, StateRole, Term)>,
-    /// The last log entry as of the latest `Ready`. `applied` is the last index passed to the state machine.
+    /// The last log entry as of the latest `Ready`.
     written: EntryId,
+    /// The last index passed to the state machine.
     applied: LogIndex,
     /// For each follower, the term and the last index that the node has sent to it.
     sent: BTreeMap<NodeId, (Term, LogIndex)>,
@@ -142,32 +149,22 @@ impl Observer {
     }
 
     fn check(&mut self, shared: &mut Shared, call: &Call<'_>, raw: &RawNode, node: View) -> Checked {
-        let (host, checker) = (self.host, &mut shared.checker);
-        let before = checker.nodes.insert((host, self.group), node).filter(|_| !matches!(call, Call::Added));
-        let group = checker.groups.entry(self.group).or_default();
-        let Some(before) = before else {
-            if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
-                // A node restored from a stale directory has forgotten later votes, and may campaign before
-                // it learns that.
-                group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
-            }
-            if checker.corrupt.contains(&host) {
-                group.disks.remove(&(host, node.id));
-            }
-            self.written = node.last;
-            names::set_server(host, Some(self.group.server_of(node.id)));
-            let started = group.on_start(host, node);
-            self.record(shared, node.id, RecordKind::Started);
-            return started;
+        let host = self.host;
+        let previous = shared.checker.nodes.insert((host, self.group), node);
+        let before = match previous {
+            Some(before) if !matches!(call, Call::Added) => before,
+            _ => return self.on_start(shared, node),
         };
+        let group = shared.checker.groups.entry(self.group).or_default();
         if let Call::Written(number) = call {
             group.on_written(host, node.id, *number);
         }
         if before != node {
-            let (leaders, commit) = (group.leaders.len(), group.commit);
+            let leaders_before = group.leaders.len();
+            let commit_before = group.commit;
             group.on_change(before, node, raw.membership())?;
-            shared.counts.add(Count::Leaders, (group.leaders.len() - leaders) as u64);
-            shared.counts.add(Count::Commits, group.commit.0 - commit.0);
+            shared.counts.add(Count::Leaders, (group.leaders.len() - leaders_before) as u64);
+            shared.counts.add(Count::Commits, group.commit.0 - commit_before.0);
         }
         match call {
             Call::Change(change) => {
@@ -189,6 +186,26 @@ impl Observer {
         }
     }
 
+    /// Checks the state that a node starts with, allowing for data that a disk fault has destroyed.
+    fn on_start(&mut self, shared: &mut Shared, node: View) -> Checked {
+        let host = self.host;
+        let checker = &mut shared.checker;
+        let group = checker.groups.entry(self.group).or_default();
+        if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
+            // A node restored from a stale directory has forgotten later votes, and may campaign before it
+            // learns that.
+            group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
+        }
+        if checker.corrupt.contains(&host) {
+            group.disks.remove(&(host, node.id));
+        }
+        self.written = node.last;
+        names::set_server(host, Some(self.group.server_of(node.id)));
+        let started = group.on_start(host, node);
+        self.record(shared, node.id, RecordKind::Started);
+        started
+    }
+
     fn on_ready(&mut self, shared: &mut Shared, ready: &Ready, node: View) -> Checked {
         let group = shared.checker.groups.entry(self.group).or_default();
         group.on_write(self.host, ready.number, node);
@@ -200,14 +217,19 @@ impl Observer {
         if let Some(first) = ready.entries.iter().flatten().next() {
             group.check_prefix(before, first.id.index, node.last)?;
         }
-        ready.entries.iter().flatten().try_for_each(|entry| group.on_entry(node.last, entry))?;
-        self.applied = ready.restore.as_ref().map_or(self.applied, |snapshot| snapshot.last.index);
+        for entry in ready.entries.iter().flatten() {
+            group.on_entry(node.last, entry)?;
+        }
+        if let Some(snapshot) = &ready.restore {
+            self.applied = snapshot.last.index;
+        }
         for entry in ready.committed_entries.iter().flatten() {
             let before = std::mem::replace(&mut self.applied, entry.id.index);
             ensure(entry.id.index.0 == before.0 + 1, STATE_MACHINE_SAFETY, || {
                 format!("node applied {} directly after index {before}", entry.id)
             })?;
-            group.check_committed(entry.id).and_then(|()| group.on_entry(node.last, entry))?;
+            group.check_committed(entry.id)?;
+            group.on_entry(node.last, entry)?;
         }
         if let Some(snapshot) = &ready.snapshot {
             shared.counts.count(Count::SnapshotsInstalled);
@@ -216,7 +238,10 @@ impl Observer {
         if ready.hard_state.is_some() {
             self.record(shared, node.id, RecordKind::Committed(node.hard_state.commit));
         }
-        ready.messages.iter().try_for_each(|envelope| self.on_sent(shared, envelope))
+        for envelope in &ready.messages {
+            self.on_sent(shared, envelope)?;
+        }
+        Ok(())
     }
 
     fn on_sent(&mut self, shared: &mut Shared, envelope: &Envelope) -> Checked {
@@ -246,22 +271,25 @@ impl Observer {
         if !self.process.is_alive() {
             return;
         }
-        let (context, role, leader) = (self.context.clone(), raw.role(), raw.leader());
+        let context = self.context.clone();
+        let role = raw.role();
+        let leader = raw.leader();
         let node =
             View { id: raw.id(), hard_state: raw.hard_state(), is_leader: role == StateRole::Leader, last };
-        let (shared, term) = (&mut *context.lock(), node.hard_state.term);
+        let term = node.hard_state.term;
+        let shared = &mut *context.lock();
         if let Err(broken) = self.check(shared, call, raw, node) {
             let server = self.group.server_of(node.id);
-            shared.violation.get_or_insert(broken.seen(
-                context.now(),
-                names::group(self.group),
-                Some(server),
-            ));
+            let violation = broken.seen(context.now(), names::group(self.group), Some(server));
+            shared.violation.get_or_insert(violation);
         }
-        if leader.is_none() && matches!(self.leadership, Some((Some(_), _, before)) if before == term) {
+        let had_leader_in_term = matches!(self.leadership, Some((Some(_), _, before)) if before == term);
+        if leader.is_none() && had_leader_in_term {
             shared.checker.lost_leader = Some((self.host, self.group));
         }
-        if self.leadership.replace((leader, role, term)) != Some((leader, role, term)) {
+        let leadership = Some((leader, role, term));
+        if self.leadership != leadership {
+            self.leadership = leadership;
             let leader = leader.map(|leader| self.group.server_of(leader));
             self.record(shared, node.id, RecordKind::Role { term, role, leader });
         }

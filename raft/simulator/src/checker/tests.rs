@@ -6,7 +6,7 @@ fn members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
-/// Returns a follower whose log ends with the entry `last`, which is given by its term and its index.
+/// Returns a follower whose log ends with the entry `last`, given as (term, index).
 fn view(id: u64, term: u64, last: (u64, u64)) -> View {
     let hard_state = HardState { term: Term(term), ..HardState::default() };
     View { id: NodeId(id), hard_state, is_leader: false, last: EntryId::new(last.0, last.1) }
@@ -55,7 +55,9 @@ fn each_invariant_can_be_violated() {
         // Figure 8: an entry of an earlier term is committed by counting its copies.
         (COMMITMENT, |group, _| {
             let leader = elect(group, view(2, 2, (1, 2)), 3)?;
-            [2, 3].into_iter().for_each(|id| group.on_stored(view(id, 2, (2, 3))));
+            for id in [2, 3] {
+                group.on_stored(view(id, 2, (2, 3)));
+            }
             group.on_change(leader, committing(leader, 2), &members())
         }),
         (STATE_MACHINE_SAFETY, |group, _| group.check_committed(EntryId::new(2, 1))),
@@ -65,18 +67,16 @@ fn each_invariant_can_be_violated() {
         }),
         (RECOVERY, |group, _| group.on_start(0, view(2, 1, (0, 0)))),
         (LOG_MATCHING, |group, leader| {
-            ["a", "b"]
-                .into_iter()
-                .try_for_each(|data| group.on_entry(leader.last, &Entry::command(leader.last, data)))
+            group.on_entry(leader.last, &Entry::command(leader.last, "a"))?;
+            group.on_entry(leader.last, &Entry::command(leader.last, "b"))
         }),
         (LOG_MATCHING, |group, _| {
             elect(group, view(2, 2, (1, 1)), 3)?;
             group.check_prefix(EntryId::new(1, 2), LogIndex(3), EntryId::new(2, 3))
         }),
         (CONFIGURATIONS, |group, leader| {
-            [members(), Membership::default()]
-                .iter()
-                .try_for_each(|members| group.on_membership(leader.last, members))
+            group.on_membership(leader.last, &members())?;
+            group.on_membership(leader.last, &Membership::default())
         }),
     ];
     for (number, (guarantee, mistake)) in mistakes.into_iter().enumerate() {
