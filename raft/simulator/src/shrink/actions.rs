@@ -11,7 +11,12 @@ const ROUND: [u64; 5] = [1000, 500, 100, 10, 1];
 impl Search<'_> {
     /// Removes the actions that the violation does not need.
     pub(super) fn drop_actions(&mut self) {
-        self.drop_items(|plan| plan.actions.len(), |plan, range| drop(plan.actions.drain(range)));
+        self.drop_items(
+            |plan| plan.actions.len(),
+            |plan, range| {
+                plan.actions.drain(range);
+            },
+        );
     }
 
     /// Moves each action closer to the one before it, together with all later actions.
@@ -30,7 +35,7 @@ impl Search<'_> {
         }
     }
 
-    /// Rounds the times and durations of actions, and lets processes crash without a power failure.
+    /// Rounds the times and durations of actions, and replaces power failures with plain process crashes.
     pub(super) fn simplify_actions(&mut self) {
         for number in 0..self.plan.actions.len() {
             self.keeps(|plan| keep_power(&mut plan.actions[number].action));
@@ -42,6 +47,7 @@ impl Search<'_> {
         self.keeps(|plan| plan.actions.sort_by_key(|planned| planned.at));
     }
 
+    /// Rounds the selected duration down to the largest unit that preserves the violation.
     fn round(&mut self, duration: impl Fn(&mut Plan) -> Option<&mut Duration>) {
         for unit in ROUND {
             let round = |plan: &mut Plan| {

@@ -26,8 +26,7 @@ impl Search<'_> {
 
     /// Tries fewer groups, fewer nodes, and fewer clients.
     pub(super) fn shrink_cluster(&mut self) {
-        // If the workload needs its groups, a plan without them would be a different test, and not a smaller
-        // one.
+        // Keep groups that the user requested: removing them would change the test instead of shrinking it.
         if !self.plan.groups.iter().any(|group| group.is_needed) {
             self.keeps(drop_groups);
             for number in (0..self.plan.groups.len()).rev() {
@@ -45,15 +44,22 @@ impl Search<'_> {
 /// Removes all groups except the first. All actions then happen in the first group.
 fn drop_groups(plan: &mut Plan) {
     plan.groups.clear();
-    plan.actions.iter_mut().for_each(|planned| planned.group = 0);
+    for planned in &mut plan.actions {
+        planned.group = 0;
+    }
 }
 
 /// Removes a named group and its actions.
 fn drop_group(plan: &mut Plan, number: usize) {
     plan.groups.remove(number);
-    plan.actions.retain(|planned| planned.group != number + 1);
-    let later = plan.actions.iter_mut().filter(|planned| planned.group > number + 1);
-    later.for_each(|planned| planned.group -= 1);
+    // Actions number the named groups from 1, because 0 is the main group.
+    let removed = number + 1;
+    plan.actions.retain(|planned| planned.group != removed);
+    for planned in &mut plan.actions {
+        if planned.group > removed {
+            planned.group -= 1;
+        }
+    }
 }
 
 fn end_fault_phase(plan: &mut Plan, end: Duration) {

@@ -14,7 +14,7 @@ impl Search<'_> {
             plan.spares = 0;
             plan.network = NetworkConditions::fair();
             plan.clients.lost = 0;
-            defaults().into_iter().for_each(|(name, value)| set(&mut plan.nodes, name, value));
+            reset_node_settings(plan);
         });
     }
 
@@ -28,7 +28,7 @@ impl Search<'_> {
         self.keeps(|plan| plan.on_disk = false);
         self.keeps(|plan| plan.keeps_guard = false);
         self.keeps(|plan| plan.clients.lost = 0);
-        self.keeps(|plan| defaults().into_iter().for_each(|(name, value)| set(&mut plan.nodes, name, value)));
+        self.keeps(reset_node_settings);
         for (name, value) in defaults() {
             self.keeps(|plan| set(&mut plan.nodes, name, value));
         }
@@ -40,7 +40,8 @@ impl Search<'_> {
         }
         let fair = |plan: &mut Plan| {
             let NetworkConditions { delay_min, delay_max, .. } = NetworkConditions::fair();
-            (plan.network.delay_min, plan.network.delay_max) = (delay_min, delay_max);
+            plan.network.delay_min = delay_min;
+            plan.network.delay_max = delay_max;
         };
         let simpler: [fn(&mut Plan); 5] = [
             fair,
@@ -55,11 +56,17 @@ impl Search<'_> {
     }
 }
 
-/// These settings keep their values, because each depends on the others. Segments stay small because disks
-/// are in memory.
+/// The node settings that are never reset. The timing settings depend on each other, and segments must stay
+/// small because simulated disks are in memory.
 const KEPT: [&str; 4] = ["tick", "election_ticks", "heartbeat_ticks", "segment_bytes"];
 
-/// Returns the default values of the other settings, by their names.
+fn reset_node_settings(plan: &mut Plan) {
+    for (name, value) in defaults() {
+        set(&mut plan.nodes, name, value);
+    }
+}
+
+/// Returns the default value of each node setting that is not in [`KEPT`], keyed by name.
 fn defaults() -> Map<String, Value> {
     let Ok(Value::Object(mut settings)) = serde_json::to_value(NodeSettings::default()) else {
         return Map::new();

@@ -39,7 +39,7 @@ impl FailedRun {
 #[derive(Clone, Debug)]
 pub(crate) struct Shrunk {
     pub(crate) plan: Plan,
-    /// The violation that it causes.
+    /// The violation that the shrunk plan causes.
     pub(crate) violation: Violation,
     /// How many plans were tried.
     pub(crate) runs: u64,
@@ -47,10 +47,9 @@ pub(crate) struct Shrunk {
 
 /// Shrinks the plan of a failed run.
 ///
-/// `breaks` executes a plan, and returns the run if it fails. It must be deterministic. At most
-/// `runs` plans are tried. Their order depends only on the results of `breaks`. To stop early, for example
-/// after a timeout, `breaks` can return that there was no violation. Then the search soon ends with the
-/// smallest plan so far.
+/// `breaks` executes a plan, and returns the run if it fails. It must be deterministic. At most `runs` plans are
+/// tried, in an order that depends only on the results of `breaks`. To stop early, for example after a timeout,
+/// make `breaks` return `None` for every plan. The search then soon ends with the smallest plan so far.
 pub(crate) fn shrink(
     plan: Plan,
     failed: FailedRun,
@@ -78,7 +77,7 @@ pub(crate) fn shrink(
     Shrunk { plan: search.plan, violation: search.failed.violation, runs: search.runs }
 }
 
-/// The smallest plan so far.
+/// The state of a search: the smallest failing plan so far, its run, and the run budget.
 struct Search<'a> {
     plan: Plan,
     failed: FailedRun,
@@ -91,7 +90,7 @@ impl Search<'_> {
     /// Tries a change. Keeps it and returns true if the same guarantee is still violated and, once tasks are
     /// listed, the request count does not grow.
     fn keeps(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
-        // Until the tasks are listed, a simpler cluster is worth a longer run: its requests are removed later.
+        // Until the plan lists its tasks, accept changes that add requests. `shrink_tasks` removes them later.
         let has_task_list = self.plan.clients.tasks.is_some();
         let requests_max = if has_task_list { self.failed.activity.requests } else { usize::MAX };
         self.keeps_within(requests_max, change)

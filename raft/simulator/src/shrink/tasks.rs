@@ -8,10 +8,10 @@ use std::ops::Range;
 use super::Search;
 use crate::plan::{Plan, Task};
 
-/// How many other seeds are tried for tasks in one round.
+/// The number of alternative task seeds to try per shrinking round.
 const REDRAWS: usize = 50;
 
-/// A story with this many requests is short enough: a random search for a shorter one is not worth its time.
+/// The search for other task seeds stops once the run has at most this many requests, which is easy to read.
 const FEW_REQUESTS: usize = 8;
 
 impl Search<'_> {
@@ -26,7 +26,8 @@ impl Search<'_> {
         self.redraw_tasks();
     }
 
-    /// Tries other seeds for the remaining tasks, because a long task cannot be removed in part.
+    /// Looks for task seeds that fail with fewer requests. This is the only way to shorten a task, because its
+    /// requests cannot be removed individually.
     fn redraw_tasks(&mut self) {
         for index in (0..tasks(&self.plan).len()).cycle().take(REDRAWS) {
             let requests = self.failed.activity.requests;

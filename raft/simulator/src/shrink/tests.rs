@@ -12,8 +12,11 @@ const SECOND: Duration = Duration::from_secs(1);
 fn plan(actions: u64) -> Plan {
     let mut plan = Profile::Mixed.draw(1, Some(5));
     plan.spares = 2;
-    (plan.clients.count, plan.clients.requests, plan.clients.lost) = (4, 1000, 10);
-    (plan.nodes.max_message_bytes, plan.nodes.catch_up_log_bytes) = (4096, 10);
+    plan.clients.count = 4;
+    plan.clients.requests = 1000;
+    plan.clients.lost = 10;
+    plan.nodes.max_message_bytes = 4096;
+    plan.nodes.catch_up_log_bytes = 10;
     plan.network = NetworkConditions { lost: 10, doubled: 10, ..NetworkConditions::fair() };
     plan.fault_phase = SECOND * 3600;
     let action = |number| match (Target::Machine(1 + number % 5), number % 7) {
@@ -34,7 +37,7 @@ fn broken(guarantee: &'static str, at: Duration) -> FailedRun {
 fn shrink_while(plan: &Plan, runs: u64, mut breaks: impl FnMut(&Plan) -> bool) -> Shrunk {
     assert!(breaks(plan), "the original plan must fail");
     let failed = broken("artificial", SECOND * 3000);
-    shrink(plan.clone(), failed.clone(), runs, |plan| breaks(plan).then(|| failed.clone()))
+    shrink(plan.clone(), failed.clone(), runs, |plan| if breaks(plan) { Some(failed.clone()) } else { None })
 }
 
 fn is_crash_of(planned: &Planned, node: u64) -> bool {
