@@ -49,7 +49,8 @@ impl Trace {
     /// Creates an empty trace. If `keeps_records` is false, events are hashed but not stored.
     #[must_use]
     pub fn new(keeps_records: bool) -> Self {
-        Self { records: keeps_records.then(Vec::new), ..Self::default() }
+        let records = if keeps_records { Some(Vec::new()) } else { None };
+        Self { records, ..Self::default() }
     }
 
     /// Adds a record about group 0, or about all groups.
@@ -59,9 +60,9 @@ impl Trace {
 
     pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, kind: RecordKind) {
         let nanoseconds = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
-        self.fold(
-            nanoseconds ^ u64::from(group.0).rotate_left(40) ^ node.map_or(0, |node| node.0).rotate_left(48),
-        );
+        let group_bits = u64::from(group.0).rotate_left(40);
+        let node_bits = node.map_or(0, |node| node.0).rotate_left(48);
+        self.fold(nanoseconds ^ group_bits ^ node_bits);
         self.fold(kind.fingerprint());
         self.push(at, group, node, kind);
     }
@@ -80,7 +81,8 @@ impl Trace {
     /// Records that a node has given a message to its transport.
     pub(crate) fn on_sent(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
         if self.keeps_records() {
-            let (number, text) = (self.records().len() as u64, envelope.to_string());
+            let number = self.records().len() as u64;
+            let text = envelope.to_string();
             self.in_flight.entry((group, text.clone())).or_default().push(number);
             self.push(at, group, Some(envelope.from), RecordKind::Sent { number, to: envelope.to, text });
         }
@@ -102,17 +104,19 @@ impl Trace {
     }
 
     pub(crate) fn on_durable(&mut self, at: Duration, group: GroupId, node: NodeId, index: LogIndex) {
-        if self.durable.insert((group, node), index) != Some(index) {
+        let previous = self.durable.insert((group, node), index);
+        if previous != Some(index) {
             self.push(at, group, Some(node), RecordKind::Durable(index));
         }
     }
 
-    /// Resolves group names, and records each lost message's loss at its send time. Other undelivered
-    /// messages count as still in flight.
+    /// Resolves group names, and adds a loss record, dated at the send time, for each lost message.
+    ///
+    /// An undelivered message is lost if a later message on the same link arrived, or if its receiver stopped
+    /// after it was sent. Otherwise it is still in flight.
     pub(crate) fn finish(&mut self, name_of: impl Fn(GroupId) -> String) {
         let Some(records) = &mut self.records else { return };
-        // A message's number is its record's position. Undelivered messages sent before these positions are
-        // lost.
+        // A message's number is the position of its `Sent` record, so numbers and positions are comparable.
         let mut last_arrivals = BTreeMap::new();
         let mut last_stops = BTreeMap::new();
         for (position, record) in (0..).zip(records.iter()) {
@@ -131,8 +135,9 @@ impl Trace {
             else {
                 continue;
             };
-            let ends = [last_arrivals.get(&(group, node, Some(to))), last_stops.get(&(group, Some(to)))];
-            if ends.into_iter().flatten().any(|end| *end > number) {
+            let is_overtaken = last_arrivals.get(&(group, node, Some(to))).is_some_and(|last| *last > number);
+            let has_receiver_stopped = last_stops.get(&(group, Some(to))).is_some_and(|last| *last > number);
+            if is_overtaken || has_receiver_stopped {
                 records.push(Record {
                     at,
                     group,
@@ -213,7 +218,9 @@ mod tests {
             term: Term(term),
             message: Message::TimeoutNow,
         };
-        let (mut trace, at, group) = (Trace::new(true), Duration::ZERO, GroupId::DEFAULT);
+        let mut trace = Trace::new(true);
+        let at = Duration::ZERO;
+        let group = GroupId::DEFAULT;
         for (to, term) in [(2, 1), (2, 2), (2, 3), (3, 1), (4, 1)] {
             trace.on_sent(at, group, &message(to, term));
         }

@@ -42,13 +42,13 @@ pub(crate) struct StateStep {
 }
 
 impl Story {
-    /// Adds a fault, or what follows from one. Returns its number.
+    /// Adds a fault or one of its consequences, such as a restart. Returns the event's number.
     pub(crate) fn add_fault(&mut self, at: Duration, text: String) -> usize {
         self.events.push(Event { at: at.as_secs_f64(), text, is_request: false, reply: None });
         self.events.len() - 1
     }
 
-    /// Adds to the text of an event.
+    /// Appends `text` to the event with this number.
     pub(crate) fn amend(&mut self, event: usize, text: &str) {
         self.events[event].text.push_str(text);
     }
@@ -68,7 +68,9 @@ impl Story {
         let end = at.as_secs_f64();
         self.events.retain(|event| event.at <= end);
         for event in &mut self.events {
-            event.reply = event.reply.take().filter(|(at, _)| *at <= end);
+            if event.reply.as_ref().is_some_and(|(at, _)| *at > end) {
+                event.reply = None;
+            }
         }
         self.step = step;
         self.has_ended = true;
@@ -127,6 +129,9 @@ impl fmt::Display for StateStep {
                 writeln!(f, "    {name} {shown}{}", if shown.len() < state.len() { "…" } else { "" })?;
             }
         }
-        self.changes.iter().try_for_each(|change| writeln!(f, "    {change}"))
+        for change in &self.changes {
+            writeln!(f, "    {change}")?;
+        }
+        Ok(())
     }
 }

@@ -86,7 +86,11 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
         clients: plan.clients.count,
         violation: report.violation.as_ref().map(broken),
         story: report.trace.story(),
-        actions: plan.actions.iter().map(|at| (micros(at.at), at.action.to_string())).collect(),
+        actions: plan
+            .actions
+            .iter()
+            .map(|planned| (micros(planned.at), planned.action.to_string()))
+            .collect(),
         counts: counts.filter(|(_, count)| *count > 0).collect(),
         left_out,
         records: records.map(|record| row(&report.trace, record)).collect(),
@@ -98,14 +102,14 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
 fn latest(records: &[Record]) -> (usize, impl Iterator<Item = &Record> + Clone) {
     let left_out = records.len().saturating_sub(RECORDS_MAX);
     let shown = &records[left_out..];
-    let number =
+    let sent_number =
         |record: &Record| if let RecordKind::Sent { number, .. } = record.kind { Some(number) } else { None };
-    let first = if left_out == 0 { Some(0) } else { shown.iter().find_map(number) };
-    let is_whole = move |record: &&Record| {
+    let first_sent = if left_out == 0 { Some(0) } else { shown.iter().find_map(sent_number) };
+    let is_shown = move |record: &&Record| {
         let RecordKind::Ended { number, .. } = record.kind else { return true };
-        first.is_some_and(|first| number >= first)
+        first_sent.is_some_and(|first| number >= first)
     };
-    (left_out, shown.iter().filter(is_whole))
+    (left_out, shown.iter().filter(is_shown))
 }
 
 fn broken(violation: &Violation) -> Broken<'_> {

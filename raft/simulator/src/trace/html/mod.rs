@@ -37,7 +37,10 @@ const DATA: &str = "/* data */";
 /// Returns a page that shows the report's trace. `plan` is the plan that was executed.
 #[must_use]
 pub fn html(plan: &Plan, report: &Report) -> String {
-    let page = PARTS.iter().fold(PAGE.to_owned(), |page, (mark, part)| page.replacen(mark, part, 1));
+    let mut page = PAGE.to_owned();
+    for (placeholder, part) in PARTS {
+        page = page.replacen(placeholder, part, 1);
+    }
     // The data is inserted last, because it may contain the text of a placeholder.
     page.replacen(DATA, &embedded(&data::of(plan, report)), 1)
 }
@@ -62,7 +65,8 @@ mod tests {
         for (number, what) in records.into_iter().enumerate() {
             trace.record(Duration::from_millis(number as u64), Some(NodeId(1)), what);
         }
-        let (simulated, counts) = (Duration::from_secs(1), Counts::default());
+        let simulated = Duration::from_secs(1);
+        let counts = Counts::default();
         html(&Profile::Mixed.draw(7, Some(3)), &Report { simulated, counts, requests: 0, trace, violation })
     }
 
