@@ -34,14 +34,18 @@ pub(crate) fn attempt(simulate: Simulate, plan: &Plan, times: Times, keeps_recor
     report
 }
 
+/// Returns a determinism violation if the second run of a plan differs from the first, which passed.
 fn difference(first: &Report, again: &Report) -> Option<Violation> {
-    let words = |report: &Report| {
-        let (hash, requests, simulated) = (report.trace.hash(), report.requests, report.simulated);
-        format!("{hash:016x} after {requests} requests and {:.6} s", simulated.as_secs_f64())
+    if first.trace.hash() == again.trace.hash() && again.violation.is_none() {
+        return None;
+    }
+    let describe = |report: &Report| {
+        let hash = report.trace.hash();
+        let requests = report.requests;
+        format!("{hash:016x} after {requests} requests and {:.6} s", report.simulated.as_secs_f64())
     };
-    let message = format!("two runs produced different traces: {} vs. {}", words(first), words(again));
-    let is_same = first.trace.hash() == again.trace.hash() && again.violation.is_none();
-    (!is_same).then_some(Violation {
+    let message = format!("two runs produced different traces: {} vs. {}", describe(first), describe(again));
+    Some(Violation {
         guarantee: Violation::DETERMINISM,
         message,
         at: Duration::ZERO,

@@ -64,14 +64,15 @@ impl Batch {
         out: &mut dyn Write,
     ) -> Result<Summary, io::Error> {
         let until = self.limits.time.map(|time| Instant::now() + time);
-        let (next, is_enough) = (AtomicU64::new(0), AtomicBool::new(false));
+        let next = AtomicU64::new(0);
+        let is_enough = AtomicBool::new(false);
         let take = || {
             let is_over = stop.load(Ordering::Relaxed)
                 || is_enough.load(Ordering::Relaxed)
                 || until.is_some_and(|until| Instant::now() >= until);
             let number = next.fetch_add(1, Ordering::Relaxed);
             let is_wanted = !is_over && self.limits.seeds.is_none_or(|seeds| number < seeds);
-            is_wanted.then_some(number)
+            if is_wanted { Some(number) } else { None }
         };
         let work = |reports: &mpsc::Sender<(Case, Report)>| {
             while let Some(number) = take() {
@@ -108,14 +109,14 @@ impl Batch {
         loop {
             match reports.recv_timeout(PERIOD) {
                 Ok((case, report)) => {
-                    let is_news = summary.add(case, &report) && !self.keeps_going;
+                    let is_first_of_guarantee = summary.add(case, &report);
+                    let shrinks = is_first_of_guarantee && !self.keeps_going;
                     if let Some(violation) = report.violation {
-                        progress.pause(|| store.keep(case, violation, is_news, out))?;
+                        progress.pause(|| store.keep(case, violation, shrinks, out))?;
                     }
-                    is_enough.fetch_or(
-                        !self.keeps_going && summary.violations() >= VIOLATIONS_MAX,
-                        Ordering::Relaxed,
-                    );
+                    if !self.keeps_going && summary.violations() >= VIOLATIONS_MAX {
+                        is_enough.store(true, Ordering::Relaxed);
+                    }
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
@@ -134,10 +135,9 @@ struct Store<'a> {
 }
 
 impl Store<'_> {
-    /// Shrinks and stores the plan for the first violation of each guarantee. Later violations are only
-    /// printed.
-    fn keep(self, case: Case, violation: Violation, is_news: bool, out: &mut dyn Write) -> io::Result<()> {
-        if !is_news {
+    /// Prints a violation. If `shrinks` is true, also shrinks and stores its plan.
+    fn keep(self, case: Case, violation: Violation, shrinks: bool, out: &mut dyn Write) -> io::Result<()> {
+        if !shrinks {
             return writeln!(out, "\n{case}: {violation}\n  run it again: {}", case.replay());
         }
         let finding = Finding::explain(self.simulate, case, violation);

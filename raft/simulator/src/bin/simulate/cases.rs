@@ -59,7 +59,10 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}, {}", self.seed, self.profile)?;
-        self.voters.map_or(Ok(()), |voters| write!(f, ", {voters} voters"))
+        if let Some(voters) = self.voters {
+            write!(f, ", {voters} voters")?;
+        }
+        Ok(())
     }
 }
 

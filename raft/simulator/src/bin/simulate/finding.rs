@@ -65,7 +65,8 @@ impl Finding {
     #[must_use]
     pub(crate) fn words(&self, directory: &Path) -> String {
         let Failure { violation, original, plan, runs, .. } = &self.failure;
-        let (case, sizes) = (&self.case, sizes(original, plan));
+        let case = &self.case;
+        let sizes = sizes(original, plan);
         format!(
             "VIOLATION in {case}: {violation}\n  shrunk in {runs} runs: {sizes}\n  trace: {}\n  run it \
              again: cargo simulate --plan {}\n  run the original: {}",
@@ -82,6 +83,7 @@ pub(crate) fn known(directory: &Path) -> Option<Known> {
     serde_json::from_str(&fs::read_to_string(directory.join(VIOLATION)).ok()?).ok()
 }
 
+/// Describes how far the plan was shrunk, as `before → after` for each dimension.
 fn sizes(original: &Plan, plan: &Plan) -> String {
     let of = |plan: &Plan| {
         [

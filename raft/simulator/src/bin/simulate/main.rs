@@ -66,13 +66,14 @@ fn simulate(plan: Plan, keeps_records: bool) -> Report {
     quorate_simulator::run(plan, None, keeps_records)
 }
 
-/// Runs the program. Returns whether there were no violations.
+/// Runs a batch of seeds. Returns `true` if there were no violations and no coverage gaps.
 fn run(options: &CommandLine) -> io::Result<bool> {
     let stop = Arc::new(AtomicBool::new(false));
     // A second Ctrl-C exits immediately, without waiting for running simulations.
     signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&stop))?;
     signal_hook::flag::register(SIGINT, Arc::clone(&stop))?;
-    let (batch, mut out) = (options.batch(), io::stdout());
+    let batch = options.batch();
+    let mut out = io::stdout();
     if options.trace {
         let plan = batch.cases.nth(0).plan();
         write!(out, "{}", attempt(simulate, &plan, Times::Once, true).trace)?;
@@ -80,7 +81,9 @@ fn run(options: &CommandLine) -> io::Result<bool> {
     let summary = batch.run(simulate, Path::new(STORE), &stop, &mut out)?;
     writeln!(out, "\n{}\n", summary.table())?;
     let missing = summary.not_exercised();
-    missing.iter().try_for_each(|what| writeln!(out, "{what}"))?;
+    for what in &missing {
+        writeln!(out, "{what}")?;
+    }
     writeln!(out, "{summary}")?;
     Ok(summary.violations() == 0 && missing.is_empty())
 }

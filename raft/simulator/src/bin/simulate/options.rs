@@ -66,7 +66,8 @@ impl CommandLine {
     #[must_use]
     pub(crate) fn batch(&self) -> Batch {
         let profiles = if self.profile.is_empty() { Profile::ALL.to_vec() } else { self.profile.clone() };
-        let seeds = self.seeds.or(if self.minutes.is_some() { None } else { Some(SEEDS) });
+        let default_seeds = if self.minutes.is_some() { None } else { Some(SEEDS) };
+        let seeds = self.seeds.or(default_seeds);
         let cores = thread::available_parallelism();
         let jobs = self.jobs.or(cores.ok()).map_or(1, NonZeroUsize::get).min(JOBS_MAX);
         let time = self.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));

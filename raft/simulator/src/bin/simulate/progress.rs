@@ -10,14 +10,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{batch::Limits, summary::Summary};
 
-/// How often a new line is printed if there is no terminal.
+/// The interval between progress lines if stderr is not a terminal.
 const PLAIN: Duration = Duration::from_secs(30);
 
 /// Shows the progress of simulations.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     began: Instant,
-    /// When the last new line was printed.
+    /// When the last progress line was printed. Only used without a bar.
     told: Instant,
 }
 
@@ -26,7 +26,8 @@ impl Progress {
     #[must_use]
     pub(crate) fn new(limits: Limits) -> Self {
         let now = Instant::now();
-        Self { bar: io::stderr().is_terminal().then(|| bar(limits)), began: now, told: now }
+        let bar = if io::stderr().is_terminal() { Some(bar(limits)) } else { None };
+        Self { bar, began: now, told: now }
     }
 
     /// Updates the line.
@@ -41,7 +42,7 @@ impl Progress {
         }
     }
 
-    /// Removes the line while something else is printed.
+    /// Hides the progress bar while `print` runs.
     pub(crate) fn pause<T>(&self, print: impl FnOnce() -> T) -> T {
         match &self.bar {
             Some(bar) => bar.suspend(print),
@@ -68,9 +69,12 @@ fn bar(limits: Limits) -> ProgressBar {
 }
 
 fn words(summary: &Summary, elapsed: Duration) -> String {
-    let (seconds, simulated) = (elapsed.as_secs_f64().max(0.001), summary.simulated().as_secs_f64());
+    let seconds = elapsed.as_secs_f64().max(0.001);
+    let simulated = summary.simulated().as_secs_f64();
     let mut words = format!("{:.1}/s, ", summary.seeds() as f64 / seconds);
-    let (hours, times, faults) = (simulated / 3600.0, simulated / seconds, summary.faults());
+    let hours = simulated / 3600.0;
+    let times = simulated / seconds;
+    let faults = summary.faults();
     let _ = write!(words, "{hours:.1} h simulated, {times:.0} × real time, {faults} faults");
     if summary.violations() > 0 {
         let _ = write!(words, ", {} violations", summary.violations());

@@ -85,20 +85,28 @@ impl Summary {
     /// that was mostly skipped. Ignores profiles and action kinds with too few samples.
     #[must_use]
     pub(crate) fn not_exercised(&self) -> Vec<String> {
-        let enough = self.groups.iter().filter(|(_, group)| group.seeds >= SEEDS_ENOUGH);
-        let missing = enough.flat_map(|(profile, group)| {
-            let missing = profile.expected().into_iter().filter(|what| group.counts.of(*what) == 0);
+        let mut gaps = Vec::new();
+        for (profile, group) in &self.groups {
             let seeds = group.seeds;
-            missing.map(move |what| {
-                format!("missing coverage in profile {profile} after {seeds} seeds: {}", what.name())
-            })
-        });
-        missing.chain(mostly_skipped(self.counts().actions())).collect()
+            if seeds < SEEDS_ENOUGH {
+                continue;
+            }
+            for what in profile.expected() {
+                if group.counts.of(what) == 0 {
+                    let name = what.name();
+                    gaps.push(format!("missing coverage in profile {profile} after {seeds} seeds: {name}"));
+                }
+            }
+        }
+        gaps.extend(mostly_skipped(self.counts().actions()));
+        gaps
     }
 
     fn counts(&self) -> Counts {
         let mut counts = Counts::default();
-        self.groups.values().for_each(|group| counts += &group.counts);
+        for group in self.groups.values() {
+            counts += &group.counts;
+        }
         counts
     }
 
@@ -110,12 +118,15 @@ impl Summary {
         let hours = |group: &Group| format!("{:.1}", group.simulated.as_secs_f64() / 3600.0);
         lines.push(self.row("hours simulated", |_, group| hours(group)));
         lines.push(self.row("requests", |_, group| group.requests.to_string()));
-        let happened = |what: &&Count| self.groups.values().any(|group| group.counts.of(**what) > 0);
-        for what in Count::ALL.iter().filter(happened) {
-            lines.push(self.row(what.name(), |_, group| group.counts.of(*what).to_string()));
+        let mut never = Vec::new();
+        for &what in Count::ALL {
+            let has_occurred = self.groups.values().any(|group| group.counts.of(what) > 0);
+            if has_occurred {
+                lines.push(self.row(what.name(), |_, group| group.counts.of(what).to_string()));
+            } else {
+                never.push(what.name());
+            }
         }
-        let never = Count::ALL.iter().filter(|what| !happened(what)).map(|what| what.name());
-        let never: Vec<_> = never.collect();
         if !never.is_empty() {
             lines.push(format!("never: {}", never.join(", ")));
         }
@@ -140,16 +151,26 @@ fn mostly_skipped<'a>(actions: impl Iterator<Item = (&'a str, Option<&'static st
     let mut kinds = BTreeMap::<_, (u64, u64)>::new();
     for (kind, reason, times) in actions {
         let (all, skipped) = kinds.entry(kind).or_default();
-        (*all, *skipped) = (*all + times, *skipped + reason.map_or(0, |_| times));
+        *all += times;
+        if reason.is_some() {
+            *skipped += times;
+        }
     }
-    let kinds = kinds.into_iter().filter(|(_, (all, skipped))| *all >= ACTIONS_ENOUGH && 2 * skipped > *all);
-    kinds.map(|(kind, (all, skipped))| format!("{kind} was skipped {skipped} of {all} times")).collect()
+    let mut messages = Vec::new();
+    for (kind, (all, skipped)) in kinds {
+        if all >= ACTIONS_ENOUGH && 2 * skipped > all {
+            messages.push(format!("{kind} was skipped {skipped} of {all} times"));
+        }
+    }
+    messages
 }
 
 impl fmt::Display for Summary {
     /// Writes the last line of the output.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seeds, faults, requests) = (self.seeds(), self.faults(), self.requests());
+        let seeds = self.seeds();
+        let faults = self.faults();
+        let requests = self.requests();
         let hours = self.simulated().as_secs_f64() / 3600.0;
         write!(f, "seeds={seeds} simulated={hours:.1}h faults={faults} ops={requests} ")?;
         write!(f, "violations={}", self.violations)
@@ -162,10 +183,15 @@ mod tests {
 
     use super::*;
 
-    /// Returns the report of a simulation in which nothing else has happened.
+    /// Returns a report with no counted events.
     fn report(violation: Option<Violation>) -> Report {
-        let (simulated, counts, trace) = (Duration::from_secs(360), Counts::default(), Trace::new(false));
-        Report { simulated, counts, requests: 3, trace, violation }
+        Report {
+            simulated: Duration::from_secs(360),
+            counts: Counts::default(),
+            requests: 3,
+            trace: Trace::new(false),
+            violation,
+        }
     }
 
     fn case(profile: Profile) -> Case {
