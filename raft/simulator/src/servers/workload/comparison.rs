@@ -17,15 +17,15 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The number of the latest steps whose whole states are kept. A replica that is further behind is compared
-/// by its digest.
+/// How many recent encoded states are kept. For a replica that lags further behind, the report can only say that
+/// the digests differ.
 const KEPT_STATES: usize = 1_000;
 
 /// The maximum number of characters of a value in a report.
 const VALUE_MAX: usize = 100;
 
-/// Identifies a state: its group, the digest of its commands, its time, its epoch, and how many versions have
-/// begun. The number of commands would not do, because a restored cluster continues from an earlier one.
+/// Identifies a state by its group, command digest, time, epoch and number of version upgrades. A command count
+/// would be ambiguous, because restoring a backup rewinds it.
 type Key = (usize, u64, Duration, u64, u32);
 
 /// The step that has changed a state.
@@ -36,7 +36,7 @@ pub(in crate::servers) enum Cause<'a> {
     Version,
 }
 
-/// Compares the user's state in this replica with that of the first replica that has taken the same step.
+/// Compares this replica's state with the state of the first replica that took the same step.
 pub(super) fn compare(
     group: usize,
     contents: &Contents,
@@ -44,12 +44,15 @@ pub(super) fn compare(
     digest: impl FnOnce() -> Option<Digest>,
     encode: impl FnOnce() -> Option<Bytes>,
 ) {
-    let (process, view) = (Process::current(), &contents.view);
-    let context =
-        CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive() && programs::is_comparable(view));
-    let Some((context, digest)) = context.and_then(|context| Some((context, digest()?))) else { return };
-    let (key, server) =
-        ((group, view.digest, contents.clock, contents.epoch, view.upgrades), names::current_server());
+    let process = Process::current();
+    let view = &contents.view;
+    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+    if !process.is_alive() || !programs::is_comparable(view) {
+        return;
+    }
+    let Some(digest) = digest() else { return };
+    let key = (group, view.digest, contents.clock, contents.epoch, view.upgrades);
+    let server = names::current_server();
     let Err(difference) = context.lock().first_states.compare(key, server, digest, encode) else { return };
     let position = view.position;
     let details = match cause {
@@ -67,13 +70,14 @@ pub(super) fn compare(
 /// The state after each step, as recorded by the first replica to execute it.
 #[derive(Default)]
 pub(in crate::servers) struct FirstStates {
-    /// Each digest with the name of its server.
+    /// Each state's digest, and the name of the server that recorded it.
     digests: BTreeMap<Key, (Digest, String)>,
     encoded: VecDeque<(Key, Bytes)>,
 }
 
 impl FirstStates {
-    /// Compares the state on `server` with the first one at the same moment. If they differ, says where.
+    /// Records the state if `key` is new. Otherwise compares it with the recorded state, and describes any
+    /// difference in the error.
     fn compare(
         &mut self,
         key: Key,
@@ -83,7 +87,9 @@ impl FirstStates {
     ) -> Result<(), String> {
         let Some((first, first_server)) = self.digests.get(&key) else {
             self.digests.insert(key, (digest, server));
-            self.encoded.extend(encode().map(|state| (key, state)));
+            if let Some(state) = encode() {
+                self.encoded.push_back((key, state));
+            }
             self.encoded.drain(..self.encoded.len().saturating_sub(KEPT_STATES));
             return Ok(());
         };
@@ -92,7 +98,10 @@ impl FirstStates {
         }
         let server = if server == *first_server { format!("{server} after a restart") } else { server };
         let first = self.encoded.iter().find(|(known, _)| *known == key);
-        let field = first.zip(encode()).and_then(|((_, first), second)| first_difference(first, &second));
+        let field = match (first, encode()) {
+            (Some((_, first)), Some(second)) => first_difference(first, &second),
+            _ => None,
+        };
         Err(match field {
             Some((path, first, second)) => {
                 format!("`{path}` is {first} on {first_server}, and {second} on {server}")
@@ -102,18 +111,18 @@ impl FirstStates {
     }
 }
 
-/// Decodes a state without its type. The first byte names the format.
+/// Decodes a state as untyped CBOR, skipping the leading format byte.
 fn decode(state: &[u8]) -> Option<Value> {
     Value::decode(&mut SliceReader::new(state.get(1..)?)).ok()
 }
 
-/// The path of a part in which two states differ, and the texts of that part in both.
+/// The path of a field in which two states differ, followed by its value in each state.
 pub(super) type Difference = (String, String, String);
 
 /// Returns the parts in which two encoded states differ.
 pub(super) fn differences(one: &[u8], other: &[u8]) -> Vec<Difference> {
     let Some((one, other)) = decode(one).zip(decode(other)) else { return Vec::new() };
-    // A set is encoded like a list, so look at the order last.
+    // Sets are encoded as lists in arbitrary order, so consider the order only if nothing else differs.
     let found = differences_at("state", &one, &other, false);
     if found.is_empty() { differences_at("state", &one, &other, true) } else { found }
 }
@@ -146,9 +155,14 @@ fn differences_at(path: &str, one: &Value, other: &Value, is_ordered: bool) -> V
         (Value::Array(one), Value::Array(other)) => {
             let pair_up = |ones: Vec<(usize, &Value)>, others: Vec<(usize, &Value)>| -> Vec<Difference> {
                 let of_number = |number: usize| {
-                    let (one, other) = (ones.get(number), others.get(number));
-                    let position = one.or(other).map_or(0, |it| it.0);
-                    part(format!("{path}[{position}]"), one.map(|it| it.1), other.map(|it| it.1))
+                    let one = ones.get(number).copied();
+                    let other = others.get(number).copied();
+                    let position = one.or(other).map_or(0, |(position, _)| position);
+                    part(
+                        format!("{path}[{position}]"),
+                        one.map(|(_, value)| value),
+                        other.map(|(_, value)| value),
+                    )
                 };
                 (0..ones.len().max(others.len())).flat_map(of_number).collect()
             };
@@ -156,7 +170,8 @@ fn differences_at(path: &str, one: &Value, other: &Value, is_ordered: bool) -> V
             if is_ordered {
                 return as_lists;
             }
-            // It may be a set, or a list from which something was removed. Take the shorter explanation.
+            // The array may be a set, or a list whose elements shifted after a removal. Also compare it without
+            // the common elements, and report whichever comparison finds fewer differences.
             let as_sets = pair_up(without_equal(one, other), without_equal(other, one));
             if as_sets.len() < as_lists.len() { as_sets } else { as_lists }
         }
@@ -172,7 +187,9 @@ fn without_equal<'a>(own: &'a [Value], others: &[Value]) -> Vec<(usize, &'a Valu
     for (position, value) in own.iter().enumerate() {
         let text = text(value, false);
         match others.iter().position(|other| *other == text) {
-            Some(equal) => drop(others.swap_remove(equal)),
+            Some(equal) => {
+                others.swap_remove(equal);
+            }
             None => found.push((position, value)),
         }
     }
@@ -188,11 +205,14 @@ fn selector(key: &Value) -> String {
 }
 
 fn shown(value: Option<&Value>) -> String {
-    value.map_or_else(|| "absent".to_owned(), |value| text(value, true).chars().take(VALUE_MAX).collect())
+    match value {
+        Some(value) => text(value, true).chars().take(VALUE_MAX).collect(),
+        None => "absent".to_owned(),
+    }
 }
 
-/// Returns a text that is the same for equal values. Maps are sorted, and so are lists unless they are
-/// ordered.
+/// Formats a value canonically, so that equal values give the same text. Map entries are always sorted. List
+/// elements are sorted unless `is_ordered` is true.
 fn text(value: &Value, is_ordered: bool) -> String {
     let joined = |mut parts: Vec<String>, is_ordered: bool| {
         if !is_ordered {
@@ -243,9 +263,11 @@ mod tests {
 
     fn compared(one: &Shop, other: &Shop) -> Result<(), String> {
         let mut states = FirstStates::default();
-        [("n1", one), ("n2", other)].into_iter().try_for_each(|(server, shop)| {
-            states.compare(Key::default(), server.to_owned(), Digest::of(shop).unwrap(), || encode(shop).ok())
-        })
+        for (server, shop) in [("n1", one), ("n2", other)] {
+            let digest = Digest::of(shop).unwrap();
+            states.compare(Key::default(), server.to_owned(), digest, || encode(shop).ok())?;
+        }
+        Ok(())
     }
 
     #[test]

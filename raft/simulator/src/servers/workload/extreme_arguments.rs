@@ -18,23 +18,31 @@ use crate::{
 /// The per-mille share of applied commands that are also tried with extreme arguments.
 const SHARE: u32 = 100;
 
-/// The time that passes in the copy afterwards.
+/// How far the copy's time advances after the commands, to fire any timers that they set.
 const LATER: Duration = Duration::from_secs(3600);
 
 impl UserState {
     /// Sometimes applies two extreme variants of `command` to a copy, and then the command itself. Reports a
     /// panic.
     pub(super) fn try_extreme_arguments(&self, command: &Bytes) {
-        let context = CONTEXT.with_borrow(Clone::clone);
-        let Some(context) = context.filter(|context| context.plan.clients.extreme_arguments) else { return };
+        let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+        if !context.plan.clients.extreme_arguments {
+            return;
+        }
         // A seed that depends on the time would change whenever shrinking removes an earlier request.
         let seed = context.lock().argument_seeds.get(command).copied().unwrap_or(context.plan.seed);
         let mut random = Random::new(seed, &names::current_server());
         if !random.per_mille(SHARE) {
             return;
         }
-        let mut commands: Vec<_> =
-            (0..2).filter_map(|_| get(self.group)?.extreme_variant(command, &mut random)).collect();
+        let mut commands = Vec::new();
+        for _ in 0..2 {
+            if let Some(workload) = get(self.group)
+                && let Some(variant) = workload.extreme_variant(command, &mut random)
+            {
+                commands.push(variant);
+            }
+        }
         commands.push(command.clone());
         let mut copy = self.state.boxed_clone();
         let tried = catch_unwind(AssertUnwindSafe(|| {
@@ -50,7 +58,7 @@ impl UserState {
             let texts: Vec<_> = commands.iter().filter_map(text).collect();
             let message =
                 format!("{}, with the commands {}", panics::take().unwrap_or_default(), texts.join(", "));
-            // No step of the replica is to blame.
+            // The panic occurred in the copy, so the report must not show one of the replica's steps.
             context.lock().steps = Steps::default();
             context.report(self.group, Err(BrokenGuarantee::new(Violation::NO_PANIC, message)));
         }

@@ -8,13 +8,13 @@ use quorate::{FencingToken, GroupId, LeadershipChange, NodeId};
 use crate::servers::{api::Handle, program::Output, shared::Context, workload};
 use crate::{counts::Count, os, random::Random, typed::Leadership, violation::ensure};
 
-/// While the clocks are right, at most one node holds a guard at any moment.
+/// Without clock faults, at most one node holds a guard at any moment.
 const ONE_GUARD: &str = "one leadership guard at a time";
 
 /// The longest time between two steps of a thread that holds a guard.
 const STEP_MAX: Duration = Duration::from_millis(40);
 
-/// Waits for the leadership of a group on the server `node`, until the server stops.
+/// Reports each leadership guard that the server `node` acquires for a group, until the server stops.
 pub(in crate::servers) fn run(
     context: &Context,
     (cluster, group): (u64, usize),
@@ -43,14 +43,14 @@ pub(in crate::servers) fn run(
     }
 }
 
-/// Checks that no later guard of a group has begun, while the one with this token is held.
+/// Checks that the group has not issued a newer guard than `token`, which is still held.
 fn check_is_latest(context: &Context, group: (u64, Option<GroupId>), token: FencingToken) {
     let latest = context.lock().latest_guards.insert(group, token).unwrap_or(token);
     let overlap = || format!("guard {token} is still held although guard {latest} was issued");
     context.report(0, ensure(latest <= token, ONE_GUARD, overlap));
 }
 
-/// Ends the guards of a program whose process has ended.
+/// Reports [`Leadership::Ended`] for each guard that an exited process still held.
 pub(in crate::servers) fn on_exit(context: &Context, output: &Mutex<Output>, random: &mut Random) {
     let guards = std::mem::take(&mut output.lock().guards);
     for (group, (node, token)) in guards {

@@ -28,32 +28,34 @@ use tempfile::TempDir;
 
 use crate::os;
 
-/// The names of the simulator's own files begin with this.
+/// The name prefix of the simulator's own files.
 pub(super) const PREFIX: &str = "simulator-";
 const IMAGE: &str = "simulator-image";
 const MARKER: &str = "simulator-marker";
 
-/// The files and directories below a directory. A directory has no contents, and comes before those in it.
+/// A directory tree, as relative paths with file contents. A subdirectory has `None` and precedes its entries.
 type Files = Vec<(PathBuf, Option<Bytes>)>;
 
 thread_local! {
     /// The last unique number assigned to an image or marker.
     static LAST_NUMBER: Cell<u64> = const { Cell::new(0) };
-    /// The files that processes have left, by the numbers of their last image and their last marker.
+    /// The database files as of each process exit, keyed by the numbers of the last image and the last marker.
     static LEFT: RefCell<BTreeMap<(Option<u64>, u64), Files>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Forgets everything about the simulation on this thread.
+/// Clears the thread-local state of the previous simulation.
 pub(super) fn reset() {
     LAST_NUMBER.set(0);
     LEFT.take();
 }
 
 fn next_number() -> u64 {
-    LAST_NUMBER.replace(LAST_NUMBER.get() + 1) + 1
+    let number = LAST_NUMBER.get() + 1;
+    LAST_NUMBER.set(number);
+    number
 }
 
-/// The real directory of a state, for as long as it is open.
+/// The real temporary directory of an open database. It is deleted on drop.
 pub(super) struct Mirror {
     simulated: PathBuf,
     real: TempDir,
@@ -62,19 +64,30 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
-    /// Creates the real directory for a `simulated` one.
+    /// Creates and populates the real directory for a `simulated` one. Uses the files from the last process exit
+    /// if their marker survived, else the last image, else the files of a snapshot.
     pub(super) fn open(simulated: &Path) -> Result<Self, DatabaseError> {
-        let image =
-            read(&simulated.join(IMAGE))?.map(|image| state::decode::<(u64, Files)>(&image)).transpose()?;
-        let (image, synced) = image.unzip();
+        let (image, synced) = match read(&simulated.join(IMAGE))? {
+            Some(encoded) => {
+                let (number, files): (u64, Files) = state::decode(&encoded)?;
+                (Some(number), Some(files))
+            }
+            None => (None, None),
+        };
         let marker =
             read(&simulated.join(MARKER))?.and_then(|marker| marker.try_into().ok()).map(u64::from_le_bytes);
         let left = marker.and_then(|marker| LEFT.with_borrow(|left| left.get(&(image, marker)).cloned()));
         let real = tempfile::tempdir()?;
-        for (name, contents) in left.or(synced).map_or_else(|| files_of_snapshot(simulated), Ok)? {
+        let files = match left.or(synced) {
+            Some(files) => files,
+            None => files_of_snapshot(simulated)?,
+        };
+        for (name, contents) in files {
             let path = real.path().join(name);
-            contents
-                .map_or_else(|| std::fs::create_dir(&path), |contents| std::fs::write(&path, contents))?;
+            match contents {
+                Some(contents) => std::fs::write(&path, contents)?,
+                None => std::fs::create_dir(&path)?,
+            }
         }
         Ok(Self { simulated: simulated.to_owned(), real, image, marker: None })
     }
@@ -85,7 +98,9 @@ impl Mirror {
 
     /// Writes a new marker. Called before the database commits.
     pub(super) fn mark(&mut self) -> io::Result<()> {
-        let (files, path, number) = (os::file_system(), self.simulated.join(MARKER), next_number());
+        let files = os::file_system();
+        let path = self.simulated.join(MARKER);
+        let number = next_number();
         let file =
             files.open(&path, OpenMode::ReadWrite).or_else(|_| files.open(&path, OpenMode::CreateNew))?;
         file.write_all_at(&number.to_le_bytes(), 0)?;
@@ -95,10 +110,11 @@ impl Mirror {
 
     /// Writes a new image after the database syncs. The library then fsyncs the simulated directory.
     pub(super) fn sync(&mut self) -> Result<(), DatabaseError> {
-        let (files, new, number) =
-            (os::file_system(), self.simulated.join(IMAGE).with_extension("new"), next_number());
+        let files = os::file_system();
+        let new = self.simulated.join(IMAGE).with_extension("new");
+        let number = next_number();
         let image = state::encode(&(number, self.files()?))?;
-        // A crash may have left it behind.
+        // A crash may have left the temporary file behind.
         let _unused = files.remove(&new);
         let file = files.open(&new, OpenMode::CreateNew)?;
         file.write_all_at(&image, 0)?;
@@ -108,7 +124,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Keeps the files as they are now for the next process. Is called before the database is closed.
+    /// Saves the current files for the next process. Called before the database is closed, so that the next
+    /// process sees no clean shutdown.
     pub(super) fn leave(&self) {
         if let (Some(marker), Ok(files)) = (self.marker, self.files()) {
             LEFT.with_borrow_mut(|left| left.insert((self.image, marker), files));
@@ -116,14 +133,17 @@ impl Mirror {
     }
 
     fn files(&self) -> io::Result<Files> {
-        let (mut files, mut directories) = (Files::new(), vec![PathBuf::new()]);
+        let mut files = Files::new();
+        let mut directories = vec![PathBuf::new()];
         while let Some(directory) = directories.pop() {
             for entry in std::fs::read_dir(self.path().join(&directory))? {
                 let name = directory.join(entry?.file_name());
                 let path = self.path().join(&name);
-                directories.extend(path.is_dir().then(|| name.clone()));
-                files
-                    .push((name, path.is_file().then(|| std::fs::read(&path)).transpose()?.map(Bytes::from)));
+                if path.is_dir() {
+                    directories.push(name.clone());
+                }
+                let contents = if path.is_file() { Some(Bytes::from(std::fs::read(&path)?)) } else { None };
+                files.push((name, contents));
             }
         }
         files.sort();
@@ -131,11 +151,17 @@ impl Mirror {
     }
 }
 
-/// Returns the files that the library has written into a simulated directory, from a snapshot.
+/// Returns the snapshot files that the library installed in a simulated directory.
 fn files_of_snapshot(directory: &Path) -> io::Result<Files> {
-    let names = os::file_system().list(directory)?.into_iter();
-    let names = names.filter(|name| !name.to_string_lossy().starts_with(PREFIX));
-    names.map(|name| Ok((name.clone(), read(&directory.join(name))?.map(Bytes::from)))).collect()
+    let names = os::file_system().list(directory)?;
+    let mut files = Files::new();
+    for name in names {
+        if !name.to_string_lossy().starts_with(PREFIX) {
+            let contents = read(&directory.join(&name))?;
+            files.push((name, contents.map(Bytes::from)));
+        }
+    }
+    Ok(files)
 }
 
 /// Returns the contents of a simulated file, or `None` if it does not exist.
@@ -159,7 +185,8 @@ mod tests {
     /// Writes a file, syncs, writes it again and commits. Returns what the next process finds.
     fn after(seed: u64, loses_power: bool) -> String {
         let outcome = os::run(os::Config::new(seed), |os| {
-            let (machine, directory) = (os.add_machine("m", [10, 0, 0, 1].into()), Path::new("/"));
+            let machine = os.add_machine("m", [10, 0, 0, 1].into());
+            let directory = Path::new("/");
             let process = machine.start_process("first");
             let write = move || {
                 let mut mirror = Mirror::open(directory).unwrap();

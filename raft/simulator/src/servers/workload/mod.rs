@@ -43,13 +43,15 @@ use crate::{
 };
 
 thread_local! {
-    /// The workload of each group, or none at all. All simulated threads run on this real thread. So a
-    /// workload need not be `Send`, and a state that the library decodes can find its type.
+    /// The workload of each group. Empty if the simulation uses the built-in state machine.
+    ///
+    /// All simulated threads run on one OS thread, so a thread-local works and workloads need not be `Send`.
+    /// It also lets [`UserState`] look up its concrete type when the library deserializes it.
     static WORKLOADS: RefCell<Vec<Rc<dyn AnyTypedWorkload>>> = const { RefCell::new(Vec::new()) };
     static CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };
 }
 
-/// Makes these the workloads of the simulation on this thread.
+/// Sets the context and workloads for the simulation on this thread.
 pub(super) fn install(context: Option<Context>, workloads: Vec<Rc<dyn AnyTypedWorkload>>) {
     CONTEXT.set(context);
     WORKLOADS.set(workloads);
@@ -66,17 +68,19 @@ pub(super) fn get(group: usize) -> Option<Rc<dyn AnyTypedWorkload>> {
     WORKLOADS.with_borrow(|workloads| workloads.get(group).cloned())
 }
 
-/// Tells all workloads that a backup from the time `taken` is restored.
+/// Notifies all workloads that the backup made at time `taken` is being restored.
 pub(super) fn on_restore(taken: Duration) {
     for workload in WORKLOADS.with_borrow(Clone::clone) {
         workload.on_restore(taken);
     }
 }
 
-/// Adapts a plan of any profile to workloads for the main group and for further ones, if there are any.
+/// Adapts a plan to the user's workloads: removes the groups, load and actions that they do not support. The
+/// first workload belongs to the main group. Does nothing if there are no workloads.
 pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
     let Some((main, others)) = workloads.split_first() else { return };
-    let (named, is_on_disk) = (others.len(), main.state().is_on_disk());
+    let named = others.len();
+    let is_on_disk = main.state().is_on_disk();
     if others.iter().any(|workload| workload.state().is_on_disk() != is_on_disk) {
         fail("the state machines of all groups must be either all in memory or all on disk");
     }
@@ -88,16 +92,20 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
     for group in &mut plan.groups {
         group.keeps_guard = true;
     }
-    (plan.bare_nodes, plan.keeps_guard, plan.on_disk) = (false, true, is_on_disk);
+    plan.bare_nodes = false;
+    plan.keeps_guard = true;
+    plan.on_disk = is_on_disk;
     // A named group's initial state must fit into an entry, so a lower limit would reject valid states.
     plan.nodes.max_entry_bytes = plan.nodes.max_entry_bytes.max(NodeSettings::default().max_entry_bytes);
     plan.load = None;
     plan.watch_loop = false;
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
-        planned.group = if planned.group <= named { planned.group } else { 0 };
+        if planned.group > named {
+            planned.group = 0;
+        }
         let is_restore = matches!(planned.action, Action::RestoreBackup { .. });
-        keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores
+        keeps_commands(&mut planned.action) || (is_restore && plan.clients.expect_restores)
     });
     if workloads.iter().any(|workload| workload.earlier().is_some()) {
         programs::plan_rolling_upgrade(plan);
@@ -105,7 +113,7 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
 }
 
 /// Returns false for actions that lose acknowledged commands or in-flight calls, which a workload's checks do
-/// not expect.
+/// not expect. Also removes group creations and removals from an outage's operations.
 fn keeps_commands(action: &mut Action) -> bool {
     let is_harmless = |op: &AdminOp| !matches!(op, AdminOp::CreateGroup | AdminOp::RemoveGroup);
     match action {
@@ -124,8 +132,10 @@ fn keeps_commands(action: &mut Action) -> bool {
 
 /// Describes the problem if a server exits because the library rejects a workload's initial state.
 pub(super) fn explain_rejected_state(exit: &Exit) -> Option<String> {
+    if !exists() {
+        return None;
+    }
     match exit {
-        _ if !exists() => None,
         Exit::NotStarted(ServerError::InitialStateTooLarge { max_bytes })
         | Exit::GroupNotStarted(ServerError::InitialStateTooLarge { max_bytes }) => Some(format!(
             "`TypedWorkload::state` returns more than the {max_bytes} bytes that a group can start with; return \
@@ -144,7 +154,9 @@ pub(super) fn explain_rejected_state(exit: &Exit) -> Option<String> {
 pub(super) fn delay() {
     let host = Process::current().machine().host();
     let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
-    if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+    if let Some(delay) = delay
+        && !delay.is_zero()
+    {
         os::sleep(delay);
     }
 }
@@ -158,7 +170,7 @@ pub(super) fn delay_restore() {
     }
 }
 
-/// The replica of a workload's group on the server of the running thread.
+/// A handle for tracing and checking the current server's replica of a workload's group.
 struct Replica {
     context: Context,
     workload: Rc<dyn AnyTypedWorkload>,
@@ -175,12 +187,13 @@ impl Replica {
         Some(Self { context, workload: get(group)?, group })
     }
 
-    /// Records that the replica has got the commands in `view`, and this time. Returns whether it is the first.
+    /// Records that this replica has applied the commands in `view` and advanced to `time`. Returns whether it
+    /// is the first replica to reach that state.
     fn reach(&self, view: &View, time: Duration) -> bool {
         self.context.lock().reached.insert((self.group, view.digest, time))
     }
 
-    /// Returns whether steps are recorded. The first violation ends that.
+    /// Returns whether steps are recorded. Recording stops at the first violation, to preserve the failing step.
     fn records_steps(&self) -> bool {
         let shared = self.context.lock();
         shared.trace.keeps_records() && shared.violation.is_none()
@@ -229,7 +242,7 @@ impl Replica {
         self.context.lock().trace.annotate(now, RecordKind::Action(text));
     }
 
-    /// Lets the workload check the state after a change.
+    /// Checks the workload's invariant on `state`, and reports a violation.
     fn check(&self, state: &dyn Any) {
         let broken = |what| {
             BrokenGuarantee::new(
@@ -248,8 +261,8 @@ impl Replica {
     }
 }
 
-/// The user's state in one replica, if it is in memory. Its [versions](programs) begin with those of the
-/// ledger.
+/// One replica of a user's in-memory state machine. Its [versions](programs) are activated together with the
+/// ledger's.
 #[derive(Serialize, Deserialize)]
 #[serde(from = "(usize, Bytes)", into = "(usize, Bytes)")]
 pub(super) struct UserState {
@@ -264,7 +277,9 @@ impl UserState {
     /// Returns the initial state of a group, if it has a workload.
     pub(super) fn new(group: usize) -> Option<Self> {
         let Initial::InMemory(mut state) = programs::initial_state(group)? else { return None };
-        programs::versions(group, 1).for_each(|version| state.begin_version(version));
+        for version in programs::versions(group, 1) {
+            state.begin_version(version);
+        }
         Some(Self { group, state, decoded_from: None })
     }
 
@@ -291,13 +306,14 @@ impl UserState {
         self.step(Input::Epoch(epoch), |_| true);
     }
 
-    /// Lets time pass until `clock`. `view` has the commands so far.
+    /// Advances the state machine's time by `passed`, to `clock`. `view` identifies the commands applied so far.
     pub(super) fn advance_time(&mut self, view: &View, clock: Duration, passed: Duration) {
         self.step(Input::Time(passed), |replica| replica.reach(view, clock));
     }
 
-    /// Calls the state, and checks the result. If `is_new` says that no replica has taken this step before, also
-    /// repeats it on a state from a snapshot.
+    /// Passes `input` to the state machine, and checks the workload's invariant. If `is_new` returns true, also
+    /// replays the step on a copy restored from a snapshot. Callers use `is_new` to skip that check for steps
+    /// that another replica has already taken.
     fn step(&mut self, input: Input<'_>, is_new: impl FnOnce(&Replica) -> bool) -> Option<Bytes> {
         self.decoded_from = None;
         let state = &mut *self.state;
@@ -324,7 +340,7 @@ impl UserState {
         self.state.digest()
     }
 
-    /// Compares this state, which is a part of `contents`, with those of the other replicas.
+    /// Compares this state with the other replicas' states. `contents` is the ledger that contains it.
     pub(super) fn compare(&self, contents: &Contents, cause: Cause<'_>) {
         comparison::compare(self.group, contents, cause, || self.digest(), || Some(self.state.encode()));
     }
@@ -350,22 +366,26 @@ impl From<(usize, Bytes)> for UserState {
     }
 }
 
-/// Lets each workload check its state in the end. The replicas must have converged.
+/// Calls each workload's `check_end` on its group's final state. The replicas must have converged.
 pub(super) fn check_workloads(cluster: &mut ServerCluster) -> Step {
     for group in 0..=cluster.context.plan.groups.len() {
         let contents = cluster.hosts.iter().find_map(|host| {
-            Some(host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.clone())
+            let output = host.running.as_ref()?.output.lock();
+            let sample = output.samples.get(&group)?.front()?;
+            Some(sample.contents.clone())
         });
-        let (user, user_view) = contents.map_or((None, None), |contents| (contents.user, contents.user_view));
+        let (user, user_view) = match contents {
+            Some(contents) => (contents.user, contents.user_view),
+            None => (None, None),
+        };
         let check = |state: &dyn Any| get(group).map_or(Ok(()), |workload| workload.check_end(state));
         let checked = match (user_view, user.or_else(|| UserState::new(group))) {
             (Some(view), _) => check(view.lock().as_any()),
             (None, Some(user)) => check(user.state.as_any()),
             (None, None) => break,
         };
-        cluster
-            .context
-            .report(group, checked.map_err(|what| BrokenGuarantee::new("the workload's end", what)));
+        let checked = checked.map_err(|what| BrokenGuarantee::new("the workload's end", what));
+        cluster.context.report(group, checked);
         cluster.tick()?;
     }
     Ok(())

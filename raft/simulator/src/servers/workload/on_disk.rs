@@ -26,13 +26,13 @@ use crate::{
     typed::{AnyDatabase, AnyView, Initial},
 };
 
-/// A view of the user's state, which samples of a replica can share.
+/// A view of the user's database. It is reference-counted because [`Contents`] must be cloneable.
 pub(in crate::servers) type UserView = Arc<Mutex<Box<dyn AnyView>>>;
 
-/// The state of a program that supports the ledger's versions up to `VERSION`.
+/// A ledger stored in the user's database. It supports the ledger versions up to `VERSION`.
 pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
     group: usize,
-    /// Before `mirror`, so that the database is closed before its directory is deleted.
+    /// Declared before `mirror`, so that the database is closed before its directory is deleted.
     user: Box<dyn AnyDatabase>,
     mirror: Mirror,
     record: Record,
@@ -45,13 +45,14 @@ pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
 /// The record that each commit stores in the user's database.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Record {
-    /// Counts the commits. The record with the greatest number has the current contents.
+    /// The commit's sequence number. The record with the highest number has the current contents.
     number: u64,
     contents: Contents,
     metadata: Option<Bytes>,
 }
 
-/// The name of the file with the last record in a snapshot, because the user's snapshot need not contain any.
+/// Returns the name of the snapshot file that holds the latest [`Record`]. It is a separate file because the
+/// user's snapshot need not include metadata.
 fn record_file() -> String {
     format!("{}record", mirror::PREFIX)
 }
@@ -82,16 +83,20 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
             return Err("the process was killed".into());
         }
         if self.record.number == 0 {
-            programs::versions(self.group, 1).try_for_each(|version| self.user.begin_version(version))?;
+            for version in programs::versions(self.group, 1) {
+                self.user.begin_version(version)?;
+            }
             self.store(0, None)?;
         }
         Ok(&mut *self.user)
     }
 
-    /// Commits. Returns the new reply if the user's database has rejected the command.
+    /// Commits the user's database together with the record. Returns the replacement reply if the database
+    /// rejects the command.
     fn store(&mut self, key: u32, metadata: Option<Bytes>) -> Result<Option<Bytes>, DatabaseError> {
         self.mirror.mark()?;
-        (self.record.number, self.record.metadata) = (self.record.number + 1, metadata);
+        self.record.number += 1;
+        self.record.metadata = metadata;
         self.user.commit(key, &state::encode(&self.record)?)
     }
 }
@@ -112,7 +117,8 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         if let Command::User(.., command) = command {
             let replica = Replica::new(self.group);
             if let Some(replica) = &replica {
-                replica.begin_step(Input::Command(&command), replica.reach(&view, view.time), || None);
+                let is_new = replica.reach(&view, view.time);
+                replica.begin_step(Input::Command(&command), is_new, || None);
             }
             let reply = self.user()?.apply(&command)?;
             if let Some(replica) = &replica {
@@ -129,7 +135,10 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.user()?;
         self.other_cause = Cause::Version;
         self.record.contents.begin_version(version, VERSION);
-        programs::versions(self.group, version).try_for_each(|version| self.user.begin_version(version))
+        for user_version in programs::versions(self.group, version) {
+            self.user.begin_version(user_version)?;
+        }
+        Ok(())
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
@@ -140,7 +149,8 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
-        self.record.contents.time_until_deadline().into_iter().chain(self.user.time_until_deadline()).min()
+        let deadlines = [self.record.contents.time_until_deadline(), self.user.time_until_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 
     fn set_epoch(&mut self, epoch: u64) {
@@ -154,14 +164,20 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<View>, DatabaseError> {
         self.user()?;
         if let Some(reply) = self.store(key, Some(Bytes::copy_from_slice(metadata)))? {
-            self.applied.iter_mut().for_each(|applied| applied.1 = reply.clone());
+            if let Some((_, applied_reply)) = &mut self.applied {
+                *applied_reply = reply.clone();
+            }
             return Ok(Commit::Rejected(View {
                 user_reply: Some(reply),
                 ..self.record.contents.view.clone()
             }));
         }
-        let (applied, view) = (self.applied.take(), self.user.view()?);
-        let cause = applied.as_ref().map_or(self.other_cause, |(command, _)| Cause::Command(command));
+        let applied = self.applied.take();
+        let view = self.user.view()?;
+        let cause = match &applied {
+            Some((command, _)) => Cause::Command(command),
+            None => self.other_cause,
+        };
         comparison::compare(self.group, &self.record.contents, cause, || view.digest().ok()?, || None);
         if let Some(replica) = Replica::new(self.group) {
             if let Some((command, reply)) = &applied {
@@ -173,8 +189,9 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
-        let record = self.user.metadata(key)?.map(|record| state::decode::<Record>(&record)).transpose()?;
-        Ok(record.and_then(|record| record.metadata).map(Vec::from))
+        let Some(encoded) = self.user.metadata(key)? else { return Ok(None) };
+        let record: Record = state::decode(&encoded)?;
+        Ok(record.metadata.map(Vec::from))
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
@@ -182,8 +199,8 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.mirror.sync()
     }
 
-    /// The user's code calls the real operating system, so nothing could happen during its sync anyway. The
-    /// server then calls `sync`, which writes the image.
+    /// Runs the user's background sync inline: it makes real system calls, so no simulated thread could run
+    /// concurrently anyway. Returning `None` makes the server call `sync`, which writes the [`mirror`] image.
     fn begin_sync(&mut self) -> Result<Option<state::SyncFn>, DatabaseError> {
         self.user()?.sync_in_two_steps()?;
         Ok(None)
@@ -206,7 +223,9 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
 
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
         let mut digest = Digest::of(view)?;
-        if let Some(user) = view.user_view.as_ref().filter(|_| programs::is_comparable(&view.view)) {
+        if let Some(user) = &view.user_view
+            && programs::is_comparable(&view.view)
+        {
             digest += user.lock().digest()?.unwrap_or_default();
         }
         Ok(Some(digest))
@@ -217,10 +236,9 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         Ok(match self.user.snapshot()? {
             DatabaseSnapshot::Files(mut files) => {
                 files.push(SnapshotFile::new(record_file(), record.len() as u64, move |buffer, offset| {
-                    record
-                        .get(usize::try_from(offset).unwrap_or(usize::MAX)..)
-                        .unwrap_or_default()
-                        .read_exact(buffer)
+                    let start = usize::try_from(offset).unwrap_or(usize::MAX);
+                    let mut rest = record.get(start..).unwrap_or_default();
+                    rest.read_exact(buffer)
                 }));
                 DatabaseSnapshot::Files(files)
             }
@@ -233,8 +251,9 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        let (mut length, mut record) = ([0; 8], Vec::new());
+        let mut length = [0; 8];
         snapshot.read_exact(&mut length)?;
+        let mut record = Vec::new();
         snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut record)?;
         self.record = state::decode(&record)?;
         self.user.restore(snapshot)

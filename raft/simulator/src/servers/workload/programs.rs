@@ -117,32 +117,35 @@ fn reason(error: &EncodingError) -> String {
     if let EncodingError::TypeMismatch(reason) = error { reason.to_string() } else { error.to_string() }
 }
 
-/// Returns whether a workload has an earlier program.
+/// Returns whether any workload is upgraded from a previous release.
 pub(in crate::servers) fn has_earlier() -> bool {
     WORKLOADS.with_borrow(|all| all.iter().any(|workload| workload.earlier().is_some()))
 }
 
-/// Returns the initial state of a group in the program of the current process.
+/// Returns a group's initial state in the release that the current process runs.
 pub(super) fn initial_state(group: usize) -> Option<Initial> {
     let host = Process::current().machine().host();
     let is_earlier = CONTEXT.with_borrow(|context| {
         context.as_ref().is_some_and(|context| context.lock().earlier_programs.contains(&host))
     });
-    get(group).map(|workload| match workload.earlier().filter(|_| is_earlier) {
-        Some(earlier) => earlier.state(),
-        None => workload.state(),
-    })
+    let workload = get(group)?;
+    match workload.earlier() {
+        Some(earlier) if is_earlier => Some(earlier.state()),
+        _ => Some(workload.state()),
+    }
 }
 
-/// Returns the version of the user's state with which the cluster begins.
+/// Returns the version of the user's state machine that is active when the cluster starts.
 fn first_version(workload: &dyn AnyTypedWorkload) -> u32 {
     workload.earlier().map_or(1, |earlier| earlier.version())
 }
 
-/// Returns the versions of the user's state that begin with a version of the ledger.
+/// Returns the versions of the user's state machine that are activated together with ledger version `of_ledger`.
 pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
-    let (first, latest) =
-        get(group).map(|workload| (first_version(&*workload), workload.version())).unwrap_or((1, 1));
+    let (first, latest) = match get(group) {
+        Some(workload) => (first_version(&*workload), workload.version()),
+        None => (1, 1),
+    };
     match of_ledger {
         1 => 2..=first,
         LATEST => first + 2..=latest,
@@ -160,32 +163,33 @@ pub(in crate::servers) fn query_version(group: usize, query: &Bytes) -> u32 {
 /// Returns the version of the ledger that a command needs.
 ///
 /// # Errors
-/// If the earlier program would get a command that it cannot decode.
+/// Fails if the previous release cannot decode a command that is not gated on a new version.
 pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Result<u32, BrokenGuarantee> {
-    let needed = get(group).map(|workload| {
-        let needed =
-            (workload.introduced_in(command).saturating_sub(first_version(&*workload)) + 1).min(LATEST);
-        let earlier = if needed == 1 { workload.earlier() } else { None };
-        match earlier.map(|earlier| earlier.decode_command(command)) {
-            None | Some(Ok(())) => Ok(needed),
-            Some(Err(error)) => Err(format!(
-                "the previous application version cannot decode a command; increase `VERSION` and return \
-                 it from `introduced_in`: {} ({error})",
-                workload.command_text(command)
-            )),
-        }
-    });
-    needed.unwrap_or(Ok(1)).map_err(|message| BrokenGuarantee::new(COMPATIBILITY, message))
+    let Some(workload) = get(group) else { return Ok(1) };
+    let upgrades_needed = workload.introduced_in(command).saturating_sub(first_version(&*workload));
+    let needed = (upgrades_needed + 1).min(LATEST);
+    if needed == 1
+        && let Some(earlier) = workload.earlier()
+        && let Err(error) = earlier.decode_command(command)
+    {
+        let message = format!(
+            "the previous application version cannot decode a command; increase `VERSION` and return \
+             it from `introduced_in`: {} ({error})",
+            workload.command_text(command)
+        );
+        return Err(BrokenGuarantee::new(COMPATIBILITY, message));
+    }
+    Ok(needed)
 }
 
-/// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers
-/// are updated.
+/// Returns whether the replicas' states can be compared. During a rolling upgrade they cannot, because the
+/// previous release may lack fields.
 pub(in crate::servers) fn is_comparable(view: &View) -> bool {
     view.upgrades > 0 || !has_earlier()
 }
 
-/// Checks that all replicas give the same reply to the last command in `view`. Their states may not show a
-/// difference.
+/// Checks that all replicas give the same reply to the last command in `view`. Comparing states is not enough,
+/// because replies can differ while the states are equal.
 pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
     let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
     let advice = if has_earlier() {
@@ -193,13 +197,15 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
     } else {
         "replies must depend only on the state and the command"
     };
-    let (server, Some(workload)) = (names::current_server(), get(group)) else { return };
+    let server = names::current_server();
+    let Some(workload) = get(group) else { return };
     let own = || (server.clone(), reply.clone());
     let (first_server, first) =
         context.lock().first_replies.entry((group, view.digest)).or_insert_with(own).clone();
     let is_equal = first == *reply || workload.reply_digest(&first) == workload.reply_digest(reply);
     let message = || {
-        let (first, reply) = (workload.reply_text(&first), workload.reply_text(reply));
+        let first = workload.reply_text(&first);
+        let reply = workload.reply_text(reply);
         let command = workload.command_text(command);
         let again = if server == first_server { " after a restart" } else { "" };
         format!(
@@ -216,17 +222,20 @@ fn has_upgrades(plan: &Plan) -> bool {
 
 /// Adds a rolling upgrade to the plan's fault phase, unless the plan already has upgrades.
 pub(super) fn plan_rolling_upgrade(plan: &mut Plan) {
+    if has_upgrades(plan) {
+        return;
+    }
     let servers = u32::try_from(plan.voters).unwrap_or(0);
-    for number in (1..=servers).filter(|_| !has_upgrades(plan)).collect::<Vec<_>>() {
-        let (at, target) = (plan.fault_phase * number / (servers + 2), Target::Machine(number.into()));
+    for number in 1..=servers {
+        let at = plan.fault_phase * number / (servers + 2);
+        let upgrade = Fault::Install { latest: true }.on(Target::Machine(number.into()), UPGRADE_TIME);
         let position = plan.actions.partition_point(|planned| planned.at <= at);
-        plan.actions
-            .insert(position, Planned::new(at, Fault::Install { latest: true }.on(target, UPGRADE_TIME)));
+        plan.actions.insert(position, Planned::new(at, upgrade));
     }
 }
 
-/// Returns whether the servers begin with the latest program, or `None` without a workload. They do if a
-/// workload needs that, unless the plan upgrades them.
+/// Returns whether the servers start on the latest release, or `None` without a workload. They do if a state
+/// machine's version is above 1 and the plan contains no upgrades.
 pub(in crate::servers) fn starts_with_latest(plan: &Plan) -> Option<bool> {
     let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
     Some(version > 1 && !has_upgrades(plan))

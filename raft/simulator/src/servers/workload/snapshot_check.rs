@@ -22,10 +22,11 @@ use crate::{
 
 const COMPLETE_SNAPSHOTS: &str = "completeness of snapshots";
 
-/// How often a step is repeated to find out whether it is deterministic. A small hash map has few orders.
+/// How many times a step is replayed to test whether it is deterministic. A small hash map has few possible
+/// iteration orders, so a single replay could match by chance.
 const REPETITIONS: usize = 20;
 
-/// A call of a user's state.
+/// The input of one call into a user's state machine.
 #[derive(Clone, Copy)]
 pub(super) enum Input<'a> {
     Command(&'a Bytes),
@@ -36,7 +37,7 @@ pub(super) enum Input<'a> {
 }
 
 impl Input<'_> {
-    /// Calls the state, and returns its reply if there is one.
+    /// Passes this input to the state machine. Returns the reply to a command, or the answer to a query.
     pub(super) fn give_to(self, state: &mut dyn AnyState) -> Option<Bytes> {
         match self {
             Self::Command(command) => return Some(state.apply(command)),
@@ -88,8 +89,8 @@ struct Disagreement {
     subject: String,
     in_replica: String,
     in_copy: String,
-    /// The digests of the copy's reply and state, and its deadline. Unlike the texts, these are equal for equal
-    /// results.
+    /// The copy's reply digest, state digest and deadline. Replays are compared by these, because the texts
+    /// above can differ for equal results.
     result: (Option<Digest>, Option<Digest>, Option<Duration>),
 }
 
@@ -117,7 +118,7 @@ impl TakenStep<'_> {
         Err(BrokenGuarantee::new(Violation::DETERMINISM, message))
     }
 
-    /// Takes the step in a copy of the state, and returns how the result differs.
+    /// Replays the step on a copy of the state. Returns how the result differs from the replica's, if it does.
     fn repeat(&self, copy: impl FnOnce() -> Box<dyn AnyState>) -> Option<Disagreement> {
         let compared = catch_unwind(AssertUnwindSafe(|| {
             let mut copy = copy();

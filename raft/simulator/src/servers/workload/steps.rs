@@ -19,21 +19,25 @@ pub(in crate::servers) struct Steps {
     latest_command: Option<Step>,
 }
 
-/// One call of the state in one replica.
+/// One call into the user's state machine on one replica.
 pub(super) struct Step {
     pub(super) at: Duration,
     pub(super) server: String,
     pub(super) input: String,
+    /// Whether the input is a command that no replica has applied before.
     pub(super) is_new_command: bool,
     /// The encoded state, unless it is on disk.
     pub(super) before: Option<Bytes>,
-    /// The text of the reply, and the state, once the call has returned.
+    /// The reply as text and the encoded state after the call. `None` until the call returns.
     pub(super) end: Option<(Option<String>, Option<Bytes>)>,
 }
 
 impl Steps {
     pub(super) fn begin(&mut self, step: Step) {
-        if let Some(earlier) = self.latest.replace(step).filter(|step| step.is_new_command) {
+        let earlier = self.latest.replace(step);
+        if let Some(earlier) = earlier
+            && earlier.is_new_command
+        {
             self.latest_command = Some(earlier);
         }
     }
@@ -46,10 +50,14 @@ impl Steps {
 
     /// Returns the step that caused a violation, or the last command if no step did.
     pub(in crate::servers) fn explain(self, violation: &Violation) -> Option<StateStep> {
-        // Every time slice has a distinct timestamp.
+        // The latest step failed if it never returned, or if the violation has its timestamp. Timestamps are
+        // unique to a scheduler time slice.
         let has_failed =
             self.latest.as_ref().is_some_and(|step| step.end.is_none() || step.at == violation.at);
-        let step = self.latest.filter(|step| has_failed || step.is_new_command).or(self.latest_command)?;
+        let step = match self.latest {
+            Some(latest) if has_failed || latest.is_new_command => latest,
+            _ => self.latest_command?,
+        };
         let (reply, after) = step.end.unwrap_or_default();
         let changes = match (&step.before, &after) {
             (Some(before), Some(after)) => differences(before, after),
