@@ -10,8 +10,8 @@ use super::{Congestion, Corruption, Fault, Pipeline, serde_micros};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// The machine with this number, or the next one that has a server. Machines are counted from 1: first
-    /// the initial members, then the spare ones.
+    /// The machine with this number, or the next one that has a server. Machines are numbered from 1: first
+    /// the initial members, then the spares.
     Machine(u64),
     /// The current leader's machine, or any machine if there is no leader.
     Leader,
@@ -36,7 +36,8 @@ pub enum Action {
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
-    /// Heals all faults, then injects a fault into one machine until the others have served a client.
+    /// Heals all faults, then injects a fault into one machine. The fault lasts until the other servers have
+    /// served a client.
     #[serde(rename = "endure")]
     SustainedFault {
         /// The affected machine.
@@ -372,7 +373,7 @@ pub enum ClientRoute {
     Local,
 }
 
-/// How a [planted command](Action::Panic) crashes the state machine.
+/// How the command sent by [`Action::Panic`] crashes the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Bug {
     /// `apply` panics.
@@ -476,9 +477,7 @@ impl fmt::Display for Action {
             Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),
             Self::Admin { op, via, interrupt } => write!(f, "{op} via {via:?}, killed after {interrupt:?}"),
             Self::Outage { target, two, before, during, via } => {
-                before.iter().try_for_each(|op| write!(f, "{op} via {via:?}, then "))?;
-                write!(f, "an outage of {target}{}", if *two { " and another server" } else { "" })?;
-                during.iter().try_for_each(|op| write!(f, ", and meanwhile {op} via {via:?}"))
+                write_outage(f, *target, *two, before, during, *via)
             }
             Self::FailJoin { after, .. } if after.is_zero() => {
                 f.write_str("a new server disappears after becoming a learner")
@@ -499,7 +498,9 @@ impl fmt::Display for Action {
             Self::SlowQuery { target } => write!(f, "a slow query blocks {target}"),
             Self::Overload { target } => write!(f, "clients overload {target}"),
             Self::CheckHealth { impairment, target, victim } => {
-                impairment.iter().try_for_each(|impairment| write!(f, "{target}: {impairment:?}, then "))?;
+                if let Some(impairment) = impairment {
+                    write!(f, "{target}: {impairment:?}, then ")?;
+                }
                 write!(f, "{victim} is killed if the status reports that this is safe")
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
@@ -518,14 +519,39 @@ impl fmt::Display for Action {
             }
             Self::Diverge { target, .. } => write!(f, "a command makes {target} diverge"),
             Self::Rebuild { target } => write!(f, "rebuild the replica on {target}"),
-            Self::Panic { bug, corrected, .. } => {
-                write!(f, "a command triggers a bug: {bug:?}")?;
-                corrected.map_or(Ok(()), |target| write!(f, "; {target} gets the fix early"))
-            }
+            Self::Panic { bug, corrected, .. } => write_panic(f, *bug, *corrected),
             Self::RestartClients => f.write_str("the client machine loses power"),
             Self::Idle { lasts } => write!(f, "all clients are idle for {lasts:?}"),
         }
     }
+}
+
+/// Describes an [`Action::Outage`].
+fn write_outage(
+    f: &mut fmt::Formatter<'_>,
+    target: Target,
+    two: bool,
+    before: &[AdminOp],
+    during: &[AdminOp],
+    via: Via,
+) -> fmt::Result {
+    for op in before {
+        write!(f, "{op} via {via:?}, then ")?;
+    }
+    write!(f, "an outage of {target}{}", if two { " and another server" } else { "" })?;
+    for op in during {
+        write!(f, ", and meanwhile {op} via {via:?}")?;
+    }
+    Ok(())
+}
+
+/// Describes an [`Action::Panic`].
+fn write_panic(f: &mut fmt::Formatter<'_>, bug: Bug, corrected: Option<Target>) -> fmt::Result {
+    write!(f, "a command triggers a bug: {bug:?}")?;
+    if let Some(target) = corrected {
+        write!(f, "; {target} gets the fix early")?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for AdminOp {

@@ -71,7 +71,10 @@ impl fmt::Display for Corruption {
             Self::Scattered { targets, places, crash, down, .. } => {
                 let targets: Vec<_> = targets.iter().map(Target::to_string).collect();
                 write!(f, "corruption at {places} locations on {}", targets.join(", "))?;
-                crash.map_or(Ok(()), |power| write!(f, ", after a crash ({power:?}), back after {down:?}"))
+                if let Some(power) = crash {
+                    write!(f, ", after a crash ({power:?}), back after {down:?}")?;
+                }
+                Ok(())
             }
             Self::AllCopies { are_running, .. } => {
                 let state = if *are_running { "running" } else { "stopped" };

@@ -147,9 +147,10 @@ impl Fault {
             Self::Isolate(Direction::Outbound) => format!("{server} cannot reach the other servers"),
             Self::Unreachable => format!("{server} is isolated from servers and clients"),
             Self::Partition(side) => {
-                let others = (0..64).filter(|bit| side >> bit & 1 == 1).filter_map(|bit| name(bit + 1));
-                let others = others.filter(|other| !server.ends_with(other));
-                let side: Vec<_> = [server.to_owned()].into_iter().chain(others).collect();
+                let machines = (0..64).filter(|bit| (side >> bit) & 1 == 1).map(|bit| bit + 1);
+                let others = machines.filter_map(&name).filter(|other| !server.ends_with(other));
+                let mut side = vec![server.to_owned()];
+                side.extend(others);
                 format!("the network is partitioned with {} on one side", side.join(" and "))
             }
             Self::Cut(other) => format!("{server} cannot reach {}", peer(other)),

@@ -99,15 +99,15 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns whether all clocks show the true time during the whole simulation.
+    /// Returns whether the plan is free of clock drift and clock jumps.
     pub(crate) fn has_true_clocks(&self) -> bool {
-        let is_of_clock =
+        let is_clock_fault =
             |action| matches!(action, &Action::Fault { fault: Fault::ClockRate(_) | Fault::ClockJump, .. });
-        !self.actions.iter().any(|planned| is_of_clock(&planned.action))
+        !self.actions.iter().any(|planned| is_clock_fault(&planned.action))
     }
 
     /// Sets exactly `count` named groups, placed on all initial members and marked as required by the
-    /// workload.
+    /// workload. Reassigns each action to a random group.
     pub(crate) fn set_groups(&mut self, count: usize) {
         let mut random = Random::new(self.seed, "needed groups");
         let group = |_| GroupSettings {
@@ -116,12 +116,15 @@ impl Plan {
             is_needed: true,
         };
         self.groups = (0..count).map(group).collect();
-        self.actions.iter_mut().for_each(|planned| planned.group = random.index(count + 1));
+        for planned in &mut self.actions {
+            planned.group = random.index(count + 1);
+        }
     }
 
     /// Adds a backup in the second quarter of the fault phase, and its restore in the third.
     pub(crate) fn add_restore(&mut self) {
-        let (mut random, quarter) = (Random::new(self.seed, "restore"), self.fault_phase / 4);
+        let mut random = Random::new(self.seed, "restore");
+        let quarter = self.fault_phase / 4;
         let via = if random.per_mille(500) { Via::Server } else { Via::Admin };
         let actions = [
             (1, Action::Admin { op: AdminOp::Backup, via, interrupt: Duration::ZERO }),
@@ -150,7 +153,7 @@ pub struct GroupSettings {
     pub is_needed: bool,
 }
 
-/// Reads a plan that was stored as JSON, such as the `plan.json` of a violation.
+/// Parses a plan from JSON, such as the `plan.json` of a violation.
 impl FromStr for Plan {
     type Err = serde_json::Error;
 
@@ -184,7 +187,7 @@ pub struct Planned {
 }
 
 impl Planned {
-    /// Returns an action in the first group.
+    /// Schedules `action` at time `at`, for the group with index 0.
     #[must_use]
     pub const fn new(at: Duration, action: Action) -> Self {
         Self { at, group: 0, action }

@@ -70,7 +70,7 @@ pub enum HungRead {
 }
 
 impl PipelineRequests {
-    /// Returns the kind of the request with this number.
+    /// Returns the kind of the pipeline's request at index `number`. `Mixed` cycles through the other kinds.
     pub(crate) const fn at(self, number: usize) -> Self {
         const KINDS: [PipelineRequests; 5] = {
             use PipelineRequests::{Commands, ExpensiveQueries, Queries, SequentialQueries, Watches};

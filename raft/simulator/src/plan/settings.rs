@@ -14,11 +14,11 @@ use quorate::{
 
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].
 ///
-/// Both are built field by field, so a field that is added there and is missing here does not compile. The
-/// values are drawn in `drawing/settings.rs`, where a test checks that each setting takes several values.
+/// `Config` and `Options` are constructed field by field, so a new library setting causes a compile error
+/// until it is listed here. `drawing/settings.rs` generates the values, and tests that each setting varies.
 ///
-/// The overrides are limits that users cannot set. Their defaults are what the library uses with its default
-/// election timeout.
+/// The overrides are internal limits that users cannot set. Their defaults match the library's values at its
+/// default election timeout.
 macro_rules! settings {
     (
         Config { $($(#[$config_meta:meta])* $config:ident: $config_type:ty,)* }
@@ -61,7 +61,8 @@ macro_rules! settings {
         /// The library's defaults, except for smaller log segments, because simulated disks are in memory.
         impl Default for NodeSettings {
             fn default() -> Self {
-                let (config, options) = (Config::new(NodeId(1), 0), Options::default());
+                let config = Config::new(NodeId(1), 0);
+                let options = Options::default();
                 Self {
                     $($config: config.$config,)*
                     $($option: options.$option,)*
@@ -80,8 +81,15 @@ macro_rules! settings {
                 let position = usize::try_from(id.0.saturating_sub(1)).unwrap_or(usize::MAX);
                 let priority = self.priorities.get(position).copied().unwrap_or_default();
                 let overrides = ConfigOverrides { learners_need_snapshot: false, $($core: self.$core.into(),)* };
-                // The runtime sets this when it starts.
-                Config { id, seed, election_priority: priority, overrides, applied: LogIndex::ZERO, $($config: self.$config,)* }
+                Config {
+                    id,
+                    seed,
+                    election_priority: priority,
+                    overrides,
+                    // The runtime sets the applied index at startup.
+                    applied: LogIndex::ZERO,
+                    $($config: self.$config,)*
+                }
             }
 
             /// Returns the runtime's options, which are the same for all nodes.
@@ -146,7 +154,7 @@ settings! {
 }
 
 impl NodeSettings {
-    /// Returns the shortest election timeout, in true time.
+    /// Returns the minimum election timeout, assuming no clock drift.
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
         self.tick * self.election_ticks

@@ -10,17 +10,18 @@ const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two ticks, and between two requests of a client. With less, a simulation would
 /// hardly make progress.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// Clock rate errors, from a stopped clock to one that runs eleven times too fast.
+/// The valid clock drift in parts per million, from a stopped clock to one that runs at eleven times the
+/// speed.
 const RATES: RangeInclusive<i32> = -1_000_000..=10_000_000;
-/// The maximum is small because disks are in memory.
+/// The valid log segment sizes. The maximum is small because simulated disks are in memory.
 const SEGMENT_BYTES: RangeInclusive<u64> = DiskOptions::SEGMENT_BYTES_MIN..=(64 << 20);
 /// Limits both voters and spares, so that every machine fits in the [`Fault::Partition`] bitmask.
 const NODES_MAX: u64 = 32;
-/// Below the minimum bandwidth, heartbeats would never arrive.
+/// The valid bandwidth in bytes per second. Below the minimum, heartbeats would never arrive.
 const BANDWIDTH: RangeInclusive<u64> = 1_000..=u64::MAX;
 const PROCESSORS_MAX: u64 = 256;
 const GROUPS_MAX: u64 = 1000;
-/// No transport supports larger messages.
+/// The valid message and command sizes. No transport supports larger messages.
 const MESSAGE_BYTES: RangeInclusive<u64> = 0..=(8 << 20);
 const CLIENTS_MAX: u64 = 1000;
 
@@ -121,17 +122,22 @@ impl Plan {
                 within(&format!("groups[{number}].voters"), *voter, 1..=self.voters + self.spares)?;
             }
         }
-        self.actions.iter().enumerate().try_for_each(|(number, planned)| self.check(number, planned))
+        for (number, planned) in self.actions.iter().enumerate() {
+            self.check_action(number, planned)?;
+        }
+        Ok(())
     }
 
-    fn check(&self, number: usize, planned: &Planned) -> Result<(), PlanError> {
+    fn check_action(&self, number: usize, planned: &Planned) -> Result<(), PlanError> {
         let Planned { at, group, action } = planned;
         if *at > self.fault_phase {
             return Err(PlanError::AfterFaultPhase { number, at: *at });
         }
         let setting = format!("actions[{number}]");
         within(&format!("{setting}.group"), *group as u64, 0..=self.groups.len() as u64)?;
-        action.clone().times().into_iter().try_for_each(|time| short(&setting, *time))?;
+        for time in action.clone().times() {
+            short(&setting, *time)?;
+        }
         if let Action::Fault { fault: Fault::DegradeNetwork(bad), .. } = action {
             conditions(&setting, bad)?;
         }
@@ -172,7 +178,7 @@ fn within<T: Into<i128> + Ord>(setting: &str, value: T, range: RangeInclusive<T>
     })
 }
 
-/// Checks a duration that must be at least [`SHORTEST`].
+/// Checks that a duration is between [`SHORTEST`] and [`LONGEST`].
 fn lasting(setting: &str, time: Duration) -> Result<(), PlanError> {
     if time < SHORTEST {
         return Err(PlanError::TooShort { setting: setting.to_owned(), time });
@@ -180,7 +186,7 @@ fn lasting(setting: &str, time: Duration) -> Result<(), PlanError> {
     short(setting, time)
 }
 
-/// Checks a duration that may be zero.
+/// Checks that a duration is at most [`LONGEST`]. Zero is allowed.
 fn short(setting: &str, time: Duration) -> Result<(), PlanError> {
     if time > LONGEST {
         return Err(PlanError::TooLong { setting: setting.to_owned(), time });
@@ -193,7 +199,10 @@ fn conditions(setting: &str, conditions: &NetworkConditions) -> Result<(), PlanE
     within(&format!("{setting}.bandwidth"), bandwidth.unwrap_or(u64::MAX), BANDWIDTH)?;
     range(&format!("{setting}.delay"), *delay_min, *delay_max)?;
     let chances = [("lost", lost), ("doubled", doubled), ("overtaken", overtaken)];
-    chances.into_iter().try_for_each(|(name, chance)| within(&format!("{setting}.{name}"), *chance, 0..=1000))
+    for (name, chance) in chances {
+        within(&format!("{setting}.{name}"), *chance, 0..=1000)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -248,7 +257,8 @@ mod tests {
         ];
         for (words, spoil) in rejections {
             let mut plan = Profile::Mixed.draw(1, None);
-            (plan.fault_phase, plan.groups) = (SECOND * 10, Vec::new());
+            plan.fault_phase = SECOND * 10;
+            plan.groups = Vec::new();
             plan.actions = vec![Planned::new(SECOND * 7, Action::RestartClients)];
             assert_eq!(plan.validate(), Ok(()));
             spoil(&mut plan);

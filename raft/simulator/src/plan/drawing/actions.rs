@@ -12,7 +12,8 @@ use crate::{
 
 const ISOLATE: Fault = Fault::Isolate(Direction::Both);
 
-/// A kind of action, with the actions that prepare it.
+/// A kind of action that a profile can select. Some kinds expand to several actions, such as a backup and its
+/// restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Process,
@@ -56,7 +57,7 @@ pub(super) enum Kind {
     CatchUp,
 }
 
-/// Generates one action at a given time.
+/// Generates the actions for one [`Kind`] around time `at`, and appends them to `actions`.
 pub(super) struct Drawing<'a> {
     pub(super) plan: &'a Plan,
     pub(super) random: &'a mut Random,
@@ -67,7 +68,9 @@ pub(super) struct Drawing<'a> {
 
 impl Drawing<'_> {
     pub(super) fn draw(&mut self, kind: Kind) {
-        let (at, target, via) = (self.at, self.target(), self.via());
+        let at = self.at;
+        let target = self.target();
+        let via = self.via();
         match kind {
             Kind::Process => self.process_fault(target),
             Kind::RestartAll => self.restart_all(),
@@ -120,12 +123,7 @@ impl Drawing<'_> {
             Kind::Quiet => self.quiet(),
             Kind::Disaster => self.disaster(target),
             Kind::RestoreBackup => self.restore_backup(target),
-            Kind::Diverge => {
-                let interrupt = self.random.duration(Duration::ZERO, 50 * self.plan.network.delay_max);
-                let (verifies, interrupt) =
-                    (self.pick(&[true, false]), self.pick(&[interrupt, Duration::ZERO]));
-                self.add(at, Action::Diverge { target, verifies, interrupt });
-            }
+            Kind::Diverge => self.diverge(target),
             Kind::Rebuild => self.add(at, Action::Rebuild { target }),
             Kind::Panic => self.panic(target),
             Kind::Clients => {
@@ -174,7 +172,7 @@ impl Drawing<'_> {
         use PipelineRequests::{Commands, ExpensiveQueries, Mixed, Queries, SequentialQueries, Watches};
         let requests =
             self.pick(&[Commands, Queries, Queries, ExpensiveQueries, SequentialQueries, Watches, Mixed]);
-        // Commands count for the plan's limit of requests.
+        // Pipelines with commands are short, because commands count toward the plan's request limit.
         let count = match requests {
             Commands => 40,
             Mixed => 200,
@@ -199,13 +197,15 @@ impl Drawing<'_> {
     }
 
     fn admin(&mut self, at: Duration, op: AdminOp) {
-        let (via, interrupt) = (self.via(), around(self.random, Duration::from_millis(50)));
+        let via = self.via();
+        let interrupt = around(self.random, Duration::from_millis(50));
         let interrupt = if self.random.per_mille(300) { interrupt } else { Duration::ZERO };
         self.add(at, Action::Admin { op, via, interrupt });
     }
 
     fn network_fault(&mut self, at: Duration, target: Target) {
-        let [from, to] = [(); 2].map(|()| 1 + self.random.below(self.plan.voters));
+        let from = 1 + self.random.below(self.plan.voters);
+        let to = 1 + self.random.below(self.plan.voters);
         match self.random.index(10) {
             0 | 1 => self.fault(at, target, ISOLATE),
             2 => self.fault(at, Target::Machine(from), Fault::Cut(to)),
@@ -215,7 +215,8 @@ impl Drawing<'_> {
             7 => self.fault(at, target, Fault::Firewall(Some(to))),
             8 => self.fault(at, Target::Leader, Fault::Firewall(None)),
             _ => {
-                // The messages of the leader race with the election.
+                // Lift the firewall quickly, so that the leader's messages race with the election that it
+                // triggers.
                 let lasts = around(self.random, Duration::from_millis(30));
                 self.add(at, Fault::Firewall(None).on(Target::Leader, lasts));
             }
@@ -247,7 +248,7 @@ impl Drawing<'_> {
             [Crash(PowerLoss::None), Crash(PowerLoss::Whole), Stop, Pause, Unreachable, StallDisk, FullDisk];
         let action = Action::LoseJoiner {
             is_promoted: self.random.per_mille(300),
-            down: self.random.per_mille(700).then_some(target),
+            down: if self.random.per_mille(700) { Some(target) } else { None },
             delay: self.pick(&[SlowLinks, SlowStateMachine(Duration::from_secs(4))]),
             after: around(self.random, Duration::from_secs(1)),
             end: self.pick(&ends),
@@ -255,17 +256,16 @@ impl Drawing<'_> {
         self.add(self.at, action);
     }
 
-    /// Changes the addresses of servers, often while another one is joining.
+    /// Changes server addresses, often while a new server is joining.
     fn renumber(&mut self) {
-        let [rotates, informs_all, has_latecomer] =
-            [400, 500, 300].map(|chance| self.random.per_mille(chance));
+        let rotates = self.random.per_mille(400);
+        let informs_all = self.random.per_mille(500);
+        let has_latecomer = self.random.per_mille(300);
         let again = self.random.duration(Duration::from_millis(100), Duration::from_secs(3));
         let again = self.pick(&[again, Duration::ZERO]);
         if self.random.per_mille(300) {
-            let (op, before) = (
-                self.pick(&[AdminOp::Join, AdminOp::JoinLearner, AdminOp::Add]),
-                around(self.random, Duration::from_millis(400)),
-            );
+            let op = self.pick(&[AdminOp::Join, AdminOp::JoinLearner, AdminOp::Add]);
+            let before = around(self.random, Duration::from_millis(400));
             self.admin(self.at.saturating_sub(before), op);
         }
         self.add(self.at, Action::Renumber { rotates, informs_all, has_latecomer, again });
@@ -274,22 +274,31 @@ impl Drawing<'_> {
     /// Creates a read replica early, so that other actions interact with it. Often promotes it later, with a
     /// concurrent process fault.
     fn change_roles(&mut self, target: Target) {
-        let (early, demote) = (self.random.duration(Duration::ZERO, self.at), AdminOp::Demote(target));
+        let early = self.random.duration(Duration::ZERO, self.at);
+        let demote = AdminOp::Demote(target);
         let first = self.pick(&[AdminOp::JoinLearner, AdminOp::JoinLearner, demote, demote]);
         let first = if self.plan.bare_nodes { demote } else { first };
         let mut ops = vec![(early, first)];
-        ops.extend(self.random.per_mille(600).then_some((self.at, AdminOp::Promote(target))));
+        if self.random.per_mille(600) {
+            ops.push((self.at, AdminOp::Promote(target)));
+        }
         for (at, op) in ops {
             self.admin(at, op);
             if self.random.per_mille(400) {
-                let delay = self
-                    .random
-                    .duration(Duration::ZERO, Duration::from_millis(200) + 20 * self.plan.network.delay_max);
+                let delay_max = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
+                let delay = self.random.duration(Duration::ZERO, delay_max);
                 let victim = self.pick(&[target, Target::Leader]);
                 self.at = self.plan.fault_phase.min(at + delay);
                 self.process_fault(victim);
             }
         }
+    }
+
+    fn diverge(&mut self, target: Target) {
+        let delay = self.random.duration(Duration::ZERO, 50 * self.plan.network.delay_max);
+        let verifies = self.pick(&[true, false]);
+        let interrupt = self.pick(&[delay, Duration::ZERO]);
+        self.add(self.at, Action::Diverge { target, verifies, interrupt });
     }
 
     fn panic(&mut self, target: Target) {
@@ -299,12 +308,13 @@ impl Drawing<'_> {
             Duration::from_millis(20),
             Duration::from_millis(60) + 16 * self.plan.network.delay_max,
         );
-        let (corrected, after) =
-            (self.pick(&[Some(target), Some(target), None]), self.pick(&[during, during, Duration::ZERO]));
+        let corrected = self.pick(&[Some(target), Some(target), None]);
+        let after = self.pick(&[during, during, Duration::ZERO]);
         self.add(self.at, Action::Panic { bug, corrected, after });
     }
 
-    /// Kills all servers. Often a server of another cluster has one of their addresses when they start again.
+    /// Kills and restarts all servers. Often a server from another cluster takes one of their addresses
+    /// meanwhile.
     fn restart_all(&mut self) {
         let lasts = self.random.duration(Duration::from_secs(1), Duration::from_secs(5));
         if self.random.per_mille(250) {
@@ -330,7 +340,7 @@ impl Drawing<'_> {
             self.pick(&[None, Some(Down), Some(StalledDisk), Some(LinkBetweenFollowers), Some(StuckQuery)]);
         let any = self.machine();
         let victim = self.pick(&[Target::Leader, any]);
-        // A link between followers matters only in an election.
+        // A broken link between followers matters only in an election, so kill the leader to force one.
         let victim = if impairment == Some(LinkBetweenFollowers) { Target::Leader } else { victim };
         self.add(self.at, Action::CheckHealth { impairment, target, victim });
     }
@@ -344,7 +354,7 @@ impl Drawing<'_> {
     fn operate_on_group(&mut self, target: Target) {
         let op = self.group_op();
         if op == AdminOp::BalanceLeaders {
-            // The others take over the leadership of this server's groups.
+            // Create an imbalance first: the other servers take over the stopped server's leaderships.
             self.fault(self.at, target, Fault::Stop);
         }
         self.admin(self.at, op);
@@ -353,25 +363,31 @@ impl Drawing<'_> {
         }
     }
 
-    /// Moves replicas of the group several times, without waiting for the move before. Some return to their
-    /// old servers.
+    /// Moves the group's replicas several times, without waiting for the previous move to complete. Some
+    /// replicas return to their old servers.
     fn move_replicas(&mut self) {
         // A move takes a few round trips and possibly an election. The next move often starts just before the
         // previous one is recorded as complete, especially if the main group's leader has slow links.
-        let (moves, mut at) = (self.pick(&[4, 10]), self.random.duration(Duration::ZERO, self.at / 2));
+        let moves = self.pick(&[4, 10]);
+        let mut at = self.random.duration(Duration::ZERO, self.at / 2);
         let mut usual = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
-        let group = std::mem::take(&mut self.group);
+        let group = self.group;
+        // `Target::Leader` in the fault below must refer to the main group.
+        self.group = 0;
         if self.random.per_mille(700) {
             usual = Duration::from_millis(2_500);
-            let (target, fault, lasts) = (Target::Leader, Fault::SlowLinks, moves * usual);
             at = at.max(Duration::from_secs(3));
-            self.add(at, Action::Fault { target, fault, lasts });
+            self.add(at, Fault::SlowLinks.on(Target::Leader, moves * usual));
         }
         // Prefer a single-replica group, which loses its data if the replica is deleted too early.
         let single = self.plan.groups.iter().position(|group| group.voters.len() == 1);
-        self.group = single.filter(|_| self.random.per_mille(900)).map_or(group, |index| index + 1);
+        self.group = match single {
+            Some(index) if self.random.per_mille(900) => index + 1,
+            _ => group,
+        };
         for _ in 0..moves {
-            let (op, via) = (AdminOp::MoveReplica(self.target()), self.via());
+            let op = AdminOp::MoveReplica(self.target());
+            let via = self.via();
             self.add(at, Action::Admin { op, via, interrupt: Duration::ZERO });
             let pause = self.random.duration(usual / 3, usual);
             at = self.plan.fault_phase.min(at + pause);
@@ -380,8 +396,10 @@ impl Drawing<'_> {
 
     fn server_op(&mut self) -> AdminOp {
         use AdminOp::{Add, Backup, Inspect, Join, Misdirected, Remove, Replace, Transfer};
-        let (target, wrong) = (self.target(), Misdirected(self.pick(&[0, 1, 2, 3])));
-        let (remove, replace) = (Remove(target), Replace(target));
+        let target = self.target();
+        let wrong = Misdirected(self.pick(&[0, 1, 2, 3]));
+        let remove = Remove(target);
+        let replace = Replace(target);
         self.pick(&[
             Join,
             Join,
@@ -401,14 +419,16 @@ impl Drawing<'_> {
     fn group_op(&mut self) -> AdminOp {
         use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, Transfer};
         let target = self.target();
-        let (moved, transfer) = (MoveReplica(target), Transfer(self.machine()));
+        let moved = MoveReplica(target);
+        let transfer = Transfer(self.machine());
         self.pick(&[CreateGroup, RemoveGroup, RemoveGroup, moved, moved, moved, transfer, BalanceLeaders])
     }
 
     /// Recreates the group that is being removed. Often makes one server miss the removal.
     fn create_again(&mut self) {
         let latest = if self.random.per_mille(500) { self.at } else { self.plan.fault_phase };
-        let (later, target) = (self.random.duration(self.at, latest), self.machine());
+        let later = self.random.duration(self.at, latest);
+        let target = self.machine();
         self.admin(later, AdminOp::CreateGroup);
         if self.random.per_mille(600) {
             let lasts = later.saturating_sub(self.at) + Duration::from_secs(1);
@@ -427,10 +447,11 @@ impl Drawing<'_> {
     }
 
     fn restore_directory(&mut self) {
-        let (target, copied) = (self.machine(), self.random.duration(Duration::ZERO, self.at));
+        let target = self.machine();
+        let copied = self.random.duration(Duration::ZERO, self.at);
         self.fault(copied, target, Fault::CopyDirectory);
         if self.random.per_mille(400) {
-            // The server is replaced meanwhile, so the copy belongs to a member that was removed.
+            // Corruption often forces a replacement of the server. The copy then belongs to a removed member.
             let between = self.random.duration(copied, self.at);
             self.corrupt_directory(between, target);
         }
@@ -443,7 +464,8 @@ impl Drawing<'_> {
         let removes_two = self.random.per_mille(250);
         let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
         let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
-        let (other, any) = (self.target(), self.server_op());
+        let other = self.target();
+        let server_op = self.server_op();
         let changes = [
             AdminOp::Add,
             AdminOp::Replace(other),
@@ -455,48 +477,61 @@ impl Drawing<'_> {
         if self.random.per_mille(400) {
             before.push(self.pick(&changes));
         }
-        let of_group = self.group_op();
-        let during = self.pick(&[
+        let group_op = self.group_op();
+        let concurrent_op = self.pick(&[
             AdminOp::Remove(other),
             AdminOp::Remove(other),
             AdminOp::Remove(target),
             AdminOp::Demote(other),
-            any,
-            of_group,
+            server_op,
+            group_op,
         ]);
-        let mut during = Vec::from_iter(self.random.per_mille(600).then_some(during));
+        let mut during = if self.random.per_mille(600) { vec![concurrent_op] } else { Vec::new() };
         if removes_two {
             let first = self.random.below(4);
-            during = [first, first + 1].map(|number| AdminOp::Remove(Target::Machine(1 + number % 4))).into();
+            let second = (first + 1) % 4;
+            during = vec![
+                AdminOp::Remove(Target::Machine(1 + first)),
+                AdminOp::Remove(Target::Machine(1 + second)),
+            ];
         }
         let two = self.random.per_mille(500);
         self.add(self.at, Action::Outage { target, two, before, during, via });
     }
 
     fn restore_backup(&mut self, target: Target) {
-        let (earlier, is_fresh) = (self.random.duration(Duration::ZERO, self.at), self.random.per_mille(200));
+        let earlier = self.random.duration(Duration::ZERO, self.at);
+        let is_fresh = self.random.per_mille(200);
         self.admin(earlier, AdminOp::Backup);
         // Often restore onto a machine that hosted a small group, because returning old servers look for that
         // group there.
-        let mut small = self.plan.groups.iter().filter(|group| matches!(group.voters.len(), 1 | 2));
-        let place =
-            small.next().filter(|_| self.random.per_mille(700)).map(|group| Target::Machine(group.voters[0]));
-        self.add(self.at, Action::RestoreBackup { target: place.unwrap_or(target), is_fresh });
+        let small_group = self.plan.groups.iter().find(|group| matches!(group.voters.len(), 1 | 2));
+        let target = match small_group {
+            Some(group) if self.random.per_mille(700) => Target::Machine(group.voters[0]),
+            _ => target,
+        };
+        self.add(self.at, Action::RestoreBackup { target, is_fresh });
     }
 
     fn disaster(&mut self, target: Target) {
-        let (chance, machines) = (self.pick(&[200, 400, 600, 800]), 1..=self.plan.voters + self.plan.spares);
-        let lost: Vec<_> = machines.clone().filter(|_| self.random.per_mille(chance)).collect();
+        let chance = self.pick(&[200, 400, 600, 800]);
+        let mut lost = Vec::new();
+        for machine in 1..=self.plan.voters + self.plan.spares {
+            if self.random.per_mille(chance) {
+                lost.push(machine);
+            }
+        }
         // Isolate most survivors beforehand, so that they lack committed entries or keep entries that the
         // others overwrote.
-        for machine in machines.filter(|machine| *machine <= self.plan.voters && !lost.contains(machine)) {
+        let survivors = (1..=self.plan.voters).filter(|machine| !lost.contains(machine));
+        for machine in survivors {
             if self.random.per_mille(600) {
                 let before =
                     self.random.duration(Duration::from_millis(300), Duration::from_secs(5)).min(self.at);
                 self.add(self.at.saturating_sub(before), ISOLATE.on(Target::Machine(machine), 2 * before));
             }
         }
-        let corruption = self.random.per_mille(300).then(|| self.random.number());
+        let corruption = if self.random.per_mille(300) { Some(self.random.number()) } else { None };
         let after_election = self.random.per_mille(300);
         self.add(self.at, Action::Disaster { target, lost, corruption, after_election });
     }

@@ -22,14 +22,18 @@ impl Drawing<'_> {
 
     /// Corrupts files on one, some or all servers. Often cuts one server's power during its repair.
     fn scatter(&mut self, target: Target, choice: u64) {
-        let (chance, machines) = (self.pick(&[0, 400, 1_000]), 1..=self.plan.voters + self.plan.spares);
-        let others = machines.filter(|_| self.random.per_mille(chance)).map(Target::Machine);
-        let targets = std::iter::once(target).chain(others).collect();
+        let chance = self.pick(&[0, 400, 1_000]);
+        let mut targets = vec![target];
+        for machine in 1..=self.plan.voters + self.plan.spares {
+            if self.random.per_mille(chance) {
+                targets.push(Target::Machine(machine));
+            }
+        }
         let places = self.pick(&[1, 1, 2, 4]);
         let crash = self.pick(&[None, None, Some(PowerLoss::None), Some(PowerLoss::Whole)]);
         let down = around(self.random, Duration::from_millis(600));
         if self.random.per_mille(300) {
-            // The last write is torn, or still in progress.
+            // Cut the power mid-write shortly before the corruption, so that the last write may also be torn.
             let fault = Fault::CrashInWrite(1 + self.random.below(10));
             self.fault(self.at.saturating_sub(Duration::from_millis(300)), target, fault);
         }

@@ -84,6 +84,7 @@ pub(super) fn draw(seed: u64, voters: u64) -> Plan {
     }
 }
 
+/// Returns the default settings with all byte limits divided by `scale`.
 fn scaled_defaults(scale: usize) -> NodeSettings {
     let defaults = NodeSettings::default();
     NodeSettings {
@@ -101,7 +102,8 @@ fn scaled_defaults(scale: usize) -> NodeSettings {
     }
 }
 
-/// Draws restarts, one after the other: a few long ones, or many short ones.
+/// Generates graceful restarts that do not overlap: either a few with long downtimes, or many with short
+/// ones.
 fn draw_restarts(fault_phase: Duration, random: &mut Random) -> Vec<Planned> {
     let longest = fault_phase / [1, 1, 3, 3, 10, 60][random.index(6)];
     let is_always_first = random.per_mille(400);

@@ -35,7 +35,7 @@ const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 /// responses, and operators may need several attempts.
 const LIVENESS_PHASE: Duration = Duration::from_secs(120);
 
-/// Returns the kinds of actions of a profile, each with its weight.
+/// Returns the action kinds that a profile generates, each with its relative weight.
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
@@ -82,7 +82,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     }
 }
 
-/// Returns the events that must have happened at least once over enough seeds.
+/// Returns the profile's expected coverage: the events that must occur at least once, given enough seeds.
 pub(super) fn expected(profile: Profile) -> Vec<Count> {
     let own: &[Count] = match profile {
         Profile::Mixed => &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards],
@@ -126,7 +126,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
     [&[Count::Leaders, Count::Commits, Count::Commands], own].concat()
 }
 
-/// Returns the plan of a profile for this seed.
+/// Generates the profile's plan for this seed.
 pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
     draw_with(profile, seed, initial_members, |_| true)
 }
@@ -141,6 +141,7 @@ pub(crate) fn draw_for_workload(profile: Profile, seed: u64, initial_members: Op
     Plan { secrets: false, watch_loop: false, ..draw_with(profile, seed, initial_members, is_kept) }
 }
 
+/// Generates a plan, omitting the profile-specific actions for which `is_kept` returns false.
 fn draw_with(
     profile: Profile,
     seed: u64,
@@ -152,8 +153,9 @@ fn draw_with(
     }
     let mut random = Random::new(seed, &format!("servers of {profile}"));
     let drawn = INITIAL_MEMBERS[random.index(INITIAL_MEMBERS.len())];
-    let voters = initial_members.unwrap_or(if profile == Profile::Mixed { 3 } else { drawn }).max(1);
-    let seconds = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
+    let default_voters = if profile == Profile::Mixed { 3 } else { drawn };
+    let voters = initial_members.unwrap_or(default_voters).max(1);
+    let (seconds_min, seconds_max) = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
     let is_on_disk = profile != Profile::Bootstrap && random.per_mille(300);
     let clients = draw_clients(profile, &mut random);
     let mut plan = Plan {
@@ -171,7 +173,7 @@ fn draw_with(
         on_disk: is_on_disk,
         client_programs: (0..clients.count).map(|_| draw_program(profile, &mut random)).collect(),
         clients,
-        fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
+        fault_phase: random.duration(Duration::from_secs(seconds_min), Duration::from_secs(seconds_max)),
         liveness_phase: LIVENESS_PHASE,
         bare_nodes: profile == Profile::Nodes,
         load: None,
@@ -182,7 +184,9 @@ fn draw_with(
         actions: Vec::new(),
     };
     let mut guards = Random::new(seed, "guards of groups");
-    plan.groups.iter_mut().for_each(|group| group.keeps_guard = guards.per_mille(150));
+    for group in &mut plan.groups {
+        group.keeps_guard = guards.per_mille(150);
+    }
     let mut actions = draw_actions(profile, &plan, &mut random);
     actions.retain(|planned| is_kept(&planned.action));
     if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
@@ -205,12 +209,14 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
     let mut actions = Vec::new();
     for _ in 0..3 + random.below(10) {
-        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
+        // Bias the start time toward the first seconds, or few actions would overlap with the bootstrap.
         let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
         let at = random.duration(Duration::ZERO, latest);
-        let [first, second] = [(); 2].map(|()| kinds[random.index(kinds.len())]);
+        let first = kinds[random.index(kinds.len())];
+        let second = kinds[random.index(kinds.len())];
         let kind = if is_likely_possible(first, plan) { first } else { second };
         let group = if matches!(kind, Kind::GroupOp | Kind::MoveReplicas | Kind::Outage | Kind::Quiet) {
+            // Pick a named group, or the main group (index 0) if there is none.
             (1 + random.index(plan.groups.len())).min(plan.groups.len())
         } else {
             random.index(plan.groups.len() + 1)
@@ -229,13 +235,14 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     actions
 }
 
-/// Returns whether the initial cluster is large or small enough for an action. If not, it is drawn less
-/// often.
+/// Returns whether the initial cluster size suits this kind of action. Unsuitable kinds are drawn less often.
 fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
-    let smallest = plan.groups.iter().map(|group| group.voters.len() as u64).filter(|size| *size > 0);
     match kind {
         Kind::Empty | Kind::CorruptDirectory | Kind::RestoreDirectory => {
-            smallest.fold(plan.voters, u64::min) >= 3
+            // Groups without listed voters are placed by the servers, so their size is unknown here.
+            let sizes = plan.groups.iter().map(|group| group.voters.len() as u64).filter(|size| *size > 0);
+            let smallest_group = sizes.fold(plan.voters, u64::min);
+            smallest_group >= 3
         }
         Kind::OmitInitialMember => plan.voters >= 3,
         Kind::Rebuild | Kind::Diverge | Kind::LoseJoiner => plan.voters >= 2,
@@ -257,7 +264,8 @@ fn draw_congestion(plan: &Plan) -> Option<Planned> {
     Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), Action::Congest(congestion)))
 }
 
-/// For some clusters with a sole founder, adds two servers and later wipes the founder.
+/// For some clusters that bootstrap with one server (the founder), adds two servers and later wipes the
+/// founder's disk.
 fn draw_founder_loss(profile: Profile, plan: &Plan) -> Vec<Planned> {
     let mut random = Random::new(plan.seed, "founder loss");
     let is_relevant =
@@ -296,16 +304,19 @@ fn draw_network(profile: Profile, random: &mut Random) -> NetworkConditions {
     let delay_max = Duration::from_millis(1 << random.below(6));
     let mut chance = || if random.per_mille(300) { 1 << random.below(6) } else { 0 };
     let lost = chance();
-    let (doubled, overtaken) = if profile == Profile::Nodes { (4 * chance(), 4 * chance()) } else { (0, 0) };
+    // TCP hides duplication and reordering, so only bare nodes would see them.
+    let doubled = if profile == Profile::Nodes { 4 * chance() } else { 0 };
+    let overtaken = if profile == Profile::Nodes { 4 * chance() } else { 0 };
     NetworkConditions { delay_max, lost, doubled, overtaken, ..NetworkConditions::fair() }
 }
 
 fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
     let is_busy = matches!(profile, Profile::Mixed | Profile::Clients | Profile::Disasters | Profile::Nodes);
+    let count_max = if is_busy { 4 } else { 2 };
+    let pause_max = Duration::from_millis(if is_busy { 300 } else { 1_000 });
     ClientSettings {
-        count: 1 + random.index(if is_busy { 4 } else { 2 }),
-        pause: random
-            .duration(Duration::from_millis(50), Duration::from_millis(if is_busy { 300 } else { 1_000 })),
+        count: 1 + random.index(count_max),
+        pause: random.duration(Duration::from_millis(50), pause_max),
         timeout: random.duration(Duration::from_secs(1), Duration::from_secs(10)),
         lost: [0, 10, 50, 100][random.index(4)],
         requests: 400,
@@ -318,7 +329,7 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
 fn draw_program(profile: Profile, random: &mut Random) -> ClientProgram {
     use ClientBehavior::{Brief, Forgetful, Idle, Impatient, Polling, Shared, Steady};
     use ClientRoute::{AllAddresses, Local, OneAddress, Proxy};
-    // A polling client is most likely to reach a server of an earlier cluster.
+    // Disasters favor polling clients, which are the most likely to reach a server from before a recovery.
     let polls = random.per_mille(if profile == Profile::Disasters { 500 } else { 200 });
     let other = [Steady, Steady, Shared, Brief, Idle, Impatient, Forgetful][random.index(7)];
     ClientProgram {
@@ -327,7 +338,8 @@ fn draw_program(profile: Profile, random: &mut Random) -> ClientProgram {
     }
 }
 
-/// Draws the named groups. The servers choose where most of them run.
+/// Generates the named groups. Each is either placed on consecutive initial members, or left for the servers
+/// to place.
 fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> Vec<GroupSettings> {
     let count = match profile {
         Profile::Sharded => 1 + random.below(4),
@@ -337,10 +349,14 @@ fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> V
     };
     let mut group = || {
         let is_placed = profile != Profile::Bootstrap && random.per_mille(500);
-        let (first, count) =
-            (random.below(initial_members), [1, 1, 2, 3, 3][random.index(5)].min(initial_members));
-        let voters = (first..first + count).filter(|_| is_placed).map(|number| 1 + number % initial_members);
-        GroupSettings { voters: voters.collect(), keeps_guard: false, is_needed: false }
+        let first = random.below(initial_members);
+        let size = [1, 1, 2, 3, 3][random.index(5)].min(initial_members);
+        let voters = if is_placed {
+            (first..first + size).map(|number| 1 + number % initial_members).collect()
+        } else {
+            Vec::new()
+        };
+        GroupSettings { voters, keeps_guard: false, is_needed: false }
     };
     (0..count).map(|_| group()).collect()
 }

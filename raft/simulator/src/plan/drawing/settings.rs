@@ -11,13 +11,13 @@ const UNCHANGED: u32 = 300;
 /// The per-mille probability of changing each setting in the remaining clusters.
 const CHANGED: u32 = 300;
 
-/// The lengths of a tick in milliseconds, each with an election timeout that is long enough for every
-/// network.
+/// Pairs of tick interval in milliseconds and election timeout in ticks. Each timeout is long enough for
+/// every generated network.
 const TIMEOUTS: [(u64, u32); 4] = [(20, 30), (25, 20), (50, 14), (100, 6)];
 
-/// Draws the settings. Each has its own random numbers, so that all combinations occur.
+/// Generates the node settings. Each setting has its own random stream, so that all combinations occur.
 ///
-/// Every field is named here, so that this does not compile if a new setting is not drawn.
+/// Every field is listed explicitly, so a new setting causes a compile error until it is generated here.
 pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings {
     let defaults = NodeSettings::default();
     let usual = NodeSettings {
@@ -28,9 +28,12 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
     if Random::new(seed, "settings").per_mille(UNCHANGED) {
         return usual;
     }
-    let (tick, election_ticks) = either(seed, "timeouts", (50, usual.election_ticks), &TIMEOUTS);
-    let (tick, mut random) = (Duration::from_millis(tick), Random::new(seed, "ranks"));
+    let (tick_millis, election_ticks) = either(seed, "timeouts", (50, usual.election_ticks), &TIMEOUTS);
+    let tick = Duration::from_millis(tick_millis);
+    let mut random = Random::new(seed, "ranks");
     let priorities = (0..voters).map(|_| random.below(3).cast_signed()).collect();
+    // Each setting before the `;` lists the alternatives to its usual value. The fields after it are used as
+    // is.
     macro_rules! settings {
         ($($name:ident: $values:expr,)* ; $($rest:tt)*) => {
             NodeSettings { $($name: either(seed, stringify!($name), usual.$name, &$values),)* $($rest)* }
@@ -59,7 +62,7 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         write_stall_ticks: [election_ticks, 200],
         max_pending_messages: [50, 500],
         max_events_per_iteration: [1, 10],
-        // A stop may have to wait for two commands, and those of a slow joiner take four seconds each.
+        // A stop may wait for two commands, and `Action::LoseJoiner` can slow each down to four seconds.
         stop_timeout: [Duration::from_secs(9)],
         snapshot_expansion_factor: [0, 1],
         sync_state_after: [Duration::from_millis(200), Duration::from_secs(30)],
@@ -73,8 +76,8 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
     }
 }
 
-/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp). The
-/// leader makes snapshots meanwhile, and has to read the entries for it from the disk.
+/// Returns the settings for the [catch-up scenario](crate::plan::Action::CatchUp). The small limits make the
+/// leader take snapshots during the catch-up, and read the follower's missing entries from disk.
 pub(crate) fn for_catching_up() -> NodeSettings {
     NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }
@@ -93,9 +96,12 @@ pub(super) fn for_slow_disks(drawn: &NodeSettings) -> NodeSettings {
     }
 }
 
+/// Returns one of `others` with probability [`CHANGED`], and `usual` otherwise. `name` selects the random
+/// stream.
 fn either<T: Clone>(seed: u64, name: &str, usual: T, others: &[T]) -> T {
     let mut random = Random::new(seed, name);
-    random.pick(others).cloned().filter(|_| random.per_mille(CHANGED)).unwrap_or(usual)
+    let Some(other) = random.pick(others) else { return usual };
+    if random.per_mille(CHANGED) { other.clone() } else { usual }
 }
 
 #[cfg(test)]
