@@ -19,8 +19,7 @@ use super::{
 
 /// The wall clock at the start of a simulation: 2030-01-01.
 const START_UNIX_MILLIS: u64 = 1_893_456_000_000;
-/// The time that a yield takes. Threads yield in loops that wait for the clock, so a shorter time costs more
-/// switches.
+/// How long a livelocked thread sleeps after the run has failed. Blocking lets the scheduler unwind it.
 const YIELD: Duration = Duration::from_micros(30);
 /// A thread that reads the clock this many times without blocking is livelocked, because simulated time
 /// cannot advance.
@@ -29,6 +28,8 @@ const CLOCK_READS_MAX: u32 = 5_000_000;
 /// The entry points of the simulated operating system. Its state is in [`Kernel`].
 pub(super) struct Calls;
 
+/// Blocks the running thread until `key` is woken or `timeout` elapses on its machine's clock. Returns false
+/// on timeout.
 fn block_for(key: Option<Key>, timeout: Option<Duration>) -> bool {
     block(key, kernel::with(|kernel| kernel.deadline(timeout)))
 }
@@ -147,6 +148,7 @@ impl Env for Calls {
     }
 }
 
+/// Returns the value stored under `key`, creating it on first use.
 fn find_or_add<T: Clone>(values: &mut Vec<(usize, T)>, key: usize, create: &dyn Fn() -> T) -> T {
     if let Some((_, value)) = values.iter().find(|(known, _)| *known == key) {
         return value.clone();

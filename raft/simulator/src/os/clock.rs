@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-/// The monotonic clock of a machine. It may run too fast or too slowly, jump, and stop.
+/// The monotonic clock of a machine. It can drift, jump forward, and stop.
 #[derive(Clone)]
 pub(super) struct Clock {
     /// Drift in parts per million. -1,000,000 stops the clock.
     rate: i32,
-    /// The true time when the rate was last set, and the time that the clock showed then.
+    /// The true time when the rate was last set.
     since: Duration,
+    /// The clock's reading at `since`, plus any later jumps.
     shown: Duration,
 }
 
@@ -19,7 +20,7 @@ impl Clock {
         Self { rate, since: Duration::ZERO, shown: Duration::ZERO }
     }
 
-    /// Returns the time that the clock shows at a true time. It never goes back.
+    /// Returns the clock's reading at true time `now`. Readings never decrease.
     pub(super) fn shows(&self, now: Duration) -> Duration {
         if self.rate == 0 {
             return self.shown.saturating_add(now.saturating_sub(self.since));
@@ -30,8 +31,7 @@ impl Clock {
         self.shown + Duration::from_nanos(u64::try_from(counted).unwrap_or(u64::MAX))
     }
 
-    /// Returns how much true time passes after `now` until the clock shows `duration` more. Returns `None` if
-    /// the clock is stopped.
+    /// Returns the true time that the clock needs to advance by `duration`, or `None` if it is stopped.
     pub(super) fn until_counted(&self, duration: Duration) -> Option<Duration> {
         let rate = MILLION + i128::from(self.rate);
         if rate <= 0 {
@@ -39,7 +39,8 @@ impl Clock {
         }
         let nanoseconds = i128::try_from(duration.as_nanos()).ok()? * MILLION;
         // Round up, so that timers never fire early.
-        Some(Duration::from_nanos(u64::try_from((nanoseconds + rate - 1) / rate + 1).ok()?))
+        let true_nanoseconds = (nanoseconds + rate - 1) / rate + 1;
+        Some(Duration::from_nanos(u64::try_from(true_nanoseconds).ok()?))
     }
 
     /// Returns the drift in parts per million.
@@ -49,7 +50,8 @@ impl Clock {
 
     /// Changes the rate from `now` on.
     pub(super) fn set_rate(&mut self, now: Duration, rate: i32) {
-        (self.shown, self.since) = (self.shows(now), now);
+        self.shown = self.shows(now);
+        self.since = now;
         self.rate = rate;
     }
 

@@ -7,8 +7,11 @@ pub(super) struct EventQueue<E> {
     /// Each event's time, sequence number and slot. Canceled events are removed lazily when they reach the
     /// front.
     moments: BinaryHeap<Reverse<(Duration, u64, usize)>>,
+    /// The event in each slot, or `None` if it was taken or canceled.
     places: Vec<Option<E>>,
+    /// The slots that can be reused.
     free: Vec<usize>,
+    /// The next sequence number.
     next: u64,
 }
 
@@ -48,9 +51,11 @@ impl<E> EventQueue<E> {
         }
     }
 
-    /// Removes the next event, and returns it with its time, unless that is later than `limit`.
+    /// Removes and returns the next event and its time, if it is due at or before `limit`.
     pub(super) fn take(&mut self, limit: Duration) -> Option<(Duration, E)> {
-        self.next_time().filter(|at| *at <= limit)?;
+        if self.next_time()? > limit {
+            return None;
+        }
         let Reverse((at, _, place)) = self.moments.pop()?;
         self.free.push(place);
         self.places[place].take().map(|event| (at, event))

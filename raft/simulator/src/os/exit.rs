@@ -12,19 +12,20 @@ use super::{
     threads::{Key, MAIN, Owner, Slot},
 };
 
-/// A killed process's timers stop firing after this much private time. By then, its server must be owned
-/// elsewhere, and cannot stop until that owner drops it.
+/// How far a killed process's private timeline may advance before its timers stop firing. A server that still
+/// runs by then must be owned by another process, and cannot stop until that owner drops it.
 const TIME_MAX: Nanos = 3_000_000_000;
-/// After this many turns, the library's threads are unwound too.
+/// The number of scheduling turns that a killed process gets before its library threads are unwound too.
 const TURNS_TO_STOP: u32 = 20_000;
-/// After this many turns, the threads are abandoned.
+/// The number of scheduling turns that a killed process gets before its remaining threads are leaked.
 const TURNS_MAX: u32 = 100_000;
 
 /// The shutdown progress of a killed process.
 #[derive(Default)]
 pub(super) struct Exit {
-    /// How far the time of the process is ahead of the true time.
+    /// How far the process's private timeline is ahead of the true time.
     pub(super) time_ahead: Nanos,
+    /// How many times the process's threads have been scheduled since it was killed.
     turns: u32,
 }
 
@@ -36,11 +37,13 @@ impl Kernel {
         process.is_killed && (thread.owner == Owner::Test || process.exit.turns >= TURNS_TO_STOP)
     }
 
-    /// Lets all threads of a killed process run.
+    /// Makes all threads of a killed process runnable, even if paused or blocked, and wakes the threads that
+    /// are joining them.
     pub(super) fn interrupt_threads(&mut self, process: usize) {
         let all = &self.threads.all;
         let ready = self.threads.ready.extract_if(.., |slot| all[*slot].process == process);
-        self.threads.killed_ready.extend(ready.chain(self.processes[process].paused_threads.drain(..)));
+        let paused = self.processes[process].paused_threads.drain(..);
+        self.threads.killed_ready.extend(ready.chain(paused));
         for slot in 0..self.threads.all.len() {
             let thread = &self.threads.all[slot];
             if thread.id != 0 && thread.process == process {
@@ -61,7 +64,7 @@ impl Kernel {
         }
     }
 
-    /// Returns the next thread of a killed process that can run.
+    /// Returns the next runnable thread of any killed process, firing their timers until there is one.
     pub(super) fn next_killed(&mut self) -> Option<Slot> {
         loop {
             let Some(slot) = self.threads.killed_ready.pop_front() else {
@@ -81,11 +84,14 @@ impl Kernel {
         }
     }
 
+    /// Wakes a killed process's thread and advances the process's private timeline past `at`. A timer beyond
+    /// [`TIME_MAX`] is dropped, unless one of the process's threads is still unwinding.
     fn fire_timer_of_killed(&mut self, at: Nanos, slot: Slot) {
-        let (process, ahead) = (self.threads.all[slot].process, at.saturating_sub(self.now));
-        let is_own =
+        let process = self.threads.all[slot].process;
+        let ahead = at.saturating_sub(self.now);
+        let is_in_process =
             |id: &u64| self.threads.find(*id).is_some_and(|slot| self.threads.all[slot].process == process);
-        if ahead <= TIME_MAX || self.threads.unwinding.iter().any(is_own) {
+        if ahead <= TIME_MAX || self.threads.unwinding.iter().any(is_in_process) {
             let time_ahead = &mut self.processes[process].exit.time_ahead;
             *time_ahead = (*time_ahead).max(ahead) + 1;
             self.unblock(slot, true);

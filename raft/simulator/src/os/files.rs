@@ -43,7 +43,7 @@ impl FileLock {
 }
 
 impl ProcessFiles {
-    /// Returns the files of the running process.
+    /// Returns the running process's view of its machine's disk.
     pub(super) fn new(kernel: &Kernel) -> Self {
         let process = kernel.current_process();
         Self {
@@ -53,14 +53,15 @@ impl ProcessFiles {
         }
     }
 
+    /// Runs a disk operation, unless the process was killed. If the disk crashes, the machine loses power.
     fn call<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if kernel::try_with(|kernel| kernel.processes[self.process].is_killed) != Some(false) {
             return Err(io::Error::other("the process was killed"));
         }
         let result = heap::uncounted(operation);
         if result.is_err() && self.disk.is_down() {
-            // The disk was told to crash in this operation. The thread must not see the error, so it unwinds
-            // here.
+            // An injected crash hit this operation. A real process would never see the error, so kill the
+            // process and block, which lets the scheduler unwind the thread.
             let now = kernel::with(|kernel| {
                 kernel.power_off(self.machine, Unsynced::Random);
                 kernel.own_time()
@@ -70,7 +71,8 @@ impl ProcessFiles {
         result
     }
 
-    /// Waits first, so that a power failure during the sync still loses the data.
+    /// Waits for the fsync latency and for any disk stall to end, then runs `operation`. The wait comes first
+    /// so that a power failure during the fsync can still lose the data.
     fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let is_stalled = |kernel: &mut Kernel| {
             kernel.machines[self.machine].is_disk_stalled && !kernel.processes[self.process].is_killed
@@ -100,7 +102,8 @@ impl FileSystem for ProcessFiles {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(OpenFile { file: self.call(|| self.disk.open(path, mode))?, owner: self.clone() }))
+        let file = self.call(|| self.disk.open(path, mode))?;
+        Ok(Box::new(OpenFile { file, owner: self.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -116,7 +119,8 @@ impl FileSystem for ProcessFiles {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let lock = Arc::new(FileLock(Mutex::new(Some(self.call(|| self.disk.lock(path))?))));
+        let disk_lock = self.call(|| self.disk.lock(path))?;
+        let lock = Arc::new(FileLock(Mutex::new(Some(disk_lock))));
         kernel::with(|kernel| kernel.processes[self.process].file_locks.push(Arc::downgrade(&lock)));
         Ok(Box::new(lock))
     }
@@ -125,8 +129,9 @@ impl FileSystem for ProcessFiles {
 impl File for OpenFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let draw_end = |kernel: &mut Kernel| {
+            // `read_time` is per MiB.
             let time = (nanos(kernel.machines[self.owner.machine].read_time) * buffer.len() as u64) >> 20;
-            (time > 0).then(|| kernel.own_time() + time)
+            if time > 0 { Some(kernel.own_time() + time) } else { None }
         };
         if let Some(end) = kernel::try_with(draw_end).flatten() {
             block(None, Some(end));

@@ -115,7 +115,11 @@ impl Os {
     pub fn set_refusing(&self, from: IpAddr, to: IpAddr, refuses: bool) {
         kernel::with(|kernel| {
             let refusing = &mut kernel.tcp.refusing;
-            if refuses { refusing.insert((from, to)) } else { refusing.remove(&(from, to)) }
+            if refuses {
+                refusing.insert((from, to));
+            } else {
+                refusing.remove(&(from, to));
+            }
         });
     }
 }
@@ -184,7 +188,8 @@ impl Machine {
         self.with(|machine| machine.is_disk_stalled = is_stalled);
     }
 
-    /// Sets how far the wall clock is ahead, or behind if the number is negative.
+    /// Sets the wall clock's offset in milliseconds. Positive values put it ahead, and negative values
+    /// behind.
     pub fn set_wall_clock_offset(&self, millis: i64) {
         self.with(|machine| machine.wall_clock_offset_ms = millis);
     }
@@ -226,15 +231,16 @@ impl Process {
     /// Starts a thread. The threads, sockets and files that it creates belong to this process.
     pub fn spawn<T: Send + 'static>(&self, name: &str, body: impl FnOnce() -> T + Send + 'static) -> Task<T> {
         let result = Arc::new(Mutex::new(None));
-        let (own, process) = (Arc::clone(&result), self.clone());
+        let thread_result = Arc::clone(&result);
+        let process = self.clone();
         let body = Box::new(move || {
-            let value = Some(body()).filter(|_| process.is_alive());
-            *own.lock() = value;
+            let value = body();
+            if process.is_alive() {
+                *thread_result.lock() = Some(value);
+            }
         });
-        Task {
-            thread: kernel::with(|kernel| kernel.add_thread(self.0, name, Owner::Test, Some(body))),
-            result,
-        }
+        let thread = kernel::with(|kernel| kernel.add_thread(self.0, name, Owner::Test, Some(body)));
+        Task { thread, result }
     }
 
     /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. Data it wrote
@@ -262,7 +268,9 @@ impl Process {
             kernel.record(|kernel| format!("resumes {}", kernel.processes[self.0].name));
             kernel.processes[self.0].is_paused = false;
             let threads = std::mem::take(&mut kernel.processes[self.0].paused_threads);
-            threads.into_iter().for_each(|slot| kernel.make_ready(slot));
+            for slot in threads {
+                kernel.make_ready(slot);
+            }
         });
     }
 
@@ -317,7 +325,8 @@ impl<T> Task<T> {
     pub fn join_timeout(self, timeout: Duration) -> Result<Option<T>, Self> {
         let deadline = kernel::with(|kernel| kernel.deadline(Some(timeout)));
         while !self.is_finished() {
-            if !block(Some(Key::Exit(self.thread)), deadline) && !self.is_finished() {
+            let has_timed_out = !block(Some(Key::Exit(self.thread)), deadline);
+            if has_timed_out && !self.is_finished() {
                 return Err(self);
             }
         }

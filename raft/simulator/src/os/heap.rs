@@ -12,7 +12,7 @@ pub(super) fn growth(body: impl FnOnce()) -> i64 {
     }
 }
 
-/// Runs `body`, whose memory belongs to the simulator, and not to the running process. It must not block.
+/// Runs `body` without charging its allocations to the running process. `body` must not block.
 pub(crate) fn uncounted<T>(body: impl FnOnce() -> T) -> T {
     #[cfg(feature = "command")]
     {

@@ -68,8 +68,9 @@ pub(super) struct MachineState {
     pub(super) is_on: bool,
     pub(super) processors: usize,
     pub(super) disk: SimulatedFileSystem,
+    /// The minimum and maximum fsync latency.
     pub(super) sync_time: (Duration, Duration),
-    /// The time in which the disk reads a MiB.
+    /// The disk's read time per MiB.
     pub(super) read_time: Duration,
     pub(super) wall_clock_offset_ms: i64,
     pub(super) clock: Clock,
@@ -98,7 +99,7 @@ pub(super) struct ProcessState {
 /// A callback invoked for each node that a process starts.
 pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::consensus::RawNode)>;
 
-/// Creates the state for a simulation on this real thread, with the first thread running.
+/// Installs a new kernel on this OS thread. The caller becomes the simulation's main thread.
 pub(super) fn boot(config: Config) {
     let mut kernel = Kernel::new(config);
     let machine = kernel.add_machine("test", MAIN_HOST);
@@ -110,12 +111,12 @@ pub(super) fn boot(config: Config) {
     });
 }
 
-/// Removes the state of the simulation from this real thread.
+/// Removes the kernel from this OS thread and returns it.
 pub(super) fn take() -> Kernel {
     KERNEL.take().unwrap_or_else(|| outside_of_simulation())
 }
 
-/// Calls `body` with the state of the simulation.
+/// Calls `body` with the kernel borrowed. Panics outside a simulation.
 pub(super) fn with<R>(body: impl FnOnce(&mut Kernel) -> R) -> R {
     try_with(body).unwrap_or_else(|| outside_of_simulation())
 }
@@ -153,7 +154,7 @@ impl Kernel {
         }
     }
 
-    /// Returns a number that is larger than all earlier ones.
+    /// Returns a strictly increasing sequence number.
     pub(super) fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
@@ -163,16 +164,18 @@ impl Kernel {
         self.digest = (self.digest.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
+    /// Appends a line to the trace, if tracing is enabled.
     pub(super) fn record(&mut self, line: impl FnOnce(&Self) -> String) {
         if self.config.keep_trace {
-            let (seconds, micros) = (self.now / 1_000_000_000, self.now / 1000 % 1_000_000);
+            let seconds = self.now / 1_000_000_000;
+            let micros = self.now / 1000 % 1_000_000;
             let line =
                 format!("{seconds:4}.{micros:06} {}: {}", self.thread_name(self.threads.current), line(self));
             self.trace.push(line);
         }
     }
 
-    /// Returns the number of the running thread's process.
+    /// Returns the index of the running thread's process.
     pub(super) fn current_process(&self) -> usize {
         self.threads.all[self.threads.current].process
     }
@@ -181,21 +184,26 @@ impl Kernel {
         &self.machines[self.processes[self.current_process()].machine]
     }
 
-    /// Returns the true time as the running thread experiences it.
+    /// Returns the true time, or the [private time](super::exit) if the running thread's process was killed.
     pub(super) fn own_time(&self) -> Nanos {
         self.now.saturating_add(self.processes[self.current_process()].exit.time_ahead)
     }
 
-    /// Returns what the monotonic clock of the running thread shows.
+    /// Reads the monotonic clock of the running thread's machine.
     pub(super) fn clock(&self) -> Nanos {
         nanos(self.current_machine().clock.shows(Duration::from_nanos(self.own_time())))
     }
 
-    /// Returns the true time at which a timeout of the running thread ends, or `None` if it never does.
+    /// Converts a timeout on the running thread's clock to a deadline in true time. Returns `None` if the
+    /// timeout never expires.
     pub(super) fn deadline(&self, timeout: Option<Duration>) -> Option<Nanos> {
-        let duration = nanos(self.current_machine().clock.until_counted(timeout?)?);
+        let timeout = timeout?;
+        let duration = nanos(self.current_machine().clock.until_counted(timeout)?);
         // Treat a timeout of decades as infinite, because its timer would hide a deadlock.
-        (duration < 1 << 60).then(|| self.own_time().saturating_add(duration))
+        if duration >= 1 << 60 {
+            return None;
+        }
+        Some(self.own_time().saturating_add(duration))
     }
 
     pub(super) fn add_machine(&mut self, name: &str, host: IpAddr) -> usize {
@@ -231,9 +239,10 @@ impl Kernel {
     }
 
     pub(super) fn power_off(&mut self, machine: usize, unsynced: Unsynced) {
-        if !std::mem::take(&mut self.machines[machine].is_on) {
+        if !self.machines[machine].is_on {
             return;
         }
+        self.machines[machine].is_on = false;
         self.record(|kernel| format!("{} loses power", kernel.machines[machine].name));
         self.forget_connections(self.machines[machine].host);
         for process in 0..self.processes.len() {
@@ -253,13 +262,16 @@ impl Kernel {
 
     /// Cuts off a process's network and disk access, and lets its threads [exit](super::exit).
     pub(super) fn kill(&mut self, process: usize) {
-        if std::mem::replace(&mut self.processes[process].is_killed, true) {
+        if self.processes[process].is_killed {
             return;
         }
+        self.processes[process].is_killed = true;
         self.record(|kernel| format!("{} is killed", kernel.processes[process].name));
         self.close_descriptors(process);
         let locks = std::mem::take(&mut self.processes[process].file_locks);
-        locks.iter().filter_map(Weak::upgrade).for_each(|lock| lock.release());
+        for lock in locks.iter().filter_map(Weak::upgrade) {
+            lock.release();
+        }
         self.interrupt_threads(process);
         // Destructors of process-local values may block, so they need a thread.
         let locals = std::mem::take(&mut self.processes[process].locals);
@@ -268,7 +280,7 @@ impl Kernel {
         }
     }
 
-    /// Ends the run. Only the first failure is reported.
+    /// Fails the run and kills all processes. Only the first failure is reported.
     pub(super) fn fail(&mut self, failure: Failure) {
         self.record(|_| failure.to_string());
         self.failure.get_or_insert(failure);
@@ -278,6 +290,8 @@ impl Kernel {
     pub(super) fn kill_all(&mut self) {
         // Keep the final kills out of the trace.
         self.config.keep_trace = false;
-        (0..self.processes.len()).for_each(|process| self.kill(process));
+        for process in 0..self.processes.len() {
+            self.kill(process);
+        }
     }
 }

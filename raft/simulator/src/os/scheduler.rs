@@ -19,18 +19,18 @@ use super::{
 };
 use crate::panics;
 
-/// The size of a stack in words: 2 MiB, as for a real thread. Only the pages that are used take memory.
+/// The coroutine stack size in words: 2 MiB, as for an OS thread. Untouched pages use no memory.
 const STACK_WORDS: usize = (2 << 20) / size_of::<usize>();
 
 thread_local! {
-    /// The coroutine of each slot. It runs all threads that get this slot, because mapping a new stack is
-    /// slow.
+    /// One coroutine per slot. Successive threads in a slot reuse it, because mapping a new stack is slow.
     static COROUTINES: RefCell<Vec<Option<Generator<'static, (), ()>>>> = const { RefCell::new(Vec::new()) };
-    /// Whether an earlier simulation has abandoned a thread in the middle of unwinding.
+    /// Whether an earlier simulation leaked a thread while it was unwinding. If so, `std::thread::panicking`
+    /// stays true on this OS thread.
     static HAS_LEAKED_PANIC: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The payload with which the thread of a killed process unwinds.
+/// The panic payload that unwinds a killed process's thread. Holds the thread ID.
 struct Killed(u64);
 
 impl Drop for Killed {
@@ -40,14 +40,15 @@ impl Drop for Killed {
     }
 }
 
-/// Blocks the running thread until `key` is woken or `deadline` has come. Returns false in the second case.
+/// Blocks the running thread until `key` is woken or `deadline` passes. Returns false on timeout.
 pub(super) fn block(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     // This thread may have released a lock.
     kernel::with(Kernel::wake_lock_waiters);
     suspend(key, deadline)
 }
 
-/// Like [`block`], for a thread that has done nothing since it was last blocked.
+/// Like [`block`], but does not wake lock waiters. The thread must not have released a lock since it last
+/// blocked.
 pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     let is_unwinding = is_unwinding();
     let slot = kernel::with(|kernel| {
@@ -66,7 +67,8 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     }
     let (id, must_unwind, has_timed_out) = kernel::with(|kernel| {
         let must_unwind = kernel.must_unwind(slot);
-        (kernel.threads.running().id, must_unwind, kernel.threads.running().has_timed_out)
+        let thread = kernel.threads.running();
+        (thread.id, must_unwind, thread.has_timed_out)
     });
     // A destructor must not panic during unwinding, so let it continue without network or disk access.
     if must_unwind && !is_unwinding {
@@ -76,14 +78,15 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
     !has_timed_out
 }
 
-/// Returns whether the running thread is unwinding, and reports its panic if that is new.
+/// Returns whether the running thread is unwinding. Also reports any panic since the last call.
 ///
-/// The standard library only knows whether any of the simulated threads is unwinding. So the kernel lists
-/// those that have blocked in a destructor.
+/// All simulated threads share one OS thread, so `std::thread::panicking` is true if any of them is
+/// unwinding. To tell them apart, the kernel tracks the threads that blocked in a destructor while unwinding.
 pub(super) fn is_unwinding() -> bool {
     let panic = panics::take();
     kernel::with(|kernel| {
-        let (id, has_panicked) = (kernel.threads.running().id, panic.is_some());
+        let id = kernel.threads.running().id;
+        let has_panicked = panic.is_some();
         if let Some(message) = panic {
             report_panic(kernel, message);
         }
@@ -107,13 +110,14 @@ fn report_panic(kernel: &mut Kernel, message: String) {
     }
 }
 
-/// Reports a panic that has ended the running thread. The panic hook does not see one that was resumed.
+/// Reports a panic that terminated the running thread. Falls back to the payload's message, because
+/// `resume_unwind` bypasses the panic hook.
 pub(super) fn report_uncaught(payload: &(dyn Any + Send)) {
     let message = panics::take().unwrap_or_else(|| panic_message(payload).to_owned());
     kernel::with(|kernel| report_panic(kernel, message));
 }
 
-/// Resumes other threads until it is the first thread's turn. Returns false if no thread can ever run again.
+/// Resumes other threads until it is the main thread's turn. Returns false if no thread can ever run again.
 fn run_others() -> bool {
     loop {
         match kernel::with(Kernel::schedule) {
@@ -131,7 +135,9 @@ fn resume(slot: Slot) {
     });
     let mut coroutine = coroutine.unwrap_or_else(|| Gn::<()>::new_opt(STACK_WORDS, run_threads));
     let process = kernel::with(|kernel| kernel.current_process());
-    let growth = heap::growth(|| _ = coroutine.resume());
+    let growth = heap::growth(|| {
+        coroutine.resume();
+    });
     kernel::with(|kernel| {
         let process = &mut kernel.processes[process];
         process.heap_bytes += growth;
@@ -145,17 +151,20 @@ fn switch_to_main() {
     generator::yield_with(());
 }
 
-/// Runs the threads of one slot, one after the other. Returns when it is resumed without a new thread.
+/// The body of a slot's coroutine. Runs each thread assigned to the slot, and returns when resumed without
+/// one.
 fn run_threads() {
     while let Some(body) = kernel::with(|kernel| kernel.threads.running().body.take()) {
         if kernel::with(|kernel| kernel.must_unwind(kernel.threads.current)) {
-            // The destructors may block, and must not be interrupted there.
+            // The process was killed before the thread started, so only drop the closure. Its destructors may
+            // block. Mark the thread as a library thread so that it is not unwound when they do.
             kernel::with(|kernel| kernel.threads.running().owner = Owner::Library);
             catch(|| drop(body));
         } else {
             catch(body);
         }
         drop_locals();
+        // Called for its side effect: it reports any panic that the thread caught itself.
         is_unwinding();
         kernel::with(Kernel::remove_thread);
         switch_to_main();
@@ -174,10 +183,11 @@ fn drop_locals() {
     }
 }
 
-/// Kills all processes, lets their threads unwind, and frees the stacks. The first thread calls this at its
-/// end.
+/// Kills all processes, lets their threads unwind, and frees the stacks. The main thread calls this when it
+/// finishes.
 pub(super) fn shut_down() {
     drop_locals();
+    // Called for its side effect: it reports any panic that the main thread caught itself.
     is_unwinding();
     kernel::with(Kernel::kill_all);
     run_others();
@@ -192,7 +202,8 @@ pub(super) fn shut_down() {
         if has_ended {
             coroutine.resume();
         } else {
-            // Dropping it would panic inside a destructor, which aborts the real process.
+            // Dropping the suspended coroutine would panic inside a destructor, which aborts the real
+            // process.
             std::mem::forget(coroutine);
         }
     }

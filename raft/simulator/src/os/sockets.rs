@@ -71,8 +71,8 @@ impl Network for Calls {
         });
         let back = (route.1, route.0);
         loop {
-            let answered_at =
-                sent_at + kernel::with(|kernel| kernel.draw_latency(route) + kernel.draw_latency(back));
+            let round_trip = kernel::with(|kernel| kernel.draw_latency(route) + kernel.draw_latency(back));
+            let answered_at = sent_at + round_trip;
             if deadline.is_some_and(|deadline| deadline < answered_at) {
                 block(None, deadline);
                 return Err(io::Error::new(ErrorKind::TimedOut, "connection timed out"));
@@ -99,8 +99,11 @@ impl Network for Calls {
             if socket.state == State::Reset {
                 return Err(ErrorKind::NotConnected.into());
             }
-            socket.is_read_shut |= how != Shutdown::Write;
-            if how != Shutdown::Read && !std::mem::replace(&mut socket.is_write_shut, true) {
+            if how != Shutdown::Write {
+                socket.is_read_shut = true;
+            }
+            if how != Shutdown::Read && !socket.is_write_shut {
+                socket.is_write_shut = true;
                 kernel.send(descriptor, Segment::Fin);
             }
             kernel.notify_all(descriptor);
@@ -127,7 +130,8 @@ impl Network for Calls {
 
     fn create_poller(&self) -> Descriptor {
         kernel::with(|kernel| {
-            let (descriptor, process) = (kernel.new_descriptor(), kernel.current_process());
+            let descriptor = kernel.new_descriptor();
+            let process = kernel.current_process();
             kernel.tcp.pollers.insert(descriptor, Poller { process, ..Poller::default() });
             descriptor
         })
@@ -142,7 +146,7 @@ impl Network for Calls {
     }
 
     fn poll(&self, poller: Descriptor, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()> {
-        // Always block, so that a thread that is never idle does not keep the others from running.
+        // Block even if events are pending, so that a busy event loop cannot starve the other threads.
         let deadline = kernel::with(|kernel| {
             let is_idle = |poller: &Poller| poller.changed.is_empty() && !poller.is_woken;
             let is_idle = kernel.tcp.pollers.get(&poller).is_some_and(is_idle);
@@ -154,7 +158,8 @@ impl Network for Calls {
             poller.is_woken = false;
             events.extend(poller.changed.drain(..).filter_map(|descriptor| {
                 let socket = kernel.tcp.sockets.get(&descriptor)?;
-                let (token, is_closed) = (socket.registration?.1, socket.has_input_ended());
+                let (_, token) = socket.registration?;
+                let is_closed = socket.has_input_ended();
                 Some(Event { token, is_readable: is_closed || !socket.received.is_empty(), is_closed })
             }));
             Ok(())
@@ -172,6 +177,7 @@ impl Network for Calls {
 }
 
 impl Kernel {
+    /// Returns an unused, even descriptor. The next odd number is reserved for a connection's [`other_end`].
     fn new_descriptor(&mut self) -> Descriptor {
         Descriptor(self.next_sequence() * 2)
     }
@@ -191,7 +197,8 @@ impl Kernel {
         (own, if to.is_loopback() || to.is_unspecified() { own } else { to })
     }
 
-    /// Returns the listener on `host` that has `address`, or whose address overlaps with it.
+    /// Returns the listener on `host` that is bound to `address`. An unspecified IP address matches any
+    /// other.
     fn listener_at(&self, host: IpAddr, address: SocketAddr) -> Option<Descriptor> {
         let matches = |listener: &Listener| {
             let (own, ip) = (listener.address.ip(), address.ip());
@@ -214,7 +221,8 @@ impl Kernel {
             return Err(ErrorKind::AddrInUse.into());
         }
         self.record(|_| format!("listens at {address}"));
-        let (descriptor, process) = (self.new_descriptor(), self.current_process());
+        let descriptor = self.new_descriptor();
+        let process = self.current_process();
         self.tcp.listeners.insert(descriptor, Listener { process, address, backlog: VecDeque::new() });
         Ok(descriptor)
     }
@@ -230,38 +238,43 @@ impl Kernel {
         }
         let listening = self.listener_at(route.1, address).ok_or(ErrorKind::ConnectionRefused)?;
         self.record(|_| format!("connects to {address}"));
-        let (socket, process) = (self.new_descriptor(), self.current_process());
-        let own =
-            SocketAddr::new(if address.ip().is_loopback() { address.ip() } else { route.0 }, self.new_port());
+        let socket = self.new_descriptor();
+        let process = self.current_process();
+        let local_ip = if address.ip().is_loopback() { address.ip() } else { route.0 };
+        let local_address = SocketAddr::new(local_ip, self.new_port());
         let listener = self.tcp.listeners.get_mut(&listening).ok_or(ErrorKind::ConnectionRefused)?;
         listener.backlog.push_back(other_end(socket));
         self.tcp.sockets.insert(other_end(socket), Socket::new(listener.process, address, back));
-        self.tcp.sockets.insert(socket, Socket::new(process, own, route));
+        self.tcp.sockets.insert(socket, Socket::new(process, local_address, route));
         self.wake(Key::Readable(listening), 1);
         Ok(Some(socket))
     }
 
+    /// Reads from a socket, and returns the byte count. Returns `None` if the read would block.
     fn read(&mut self, descriptor: Descriptor, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let socket = self.socket(descriptor)?;
         if socket.received.is_empty() && !buffer.is_empty() {
             if socket.state == State::Reset && !socket.has_received_fin {
                 return Err(ErrorKind::ConnectionReset.into());
             }
-            return Ok(socket.has_input_ended().then_some(0));
+            return if socket.has_input_ended() { Ok(Some(0)) } else { Ok(None) };
         }
-        // A short read must mean that nothing is left, because a program that polls relies on that.
+        // Read as much as possible: event loops take a short read to mean that the socket is drained.
         let count = socket.received.len().min(buffer.len());
         socket.received.read_exact(&mut buffer[..count])?;
         let sender = other_end(descriptor);
         if let Some(socket) = self.tcp.sockets.get_mut(&sender) {
             socket.unread_bytes -= count;
-            if std::mem::take(&mut socket.is_write_blocked) {
+            if socket.is_write_blocked {
+                socket.is_write_blocked = false;
                 self.notify(sender, Key::Writable(sender));
             }
         }
         Ok(Some(count))
     }
 
+    /// Writes as many bytes as fit in the buffer, and returns the count. Returns `None` if the write would
+    /// block.
     fn write(&mut self, descriptor: Descriptor, bytes: &[u8]) -> io::Result<Option<usize>> {
         let route = self.socket(descriptor)?.route;
         let capacity = self.tcp.link(route).buffer_bytes.max(1);
@@ -271,13 +284,16 @@ impl Kernel {
         }
         let wanted = bytes.len();
         let count = wanted.min(capacity.saturating_sub(socket.unread_bytes));
-        socket.is_write_blocked |= count < wanted;
+        if count < wanted {
+            socket.is_write_blocked = true;
+        }
         if count == 0 {
-            return Ok((wanted == 0).then_some(0));
+            return if wanted == 0 { Ok(Some(0)) } else { Ok(None) };
         }
         let mut bytes = bytes[..count].to_vec();
         if count > 1 && self.random.per_mille(SPLIT_WRITES_PER_MILLE) {
-            let first = bytes.drain(..=self.random.index(count - 1)).collect();
+            let first_length = 1 + self.random.index(count - 1);
+            let first = bytes.drain(..first_length).collect();
             self.send(descriptor, Segment::Data(first));
         }
         self.send(descriptor, Segment::Data(bytes));

@@ -50,6 +50,7 @@ impl Link {
     /// Returns the queueing delay caused by cross traffic.
     fn foreign_wait(&self, now: Nanos) -> Nanos {
         let cycle = nanos(Self::FOREIGN_CYCLE);
+        // The buffer's fill level is a sawtooth that rises from half full to full in each cycle.
         let per_mille = 500 + now % cycle * 500 / cycle;
         nanos(self.foreign_queue) / 1000 * per_mille
     }
@@ -71,7 +72,7 @@ impl Default for Link {
 /// A sender's address and a receiver's address.
 pub(super) type Route = (IpAddr, IpAddr);
 
-/// A queue in which segments wait for their turn.
+/// Identifies a transmit queue. Segments in the same queue share its bandwidth.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Queue {
     Link(Route),
@@ -119,14 +120,14 @@ pub(super) struct Socket {
     /// The poller and the token with which the socket is registered.
     pub(super) registration: Option<(Descriptor, usize)>,
     pub(super) received: VecDeque<u8>,
-    /// The segments that have not arrived yet, with the earliest time at which they can.
+    /// The segments sent by this end that have not arrived yet, each with its earliest arrival time.
     in_flight: VecDeque<(Nanos, Segment)>,
-    /// The bytes that this end has written and the other end has not read.
+    /// The number of bytes that this end has written and the other end has not read.
     pub(super) unread_bytes: usize,
     pub(super) has_received_fin: bool,
     pub(super) is_read_shut: bool,
     pub(super) is_write_shut: bool,
-    /// Whether a write has found the buffer full, and has to be told when there is room again.
+    /// Whether a write found the buffer full, so the writer must be notified when space is freed.
     pub(super) is_write_blocked: bool,
 }
 
@@ -166,7 +167,7 @@ impl Socket {
         }
     }
 
-    /// Returns whether reads no longer wait for more bytes.
+    /// Returns whether the input has ended, so that a read from an empty buffer returns instead of blocking.
     pub(super) fn has_input_ended(&self) -> bool {
         self.has_received_fin || self.is_read_shut || self.state != State::Open
     }
@@ -210,18 +211,22 @@ impl Kernel {
         self.add_to_digest(bytes as u64);
         let Some(socket) = self.tcp.sockets.get_mut(&sender) else { return };
         let free_at = self.tcp.free_at.entry((queue, bandwidth)).or_default();
-        *free_at = (*free_at).max(self.now) + bytes as u64 * 1_000_000_000 / bandwidth;
-        let at = (*free_at + latency).max(socket.in_flight.back().map_or(0, |(at, _)| *at));
+        let transmission_time = bytes as u64 * 1_000_000_000 / bandwidth;
+        *free_at = (*free_at).max(self.now) + transmission_time;
+        // A segment never overtakes an earlier one on the same connection.
+        let previous_arrival = socket.in_flight.back().map_or(0, |(at, _)| *at);
+        let at = (*free_at + latency).max(previous_arrival);
         socket.unread_bytes += bytes;
         socket.in_flight.push_back((at, segment));
         self.deliver_at(sender, at);
     }
 
-    /// Tries again to deliver all segments that are late, because a machine may have become reachable.
+    /// Reschedules the delivery of all overdue segments. Called when a machine may have become reachable.
     pub(super) fn retransmit(&mut self) {
         let is_late = |socket: &Socket| socket.in_flight.front().is_some_and(|(at, _)| *at <= self.now);
         let late = self.tcp.sockets.iter().filter(|(_, socket)| is_late(socket));
-        for (sender, route) in late.map(|(sender, socket)| (*sender, socket.route)).collect::<Vec<_>>() {
+        let senders: Vec<_> = late.map(|(sender, socket)| (*sender, socket.route)).collect();
+        for (sender, route) in senders {
             let at = self.now + self.draw_latency(route);
             self.deliver_at(sender, at);
         }
@@ -252,7 +257,7 @@ impl Kernel {
         self.notify(receiver, Key::Readable(receiver));
     }
 
-    /// Breaks one end of a connection. The program can still read what has arrived.
+    /// Resets one end of a connection. Data that has already arrived stays readable.
     pub(super) fn reset(&mut self, descriptor: Descriptor) {
         let Some(socket) = self.tcp.sockets.get_mut(&descriptor) else { return };
         socket.in_flight.clear();
@@ -262,7 +267,7 @@ impl Kernel {
         }
     }
 
-    /// Wakes the threads that wait for `key`, and the poller of the socket.
+    /// Wakes the threads waiting for `key`, and reports the socket to its poller, if it has one.
     pub(super) fn notify(&mut self, socket: Descriptor, key: Key) {
         self.wake(key, usize::MAX);
         if let Some((descriptor, _)) = self.tcp.sockets.get(&socket).and_then(|socket| socket.registration)
@@ -283,7 +288,9 @@ impl Kernel {
     pub(super) fn close(&mut self, descriptor: Descriptor) {
         self.tcp.pollers.remove(&descriptor);
         if let Some(listener) = self.tcp.listeners.remove(&descriptor) {
-            listener.backlog.into_iter().for_each(|socket| self.close(socket));
+            for socket in listener.backlog {
+                self.close(socket);
+            }
         }
         let Some(socket) = self.tcp.sockets.get(&descriptor) else { return };
         let last = match socket.state {
@@ -292,12 +299,16 @@ impl Kernel {
             State::Open | State::Reset | State::Closed => None,
         };
         self.mark_closed(descriptor);
-        last.into_iter().for_each(|segment| self.send(descriptor, segment));
+        if let Some(segment) = last {
+            self.send(descriptor, segment);
+        }
     }
 
     fn mark_closed(&mut self, descriptor: Descriptor) {
         if let Some(socket) = self.tcp.sockets.get_mut(&descriptor) {
-            (socket.state, socket.registration, socket.received) = (State::Closed, None, VecDeque::new());
+            socket.state = State::Closed;
+            socket.registration = None;
+            socket.received = VecDeque::new();
         }
         self.notify_all(descriptor);
         if self.tcp.sockets.get(&other_end(descriptor)).is_some_and(|other| other.state == State::Closed) {
@@ -308,11 +319,14 @@ impl Kernel {
 
     pub(super) fn close_descriptors(&mut self, process: usize) {
         let Tcp { sockets, listeners, pollers, .. } = &self.tcp;
-        let owners = (sockets.iter().map(|(descriptor, socket)| (*descriptor, socket.process)))
-            .chain(listeners.iter().map(|(descriptor, listener)| (*descriptor, listener.process)))
-            .chain(pollers.iter().map(|(descriptor, poller)| (*descriptor, poller.process)));
-        let own: Vec<_> = owners.filter(|(_, owner)| *owner == process).collect();
-        own.into_iter().for_each(|(descriptor, _)| self.close(descriptor));
+        let sockets = sockets.iter().map(|(descriptor, socket)| (*descriptor, socket.process));
+        let listeners = listeners.iter().map(|(descriptor, listener)| (*descriptor, listener.process));
+        let pollers = pollers.iter().map(|(descriptor, poller)| (*descriptor, poller.process));
+        let all = sockets.chain(listeners).chain(pollers);
+        let owned: Vec<_> = all.filter(|(_, owner)| *owner == process).collect();
+        for (descriptor, _) in owned {
+            self.close(descriptor);
+        }
     }
 
     /// Closes the sockets of a machine that has lost power, without telling the other ends.
@@ -322,10 +336,12 @@ impl Kernel {
             socket.in_flight.clear();
             own.push(*descriptor);
         }
-        own.into_iter().for_each(|descriptor| self.mark_closed(descriptor));
+        for descriptor in own {
+            self.mark_closed(descriptor);
+        }
     }
 
-    /// Breaks both ends of the connections between two machines, and returns their number.
+    /// Resets both ends of all open connections between two machines, and returns the number of connections.
     pub(super) fn reset_connections(&mut self, route: Route) -> usize {
         let open = self.tcp.sockets.iter().filter(|(_, end)| end.route == route && end.state == State::Open);
         let open: Vec<_> = open.map(|(descriptor, _)| *descriptor).collect();

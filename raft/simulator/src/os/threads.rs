@@ -13,19 +13,19 @@ use super::{
 };
 use super::{clock::Clock, event_queue::EventId};
 
-/// The position of a thread in the table. It is used again after the thread has ended.
+/// A thread's index in the thread table. Slots are reused after their threads exit.
 pub(super) type Slot = usize;
 pub(super) type Body = Box<dyn FnOnce() + Send>;
 
-/// The first thread, which runs on the real stack.
+/// The main thread, which runs on the native stack.
 pub(super) const MAIN: Slot = 0;
 
 /// The simulated time charged each time a thread runs. Without it, a loop that polls the clock could run
 /// forever.
 const TURN: Nanos = 1000;
-/// After this many turns without a moment in which all threads were blocked, the run counts as a livelock.
+/// The run fails with a livelock if some thread stays runnable for more than this many consecutive turns.
 const BUSY_TURNS_MAX: u32 = 1_000_000;
-/// The low bits of a thread's id are its slot.
+/// The number of low bits in a thread ID that hold the slot. The other bits are a sequence number.
 const SLOT_BITS: u32 = 24;
 
 /// What a blocked thread waits for.
@@ -33,7 +33,7 @@ const SLOT_BITS: u32 = 24;
 pub(super) enum Key {
     /// A condition variable or a channel.
     Address(usize),
-    /// Any lock, which the thread checks again whenever another thread has run.
+    /// Any lock. The thread retries its lock whenever another thread has run.
     Lock,
     Unpark(u64),
     Exit(u64),
@@ -41,7 +41,7 @@ pub(super) enum Key {
     Writable(Descriptor),
 }
 
-/// Who has started a thread. This decides how it ends when its process is killed.
+/// The code that spawned a thread. Determines how the thread [exits](super::exit) when its process is killed.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Owner {
     #[default]
@@ -51,12 +51,12 @@ pub(super) enum Owner {
 
 #[derive(Default)]
 pub(super) struct Thread {
-    /// 0 if the slot is free.
+    /// The thread ID, or 0 if the slot is free.
     pub(super) id: u64,
     name: String,
     pub(super) process: usize,
     pub(super) owner: Owner,
-    /// What the thread will run, until it starts.
+    /// The thread's closure, which is taken when the thread starts.
     pub(super) body: Option<Body>,
     pub(super) locals: Vec<(usize, Local)>,
     pub(super) is_unparked: bool,
@@ -79,24 +79,26 @@ pub(super) struct Threads {
     pub(super) current: Slot,
     free: Vec<Slot>,
     pub(super) ready: Vec<Slot>,
+    /// The blocked threads by key and sequence number, so that each key's waiters are in FIFO order.
     waiting: BTreeMap<(Key, u64), Slot>,
     lock_waiters: usize,
-    /// The threads of killed processes that can run, and the timeouts of the others. They go before all other
-    /// threads.
+    /// The runnable threads of killed processes. They are scheduled before all other threads.
     pub(super) killed_ready: VecDeque<Slot>,
+    /// The deadline, sequence number and slot of each timeout in a killed process.
     pub(super) killed_timers: BTreeSet<(Nanos, u64, Slot)>,
     /// The ids of the threads that may be unwinding.
     pub(super) unwinding: Vec<u64>,
     busy_turns: u32,
-    /// How often the running thread has read the clock in this turn.
+    /// How many times the running thread has read the clock in this turn.
     pub(super) clock_reads: u32,
 }
 
 impl Threads {
-    /// Returns the slot of a thread, unless it has ended.
+    /// Returns a thread's slot, or `None` if the thread has exited.
     pub(super) fn find(&self, id: u64) -> Option<Slot> {
         let slot = Slot::try_from(id & ((1 << SLOT_BITS) - 1)).ok()?;
-        (self.all.get(slot)?.id == id).then_some(slot)
+        let thread = self.all.get(slot)?;
+        if thread.id == id { Some(slot) } else { None }
     }
 
     pub(super) fn running(&mut self) -> &mut Thread {
@@ -120,16 +122,17 @@ impl Kernel {
         self.processes[self.threads.all[slot].process].is_killed
     }
 
-    /// Adds a thread, and returns its id. Without a body, it is the thread that is already running.
+    /// Adds a thread and returns its ID. `body` is `None` for the main thread, which is already running.
     pub(super) fn add_thread(&mut self, process: usize, name: &str, owner: Owner, body: Option<Body>) -> u64 {
         let slot = self.threads.free.pop().unwrap_or_else(|| {
             self.threads.all.push(Thread::default());
             self.threads.all.len() - 1
         });
-        let (id, starts) = (self.next_sequence() << SLOT_BITS | slot as u64, body.is_some());
+        let id = (self.next_sequence() << SLOT_BITS) | slot as u64;
+        let has_body = body.is_some();
         self.threads.all[slot] =
             Thread { id, name: name.to_owned(), process, owner, body, ..Thread::default() };
-        if starts {
+        if has_body {
             self.make_ready(slot);
         }
         id
@@ -154,23 +157,29 @@ impl Kernel {
 
     /// Marks the running thread as blocked.
     pub(super) fn block(&mut self, key: Option<Key>, deadline: Option<Nanos>) {
-        let (slot, sequence) = (self.threads.current, self.next_sequence());
+        let slot = self.threads.current;
+        let sequence = self.next_sequence();
         if let Some(key) = key {
             self.threads.waiting.insert((key, sequence), slot);
-            self.threads.lock_waiters += usize::from(key == Key::Lock);
+            if key == Key::Lock {
+                self.threads.lock_waiters += 1;
+            }
         }
         let mut timer = None;
-        match deadline {
-            Some(at) if self.is_killed(slot) => _ = self.threads.killed_timers.insert((at, sequence, slot)),
-            Some(at) => timer = Some(self.timers.add(Duration::from_nanos(at), Timer::Wake(slot))),
-            None => {}
+        if let Some(at) = deadline {
+            if self.is_killed(slot) {
+                self.threads.killed_timers.insert((at, sequence, slot));
+            } else {
+                timer = Some(self.timers.add(Duration::from_nanos(at), Timer::Wake(slot)));
+            }
         }
         self.threads.running().blocked = Some(Blocked { key, deadline, timer, sequence });
     }
 
-    /// Changes the clock of a machine, and moves the timeouts of its threads accordingly.
+    /// Applies `change` to a machine's clock, and reschedules its threads' timeouts to match.
     pub(super) fn change_clock(&mut self, machine: usize, change: impl FnOnce(&mut Clock, Duration)) {
-        let (now, clock) = (Duration::from_nanos(self.now), &mut self.machines[machine].clock);
+        let now = Duration::from_nanos(self.now);
+        let clock = &mut self.machines[machine].clock;
         let before = clock.clone();
         change(clock, now);
         for (slot, thread) in self.threads.all.iter_mut().enumerate() {
@@ -178,8 +187,10 @@ impl Kernel {
                 && let Some(Blocked { deadline: Some(deadline), timer: Some(timer), .. }) =
                     &mut thread.blocked
             {
-                let rest = before.shows(Duration::from_nanos(*deadline)).saturating_sub(clock.shows(now));
-                *deadline = nanos(clock.until_counted(rest).map_or(Duration::MAX, |rest| now + rest));
+                // The timeout must still expire at the same clock reading.
+                let deadline_on_clock = before.shows(Duration::from_nanos(*deadline));
+                let remaining = deadline_on_clock.saturating_sub(clock.shows(now));
+                *deadline = nanos(clock.until_counted(remaining).map_or(Duration::MAX, |wait| now + wait));
                 self.timers.cancel(*timer);
                 *timer = self.timers.add(Duration::from_nanos(*deadline), Timer::Wake(slot));
             }
@@ -192,12 +203,17 @@ impl Kernel {
         };
         if let Some(key) = key {
             self.threads.waiting.remove(&(key, sequence));
-            self.threads.lock_waiters -= usize::from(key == Key::Lock);
+            if key == Key::Lock {
+                self.threads.lock_waiters -= 1;
+            }
         }
-        match (timer, deadline.filter(|_| !has_timed_out)) {
-            (Some(timer), Some(_)) => self.timers.cancel(timer),
-            (None, Some(at)) => _ = self.threads.killed_timers.remove(&(at, sequence, slot)),
-            (_, None) => {}
+        // A timer that has fired is already gone from its queue.
+        if !has_timed_out && let Some(at) = deadline {
+            if let Some(timer) = timer {
+                self.timers.cancel(timer);
+            } else {
+                self.threads.killed_timers.remove(&(at, sequence, slot));
+            }
         }
         self.threads.all[slot].has_timed_out = has_timed_out;
         self.make_ready(slot);
@@ -217,7 +233,7 @@ impl Kernel {
         self.wake(Key::Lock, self.threads.lock_waiters);
     }
 
-    /// Chooses the thread that runs next, and lets time pass until there is one. Returns `None` if all
+    /// Chooses the next thread to run, advancing time until one is runnable. Returns `None` if all
     /// processes are killed and none of their threads can run.
     pub(super) fn schedule(&mut self) -> Option<Slot> {
         loop {
@@ -239,6 +255,7 @@ impl Kernel {
         }
     }
 
+    /// Picks a random runnable thread of a live process. Threads of paused processes are set aside.
     fn next_ready(&mut self) -> Option<Slot> {
         while !self.threads.ready.is_empty() {
             self.advance_to(self.now + TURN);
@@ -262,10 +279,11 @@ impl Kernel {
         None
     }
 
+    /// Advances the true time and fires all due timers. Fails the run if `time` exceeds the time limit.
     fn advance_to(&mut self, time: Nanos) {
         if time > nanos(self.config.time_limit) {
             let has_no_timeout =
-                |slot: Slot| self.threads.all[slot].blocked.is_some_and(|on| on.deadline.is_none());
+                |slot: Slot| self.threads.all[slot].blocked.is_some_and(|blocked| blocked.deadline.is_none());
             return self.fail(Failure::TimeLimit { threads: self.thread_names(has_no_timeout) });
         }
         self.now = self.now.max(time);
