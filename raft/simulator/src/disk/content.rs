@@ -13,8 +13,7 @@ use super::{
     pages::{PAGE_BYTES, Page, Pages, Piece, SECTOR_BYTES, pieces},
 };
 
-/// How many versions of a page are kept between two syncs. More of them would cost memory, and find nothing
-/// new.
+/// The maximum number of unsynced versions kept per page. More would cost memory without finding new bugs.
 const VERSIONS_MAX: usize = 8;
 
 /// The contents of a file.
@@ -33,7 +32,7 @@ pub(super) struct Content {
     originals: BTreeMap<u64, u8>,
     /// The original values of corrupted bytes that were overwritten since the last fsync.
     overwritten: BTreeMap<u64, u8>,
-    /// The pages that cannot be read until they are written as a whole.
+    /// Bad blocks: pages that cannot be read until they are completely overwritten.
     unreadable: BTreeSet<u64>,
 }
 
@@ -102,8 +101,8 @@ impl Content {
         }
     }
 
-    /// Fails a sync: some of the written pages become durable, and the others never will. Programs may still
-    /// see them until the kernel needs the memory.
+    /// Simulates a failed fsync: some dirty pages become durable, and the others never will. The lost pages
+    /// may stay readable from the page cache until they are evicted.
     pub(super) fn fail_sync(&mut self, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(Unsynced::Random, random);
         if random.random() {
@@ -115,8 +114,11 @@ impl Content {
     /// Evicts the clean pages in this range from the cache, which exposes any data loss from a failed fsync.
     pub(super) fn evict(&mut self, bytes: Range<u64>) {
         let end = bytes.end.min(self.durable.size()).min(self.cached.size()) / PAGE_BYTES as u64;
-        for page in (bytes.start / PAGE_BYTES as u64..end).filter(|page| !self.dirty.contains_key(page)) {
-            self.cached.set_page(page, self.durable.page(page));
+        let start = bytes.start / PAGE_BYTES as u64;
+        for page in start..end {
+            if !self.dirty.contains_key(&page) {
+                self.cached.set_page(page, self.durable.page(page));
+            }
         }
     }
 
@@ -135,13 +137,16 @@ impl Content {
             pages.read(&mut bytes, at - at % SECTOR_BYTES as u64);
             bytes
         };
-        let overwritten = std::mem::take(&mut self.overwritten).into_iter();
-        self.originals
-            .extend(overwritten.filter(|(at, _)| sector(&self.cached, *at) != sector(&self.durable, *at)));
+        for (at, original) in std::mem::take(&mut self.overwritten) {
+            let is_repair_lost = sector(&self.cached, at) != sector(&self.durable, at);
+            if is_repair_lost {
+                self.originals.insert(at, original);
+            }
+        }
         self.cached = self.durable.clone();
     }
 
-    /// Decides which version of each page is on the disk, and which size.
+    /// Chooses which version of each dirty page, and which file size, reached the disk.
     fn settle(&mut self, unsynced: Unsynced, random: &mut Pcg64Mcg) -> Losses {
         let mut losses = Losses::default();
         for (page, versions) in std::mem::take(&mut self.dirty) {
@@ -168,11 +173,12 @@ impl Content {
     pub(super) fn corrupt(&mut self, range: Range<u64>, corruption: impl Fn(u64, u8) -> u8) {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];
         let count = self.cached.read(&mut bytes, range.start);
-        for (offset, byte) in
-            range.zip(bytes).take(count).filter(|(at, byte)| corruption(*at, *byte) != *byte)
-        {
-            self.originals.entry(offset).or_insert(byte);
-            self.set_byte(offset, corruption(offset, byte));
+        for (offset, byte) in range.zip(bytes).take(count) {
+            let corrupted = corruption(offset, byte);
+            if corrupted != byte {
+                self.originals.entry(offset).or_insert(byte);
+                self.set_byte(offset, corrupted);
+            }
         }
     }
 
@@ -207,20 +213,27 @@ impl Content {
     /// Stops tracking corruption in the part of a page that a write changes. A repair rewrites the rest of
     /// the page unchanged.
     fn overwrite_corruption(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
-        let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
+        let start = offset + piece.range.start as u64;
+        let mut before = vec![0; bytes.len()];
         self.cached.read(&mut before, start);
         self.unreadable.remove(&piece.page);
-        let mut changed =
-            (start..).zip(before.iter().zip(bytes)).filter(|(_, (old, new))| old != new).map(|(at, _)| at);
+        let old_and_new = before.iter().zip(bytes);
+        let mut changed = (start..).zip(old_and_new).filter(|(_, (old, new))| old != new).map(|(at, _)| at);
         let Some(first) = changed.next() else { return };
-        let words = first / 8 * 8..(changed.last().unwrap_or(first) + 1).next_multiple_of(8);
+        let last = changed.last().unwrap_or(first);
+        // The changed range, widened to 8-byte boundaries.
+        let words = (first / 8 * 8)..(last + 1).next_multiple_of(8);
         self.overwritten.extend(self.originals.range(words.clone()));
         self.originals.retain(|at, _| !words.contains(at));
     }
 
     fn set_byte(&mut self, offset: u64, byte: u8) {
-        for pages in [&mut self.cached, &mut self.durable].into_iter().filter(|pages| offset < pages.size()) {
-            pieces(offset, 1).for_each(|piece| pages.write(&piece, &[byte]));
+        for pages in [&mut self.cached, &mut self.durable] {
+            if offset < pages.size() {
+                for piece in pieces(offset, 1) {
+                    pages.write(&piece, &[byte]);
+                }
+            }
         }
     }
 }
@@ -236,7 +249,7 @@ fn pick<T: Clone>(old: T, versions: &[T], unsynced: Unsynced, random: &mut Pcg64
     }
 }
 
-/// Returns a torn page: each of its sectors comes from another version, or from before the last sync.
+/// Returns a torn page. Each sector is chosen independently from `old` or one of the unsynced `versions`.
 fn torn(old: Option<&Page>, versions: &[Option<Page>], random: &mut Pcg64Mcg) -> Option<Page> {
     let mut page = [0; PAGE_BYTES];
     for start in (0..PAGE_BYTES).step_by(SECTOR_BYTES) {

@@ -83,7 +83,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the error that the operation returns.
+    /// Returns the I/O error that this fault causes.
     pub(super) fn error(self) -> io::Error {
         match self {
             Self::Crash => {

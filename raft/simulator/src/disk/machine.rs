@@ -1,4 +1,4 @@
-//! The machine that all handles share: its disk, its page cache, and the planned faults.
+//! The state shared by all handles to one file system: the disk, the page cache and the scheduled faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ pub(super) struct Machine {
     pub(super) random: Pcg64Mcg,
     pub(super) files: BTreeMap<FileId, Content>,
     pub(super) directories: BTreeMap<PathBuf, Names>,
-    /// The moves into other directories that are not durable yet, oldest first.
+    /// The moves that are not durable yet, oldest first.
     pub(super) moves: Vec<Move>,
     pub(super) locks: BTreeSet<PathBuf>,
     /// The number of open handles of each file. A file without a name exists as long as it is open.
@@ -40,7 +40,7 @@ pub(super) struct Machine {
     pub(super) statistics: Statistics,
 }
 
-/// A path, split into its directory and the name in it.
+/// A path, split into its parent directory and file name.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) directory: PathBuf,
@@ -53,13 +53,15 @@ impl Place {
     }
 }
 
-/// Normalizes a path. All paths begin at the root.
+/// Normalizes a path by resolving `.` and `..`. The result is relative to the root, which is the empty path.
 pub(super) fn normal(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for component in path.components() {
         match component {
             Component::Normal(name) => normal.push(name),
-            Component::ParentDir => drop(normal.pop()),
+            Component::ParentDir => {
+                normal.pop();
+            }
             Component::Prefix(_) | Component::RootDir | Component::CurDir => {}
         }
     }
@@ -88,7 +90,8 @@ impl Machine {
         }
     }
 
-    /// Counts the operation, and returns the fault that happens to it, if any.
+    /// Counts the operation, and returns the fault to inject into it, if any. For an operation on an open
+    /// file, `life` is the generation in which the file was opened.
     ///
     /// # Errors
     /// Fails if the machine has crashed, or if the process that opened the file has died.
@@ -103,18 +106,18 @@ impl Machine {
         }
         let number = self.statistics.operations();
         let random = &mut self.random;
-        let mut happens = |rule: &&Rule| match rule.when {
+        let is_triggered = |rule: &Rule| match rule.when {
             When::At(at) => at == number,
             When::OneIn(kind, one_in) => kind == operation && random.random_ratio(1, one_in.max(1)),
             When::Next(kind) => kind == operation,
         };
-        let rule = self.rules.iter().position(|rule| happens(&rule));
-        let fault = rule.map(|rule| self.rules[rule].fault);
-        if let Some(once) = rule.filter(|rule| matches!(self.rules[*rule].when, When::Next(_))) {
-            self.rules.remove(once);
+        let Some(index) = self.rules.iter().position(is_triggered) else { return Ok(None) };
+        let Rule { when, fault } = self.rules[index];
+        if matches!(when, When::Next(_)) {
+            self.rules.remove(index);
         }
-        fault.into_iter().for_each(|fault| self.statistics.on_fault(fault));
-        Ok(fault)
+        self.statistics.on_fault(fault);
+        Ok(Some(fault))
     }
 
     /// Cuts the power. Returns the error for the current operation.
@@ -123,7 +126,8 @@ impl Machine {
         Fault::Crash.error()
     }
 
-    /// Returns a random number from 1 to `count`.
+    /// Returns the length of a short read or write: a random number in `1..count`, or `count` if it is below
+    /// 2.
     pub(super) fn some_of(&mut self, count: usize) -> usize {
         if count < 2 { count } else { self.random.random_range(1..count) }
     }
@@ -155,7 +159,7 @@ impl Machine {
         self.directories.get_mut(directory).ok_or_else(|| not_found(directory))
     }
 
-    /// Returns the file at `path`, as programs see it.
+    /// Returns the file at `path`, taking unsynced directory changes into account.
     pub(super) fn file_at(&self, path: &Path) -> io::Result<FileId> {
         let place = self.place(path)?;
         let names = self.directories.get(&place.directory).ok_or_else(|| not_found(path))?;
@@ -200,7 +204,7 @@ impl Machine {
         }
     }
 
-    /// Ends all processes. The kernel keeps running.
+    /// Simulates the death of all processes: releases their locks and open files, but keeps the page cache.
     pub(super) fn end_processes(&mut self) {
         self.life += 1;
         self.locks.clear();
@@ -211,9 +215,9 @@ impl Machine {
     /// Cuts the power if it is still on, and switches it on again.
     pub(super) fn restart(&mut self, unsynced: Unsynced) {
         self.is_down = false;
-        let random = &mut self.random;
-        let undone = self.directories.values_mut().map(|names| names.crash(unsynced, random)).sum::<u64>();
-        self.statistics.names_undone += undone;
+        for names in self.directories.values_mut() {
+            self.statistics.names_undone += names.crash(unsynced, &mut self.random);
+        }
         self.recover_moves(unsynced);
         self.drop_lost_directories();
         let mut losses = Losses::default();
@@ -231,7 +235,7 @@ impl Machine {
         self.statistics.pages_torn += losses.torn;
     }
 
-    /// Removes directories whose names were lost, with everything in them.
+    /// Recursively removes the directories whose entry in their parent did not survive a crash.
     fn drop_lost_directories(&mut self) {
         let mut kept: BTreeMap<PathBuf, Names> = BTreeMap::new();
         // The order of the map guarantees that a directory comes after its parent.
@@ -249,7 +253,7 @@ impl Machine {
         self.directories = kept;
     }
 
-    /// Frees files that are not open and have no name, neither now nor after a crash.
+    /// Frees files that are not open and have no directory entry, not even one that a crash could bring back.
     pub(super) fn drop_nameless(&mut self) {
         let named: BTreeSet<_> = self.directories.values().flat_map(Names::files).collect();
         let handles = &self.handles;

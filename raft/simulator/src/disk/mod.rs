@@ -182,10 +182,11 @@ impl SimulatedFileSystem {
         let mut machine = self.machine.lock();
         machine.rules.retain(|rule| rule.fault != Fault::NoDescriptors);
         if are_withheld {
-            let each = Operation::ALL.into_iter().filter(|operation| operation.takes_descriptor());
-            machine.rules.extend(
-                each.map(|operation| Rule { when: When::OneIn(operation, 1), fault: Fault::NoDescriptors }),
-            );
+            for operation in Operation::ALL {
+                if operation.takes_descriptor() {
+                    machine.rules.push(Rule { when: When::OneIn(operation, 1), fault: Fault::NoDescriptors });
+                }
+            }
         }
     }
 
@@ -259,10 +260,11 @@ impl SimulatedFileSystem {
 
     /// Simulates a misdirected write by replacing the page at `offset` with these bytes.
     pub(crate) fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
-        let new = |at: u64, old| {
-            usize::try_from(at - offset).ok().and_then(|at| page.get(at).copied()).unwrap_or(old)
+        let new_byte = |at: u64, old| {
+            let Ok(index) = usize::try_from(at - offset) else { return old };
+            page.get(index).copied().unwrap_or(old)
         };
-        self.corrupt(path, offset, |content| content.corrupt(offset..offset + PAGE_BYTES as u64, new))
+        self.corrupt(path, offset, |content| content.corrupt(offset..offset + PAGE_BYTES as u64, new_byte))
     }
 
     /// Turns the 4 KiB page that contains `offset` into a bad block. Reads and partial writes fail until the
@@ -288,14 +290,18 @@ impl SimulatedFileSystem {
 
     /// Returns the files that still contain corruption.
     pub(crate) fn corrupt_files(&self) -> Vec<PathBuf> {
-        let (mut files, machine) = (self.files(), self.machine.lock());
+        let mut files = self.files();
+        let machine = self.machine.lock();
         files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_corrupt()));
         files
     }
 
     /// Reverts all remaining corruption, as if it had been a transient hardware fault.
     pub(crate) fn undo_corruption(&self) {
-        self.machine.lock().files.values_mut().for_each(Content::undo_corruption);
+        let mut machine = self.machine.lock();
+        for content in machine.files.values_mut() {
+            content.undo_corruption();
+        }
     }
 
     /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an
@@ -303,7 +309,8 @@ impl SimulatedFileSystem {
     pub(crate) fn write_back(&self, path: &Path) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;
-        machine.content(file).map(Content::sync)
+        machine.content(file)?.sync();
+        Ok(())
     }
 
     /// Returns all visible files, sorted by path. This does not count as an operation.

@@ -17,7 +17,7 @@ use super::{
     names::Target,
 };
 
-/// A move that is not durable yet.
+/// A cross-directory rename, or the rename of a directory, that is not durable yet.
 #[derive(Clone)]
 pub(super) struct Move {
     from: Place,
@@ -26,7 +26,7 @@ pub(super) struct Move {
 }
 
 impl Machine {
-    /// Moves a file or a directory to a place where there is nothing yet.
+    /// Moves a file or a directory. Fails if the destination exists.
     pub(super) fn move_to(&mut self, from: Place, to: Place, target: Target) -> io::Result<()> {
         if self.names(&to.directory)?.cached.contains_key(&to.name) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -64,8 +64,12 @@ impl Machine {
         for moved in undone.iter().rev().filter(|moved| moved.target == Target::Directory) {
             self.relocate(&moved.to.path(), &moved.from.path());
         }
-        moves.iter().for_each(|moved| self.keep(moved));
-        self.directories.values_mut().for_each(|names| names.cached = names.durable.clone());
+        for moved in &moves {
+            self.keep(moved);
+        }
+        for names in self.directories.values_mut() {
+            names.cached = names.durable.clone();
+        }
     }
 
     /// Makes a move durable, along with the destination's ancestor directories.
@@ -73,15 +77,17 @@ impl Machine {
         if let Some(names) = self.directories.get_mut(&moved.from.directory) {
             names.release(&moved.from.name, moved.target);
         }
-        let (mut place, mut target) = (moved.to.clone(), moved.target);
+        let mut place = moved.to.clone();
+        let mut target = moved.target;
         while let Some(names) = self.directories.get_mut(&place.directory) {
             names.durable.insert(place.name, target);
-            let Ok(above) = self.place(&place.directory) else { break };
-            (place, target) = (above, Target::Directory);
+            let Ok(parent) = self.place(&place.directory) else { break };
+            place = parent;
+            target = Target::Directory;
         }
     }
 
-    /// Changes the paths of a directory and of everything in it.
+    /// Re-keys the directory `from` and its subdirectories under `to`, replacing any directories there.
     fn relocate(&mut self, from: &Path, to: &Path) {
         let all = std::mem::take(&mut self.directories);
         let (moved, mut others): (Vec<_>, Vec<_>) =
@@ -103,7 +109,8 @@ mod tests {
 
     #[test]
     fn cross_directory_rename_is_atomic_across_crash() {
-        let (mut moved, mut stayed) = (0, 0);
+        let mut moved = 0;
+        let mut stayed = 0;
         for seed in 0..40 {
             let files = SimulatedFileSystem::new(seed);
             files.create_directories(Path::new("/data/log")).unwrap();
@@ -112,9 +119,9 @@ mod tests {
                 file.write_all_at(contents.as_bytes(), 0).unwrap();
                 file.sync_all().unwrap();
             }
-            ["/", "/data", "/data/log"]
-                .iter()
-                .for_each(|path| files.sync_directory(Path::new(path)).unwrap());
+            for path in ["/", "/data", "/data/log"] {
+                files.sync_directory(Path::new(path)).unwrap();
+            }
             files.create_directories(Path::new("/data/old")).unwrap();
             for name in ["identity", "log"] {
                 files.rename(&Path::new("/data").join(name), &Path::new("/data/old").join(name)).unwrap();
@@ -141,7 +148,12 @@ mod tests {
                 places != (false, true) && (!is_synced || places == (true, true)),
                 "seed {seed}: {places:?}"
             );
-            *(if places.1 { &mut moved } else { &mut stayed }) += 1;
+            let (_, is_log_moved) = places;
+            if is_log_moved {
+                moved += 1;
+            } else {
+                stayed += 1;
+            }
         }
         assert!(moved > 10 && stayed > 0);
     }

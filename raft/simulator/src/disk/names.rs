@@ -21,7 +21,7 @@ pub(super) enum Target {
     File(FileId),
 }
 
-/// The names in a directory.
+/// A directory's entries.
 #[derive(Clone, Default)]
 pub(super) struct Names {
     /// The entries visible to processes.
@@ -32,7 +32,7 @@ pub(super) struct Names {
     pending: Vec<Change>,
 }
 
-/// A creation, a removal, or a rename, which is both at once.
+/// A change to a directory: a creation sets `added`, a removal sets `removed`, and a rename sets both.
 #[derive(Clone)]
 struct Change {
     target: Target,
@@ -85,8 +85,8 @@ impl Names {
         self.durable = self.cached.clone();
     }
 
-    /// Fails a sync: some of the changes are durable. The others become durable with a later sync, because
-    /// file systems write names to a journal first and do not lose them while they run.
+    /// Simulates a failed fsync: only some changes become durable. The next fsync persists the rest, because
+    /// a journaling file system does not drop directory changes while it is mounted.
     pub(super) fn fail_sync(&mut self, random: &mut Pcg64Mcg) {
         for change in &self.pending {
             if random.random() {
@@ -107,14 +107,15 @@ impl Names {
             };
             if survives {
                 change.apply(&mut self.durable);
+            } else {
+                undone += 1;
             }
-            undone += u64::from(!survives);
         }
         self.cached = self.durable.clone();
         undone
     }
 
-    /// Returns the files that programs see here, and those that may appear here after a crash.
+    /// Returns the files that are visible in this directory, or could reappear in it after a crash.
     pub(super) fn files(&self) -> impl Iterator<Item = FileId> {
         let pending = self.pending.iter().map(|change| change.target);
         let named = self.cached.values().chain(self.durable.values()).copied();

@@ -15,7 +15,7 @@ use super::{
 };
 use quorate::log::{File, FileSystem, OpenMode};
 
-/// Executes an operation that either happens completely or fails.
+/// Executes an operation that cannot partially succeed, and applies any injected fault.
 fn perform<T>(
     machine: &Mutex<Machine>,
     operation: Operation,
@@ -205,8 +205,7 @@ impl File for OpenFile {
         if !content.can_read(offset, count) {
             return Err(Fault::IoError.error());
         }
-        let read = content.cached().read(&mut buffer[..count], offset);
-        Ok(read)
+        Ok(content.cached().read(&mut buffer[..count], offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {

@@ -18,16 +18,16 @@ pub(super) struct Pages {
     size: u64,
 }
 
-/// The part of a page that belongs to a range of bytes.
+/// The part of a read or write that falls within one page.
 pub(super) struct Piece {
     pub(super) page: u64,
-    /// Where the part begins in its page.
+    /// The offset within the page.
     pub(super) start: usize,
-    /// Where the part is in the range of bytes.
+    /// The corresponding range in the caller's buffer.
     pub(super) range: std::ops::Range<usize>,
 }
 
-/// Returns the parts of pages that belong to `length` bytes at `offset`, in order.
+/// Splits the `length` bytes at `offset` at page boundaries, and returns the pieces in order.
 pub(super) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = Piece> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -36,7 +36,7 @@ pub(super) fn pieces(offset: u64, length: usize) -> impl Iterator<Item = Piece> 
         let count = (PAGE_BYTES - start).min(length - done);
         let piece = Piece { page: position / PAGE, start, range: done..done + count };
         done += count;
-        (count > 0).then_some(piece)
+        if count > 0 { Some(piece) } else { None }
     })
 }
 
@@ -67,7 +67,7 @@ impl Pages {
         };
     }
 
-    /// Fills `buffer`, as far as the file reaches, and returns how many bytes were read.
+    /// Reads until `buffer` is full or the file ends, and returns the number of bytes read.
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         let count = buffer.len().min(left);
@@ -107,11 +107,12 @@ impl Pages {
 
     /// Sets the size, and drops all pages after the end.
     pub(super) fn cut(&mut self, size: u64) {
+        // Force the truncation path, because pages may exist beyond the current size.
         self.size = u64::MAX;
         self.set_size(size);
     }
 
-    /// Returns all bytes. Only tests use this.
+    /// Returns the whole file, with holes as zeros.
     pub(super) fn to_vec(&self) -> Vec<u8> {
         let mut bytes = vec![0; usize::try_from(self.size).unwrap_or_default()];
         self.read(&mut bytes, 0);
