@@ -27,7 +27,8 @@ const REUSED_FOR: Duration = Duration::from_secs(20);
 /// it.
 const LATE: Duration = Duration::from_secs(12);
 
-/// Gives one server another address. It needs no list if it knows where the others are.
+/// Restarts one server at a new address. It gets a `join` list only if it may not have stored the other
+/// servers' addresses yet.
 pub(super) fn move_server(
     cluster: &mut ServerCluster,
     at: usize,
@@ -58,16 +59,18 @@ pub(super) fn renumber(
         cluster.run_for(again)?;
         moved = change_addresses(cluster, rotates, informs_all)?;
     }
-    // Skip the first moved server, which has the new address list.
-    let late = moved.get(1).copied().filter(|_| has_latecomer && can_spare_one(cluster));
-    let late = late.filter(|at| !cluster.repairs.needs(&cluster.hosts, *at));
-    if let Some(late) = late {
+    // The latecomer is the second moved server, because the first may be the only one with the new addresses.
+    if has_latecomer
+        && let Some(&late) = moved.get(1)
+        && can_spare_one(cluster)
+        && !cluster.repairs.needs(&cluster.hosts, late)
+    {
         cluster.hosts.end_network_faults();
         cluster.hosts.keep_down(late, PowerLoss::None);
         cluster.probe(ProbeKind::Call, vec![0])?;
         cluster.while_idle(|cluster| cluster.run_for(LATE))?;
     }
-    // Operators name servers by their addresses, so no other operation begins until these are known.
+    // Admin operations identify servers by address, so wait until the cluster knows the new addresses.
     cluster.heal()?;
     cluster.probe(ProbeKind::Call, cluster.context.wanted_groups())?;
     Ok(())
@@ -88,7 +91,8 @@ fn movable(hosts: &Hosts) -> Vec<usize> {
     wanted
 }
 
-/// Returns whether no server is about to join, and so might join another cluster at an old address.
+/// Returns whether every server has its own intact directory. A server without one may have to join, and
+/// could join a foreign cluster that took over an old address.
 fn have_all_data(hosts: &Hosts) -> bool {
     hosts.wanted().into_iter().all(|at| matches!(hosts[at].directory, Directory::Of(_)))
 }
@@ -102,8 +106,8 @@ fn can_spare_one(cluster: &ServerCluster) -> bool {
         && cluster.hosts.voters().len() >= 3
 }
 
-/// Restarts some servers at other addresses, and returns their hosts. The first one is given the new list in
-/// any case.
+/// Restarts some servers at new addresses and returns their hosts. The first server always gets the new
+/// address list, and the others get it if `informs_all` is set.
 fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: bool) -> Step<Vec<usize>> {
     let mut hosts = movable(&cluster.hosts);
     require(!hosts.is_empty(), "no server can move")?;
@@ -128,14 +132,15 @@ fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: boo
         rotate(cluster, &hosts);
     } else {
         for at in &hosts {
-            let (is_reused, downtime) = (cluster.random.per_mille(300), downtime(cluster));
+            let is_reused = cluster.random.per_mille(300);
+            let downtime = downtime(cluster);
             give_new_address(&mut cluster.hosts, *at, is_reused, downtime);
         }
     }
-    hosts
-        .iter()
-        .take(if informs_all { hosts.len() } else { 1 })
-        .for_each(|at| inform(&mut cluster.hosts, *at));
+    let informed_count = if informs_all { hosts.len() } else { 1 };
+    for at in &hosts[..informed_count] {
+        inform(&mut cluster.hosts, *at);
+    }
     cluster.hosts.disturb();
     cluster.hosts.publish_addresses();
     Ok(hosts)
@@ -154,12 +159,14 @@ fn give_new_address(hosts: &mut Hosts, at: usize, is_reused: bool, downtime: Dur
     let host = &mut hosts[at];
     host.port += 1;
     host.options.address = format!("{}:{}", host.machine.host(), host.port);
-    // An old copy of any directory may know none of the current addresses.
-    hosts.iter_mut().for_each(|host| host.copy = None);
+    // Discard the saved directory copies. A server restored from one might know no current address.
+    for host in hosts.iter_mut() {
+        host.copy = None;
+    }
 }
 
-/// Gives each of these machines the disk and the program of the next one. The addresses stay with the
-/// machines.
+/// Moves each server's disk and options to the previous machine in `hosts`, so that the servers take over
+/// each other's addresses.
 fn rotate(cluster: &mut ServerCluster, hosts: &[usize]) {
     cluster.hosts.end_network_faults();
     let mut servers = Vec::new();
@@ -174,14 +181,16 @@ fn rotate(cluster: &mut ServerCluster, hosts: &[usize]) {
         let downtime = downtime(cluster);
         cluster.hosts.replace_disk(*at, disk, directory, downtime);
         let host = &mut cluster.hosts[*at];
-        (host.is_established, host.options) =
-            (is_established, ServerOptions { address: host.address(), ..options });
+        host.is_established = is_established;
+        host.options = ServerOptions { address: host.address(), ..options };
     }
-    cluster.hosts.iter_mut().for_each(|host| host.copy = None);
+    for host in cluster.hosts.iter_mut() {
+        host.copy = None;
+    }
     cluster.context.count(Count::AddressesRotated);
 }
 
-/// Gives a server that is down the addresses of all others.
+/// Sets a stopped server's `join` list to the current addresses of all other servers.
 fn inform(hosts: &mut Hosts, at: usize) {
     let others = hosts.wanted().into_iter().filter(|other| *other != at);
     let others: Vec<_> = others.map(|other| hosts[other].address()).collect();

@@ -45,7 +45,8 @@ impl FileCorruption {
         } else {
             Defect::choose(disk, log, random)
         }?;
-        let (size, path) = (disk.contents(&defect.path).ok()?.len() as u64, defect.path.clone());
+        let path = defect.path.clone();
+        let size = disk.contents(&path).ok()?.len() as u64;
         Some(match random.below(4) {
             0 => Self::Delete { path },
             1 => Self::Truncate { path, size: random.below(size) },
@@ -63,10 +64,12 @@ impl FileCorruption {
             Self::Defect(defect) => defect.apply(disk).map(drop),
             Self::Truncate { path, size } => {
                 let file = disk.open(path, OpenMode::ReadWrite)?;
-                file.set_size(*size).and_then(|()| file.sync_all())
+                file.set_size(*size)?;
+                file.sync_all()
             }
             Self::Delete { path } => {
-                disk.remove(path).and_then(|()| disk.sync_directory(path.parent().unwrap_or(Path::new("/"))))
+                disk.remove(path)?;
+                disk.sync_directory(path.parent().unwrap_or(Path::new("/")))
             }
         }
     }
@@ -77,7 +80,8 @@ pub(super) fn corrupt(
     disk: &SimulatedFileSystem,
     choice: u64,
 ) -> Step<(SimulatedFileSystem, Vec<FileCorruption>)> {
-    let (copy, mut random) = (disk.fork(choice), Random::new(choice, "defects"));
+    let copy = disk.fork(choice);
+    let mut random = Random::new(choice, "defects");
     let log = read_log(disk).map_err(|_| Abort::Skipped("its log is already corrupt"))?;
     let corruption: Vec<_> =
         (0..=random.below(2)).filter_map(|_| FileCorruption::choose(disk, &log, &mut random)).collect();
@@ -107,7 +111,8 @@ pub(super) fn empty_directory(cluster: &mut ServerCluster, at: usize, downtime: 
 pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     cluster.heal()?;
     check_can_lose_data(cluster, at)?;
-    let (disk, states) = (cluster.hosts[at].machine.disk(), Path::new(DIRECTORY).join("states"));
+    let disk = cluster.hosts[at].machine.disk();
+    let states = Path::new(DIRECTORY).join("states");
     for path in disk.files().iter().filter(|path| path.starts_with(DIRECTORY) && !path.starts_with(&states)) {
         let _deleted = disk.remove(path);
     }
@@ -124,6 +129,8 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
     Ok(())
 }
 
+/// Restarts a server with corrupt files. Its log must either fail to open or keep its term, vote and last
+/// entry.
 pub(super) fn corrupt_directory(
     cluster: &mut ServerCluster,
     at: usize,
@@ -133,14 +140,15 @@ pub(super) fn corrupt_directory(
     cluster.await_settled()?;
     check_can_lose_data(cluster, at)?;
     let node = cluster.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
-    // The corruption is evaluated against the current disk contents, so a later power failure must not change
-    // them.
-    let (durable, promised) =
-        (cluster.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
+    // Simulate the power failure before corrupting the disk, so that it cannot change the contents after they
+    // have been checked.
+    let durable = cluster.hosts[at].machine.disk();
     let torn = after_power_failure(&durable, choice);
     let (disk, corruption) = corrupt(&torn, choice)?;
     cluster.context.note(format!("{}: {corruption:?}", names::server(at)));
-    let (found, allowed) = (promised(&disk), [&durable, &torn].map(promised));
+    let promised = |disk| read_log(disk).map(|log| promises(&log));
+    let found = promised(&disk);
+    let allowed = [promised(&durable), promised(&torn)];
     if found.is_ok() && !allowed.contains(&found) {
         let message = format!(
             "{corruption:?} silently changes the log of {} from {allowed:?} to {found:?}",
@@ -158,6 +166,7 @@ pub(super) fn corrupt_directory(
     Ok(())
 }
 
+/// Saves a copy of a server's disk for [`restore_directory`].
 pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
     let host = &cluster.hosts[at];
     let is_bootstrapping = !cluster.hosts.was_settled
@@ -165,7 +174,7 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
         && matches!(&host.options.bootstrap, Bootstrap::Create(list) if list.len() > 1);
     if !is_bootstrapping {
         cluster.await_settled()?;
-        // Such a copy would elect itself, and nothing can prevent that.
+        // A stale copy of a group's only voter would elect itself, which the library cannot prevent.
         require(replicas_min(&cluster.hosts, at) > 1, "the server is a majority by itself")?;
     }
     require(!matches!(cluster.hosts[at].directory, Directory::Corrupt(_)), "its directory is corrupt")?;
@@ -174,10 +183,11 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
     Ok(())
 }
 
-/// Starts a server with an old copy of its directory. It may break promises that it no longer remembers,
-/// until a leader has told it what it has lost. So nothing else fails until it has caught up, and all other
-/// replicas get the committed entries first. Otherwise its vote could elect one that lacks them, which the
-/// guide warns of.
+/// Restarts a server with a stale copy of its directory.
+///
+/// The server has forgotten votes and acknowledged entries, so it could help elect a replica that lacks
+/// committed entries, as the guide warns. To rule that out, all replicas converge first, and no other fault
+/// is injected until the server has caught up.
 pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     require(cluster.hosts[at].copy.is_some(), "there is no copy of its directory")?;
     cluster.heal()?;
@@ -197,12 +207,14 @@ pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime
 /// Returns the least number of replicas among the groups that have one on this host, including the main
 /// group.
 fn replicas_min(hosts: &Hosts, at: usize) -> usize {
-    let (Some(status), address) = (hosts[at].status(), hosts[at].address()) else { return 0 };
+    let Some(status) = hosts[at].status() else { return 0 };
+    let address = hosts[at].address();
     let groups = status.groups.iter().filter(|group| group.servers.contains(&address));
     groups.map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
 }
 
-/// Checks that a server may forget what it has promised. In each group, the others must be a majority.
+/// Skips the action unless the cluster can tolerate the loss of this server's data. The other servers must
+/// form a majority in every group.
 fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
     let is_placed = cluster.context.plan.groups.iter().any(|group| !group.voters.is_empty());
     if cluster.hosts.was_settled || is_placed || !cluster.context.lock().predecessors.is_empty() {
@@ -219,16 +231,18 @@ fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
             "the others cannot do without its data",
         );
     }
-    // If an initial member was given a list that is too short, the initial members in this list may have
-    // created the cluster.
+    // The cluster is still bootstrapping. A misconfigured member list may have created a smaller cluster than
+    // planned, so assume the smallest size that is possible.
     let lists = cluster.hosts.iter().filter_map(|host| match &host.options.bootstrap {
         Bootstrap::Create(list) => Some(list.len()),
         Bootstrap::Join(_) => None,
     });
-    let initial_members = lists
-        .chain((cluster.hosts.bootstrap.0 > 0).then_some(cluster.hosts.bootstrap.0))
-        .min()
-        .unwrap_or_default();
+    let mut sizes: Vec<_> = lists.collect();
+    let created_size = cluster.hosts.bootstrap.0;
+    if created_size > 0 {
+        sizes.push(created_size);
+    }
+    let initial_members = sizes.into_iter().min().unwrap_or_default();
     require(
         (cluster.hosts.emptied_initial_members + 1) * 2 < initial_members,
         "too few initial members would retain the bootstrap state",

@@ -27,7 +27,7 @@ use crate::{
     servers::{
         Abort, Step,
         api::{self, Bootstrap, DIRECTORY},
-        clients::{Caller, OneShot},
+        clients::Caller,
         cluster::ServerCluster,
         history::History,
         hosts::{Directory, Host, Hosts, RESTART_AFTER},
@@ -43,13 +43,13 @@ const RECOVERY: &str = "disaster recovery";
 /// The path of a backup on the machine on which it is restored.
 const BACKUP: &str = "/backup";
 
-/// The directory of a server of an earlier cluster that comes back.
+/// The data directory for a server of the previous cluster that restarts after the recovery.
 const OLD: &str = "/earlier";
 
 /// How long servers of an earlier cluster run before the new one starts, if they come back first.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// How long a leader is cut off before a disaster, unless another one is elected earlier.
+/// The maximum time to wait for a new leader after isolating the old one.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// A backup that was reported as done.
@@ -63,7 +63,7 @@ pub(in crate::servers) struct Backup {
     pub(in crate::servers) clusters: BTreeSet<u64>,
 }
 
-/// The disk of a server that has stopped, by the index of its host.
+/// The host index and the disk of a stopped server.
 type OldDisk = (usize, SimulatedFileSystem);
 
 /// Whose committed entries a recovered cluster must contain.
@@ -94,17 +94,25 @@ pub(super) fn lose_disks(
         cluster.hosts[*at].is_established && matches!(cluster.hosts[*at].directory, Directory::Of(_))
     };
     let mut intact: Vec<_> = survivors.iter().copied().filter(is_intact).collect();
-    let hit = corruption
-        .filter(|_| intact.len() > 1)
-        .map(|choice| (intact.remove(cluster.random.index(intact.len())), choice));
-    // A voter that was removed a moment ago, or has not written anything yet, may not be enough.
+    // Corrupt one survivor only if another one stays intact.
+    let hit = match corruption {
+        Some(choice) if intact.len() > 1 => {
+            let position = cluster.random.index(intact.len());
+            Some((intact.remove(position), choice))
+        }
+        _ => None,
+    };
+    // Recovery needs an established member. A server that is being removed may no longer be one.
     require(intact.iter().any(|at| !cluster.operators.is_removing(*at)), "nothing would survive")?;
     let all: Vec<_> = intact.iter().copied().chain(hit.map(|(at, _)| at)).collect();
-    let [of_all, of_intact, of_none] = [&all[..], &intact[..], &[]].map(|hosts| {
-        (0..=cluster.context.plan.groups.len())
-            .map(|group| surviving_history(&cluster.hosts, group, hosts))
-            .collect()
-    });
+    // Compute the required history for each possible `Promise` now, while the servers are still running.
+    let histories_of = |hosts: &[usize]| -> Vec<History> {
+        let groups = 0..=cluster.context.plan.groups.len();
+        groups.map(|group| surviving_history(&cluster.hosts, group, hosts)).collect()
+    };
+    let of_all = histories_of(&all);
+    let of_intact = histories_of(&intact);
+    let of_none = histories_of(&[]);
     let first = cluster.hosts.resolve(0, target)?;
     let mut disks = stop_all(cluster, &survivors);
     let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
@@ -130,28 +138,33 @@ pub(super) fn lose_disks(
     continue_on(cluster, first, histories, clusters, old)
 }
 
-/// Cuts the leader off while new clients connect to it, and waits for the next one. So the longest log is not
-/// the most recent one. Returns the number of the old leader's machine.
+/// Isolates the leader while new clients send requests to it, and waits for a new leader. The longest log is
+/// then not the most up-to-date one. Returns the old leader's machine number.
 pub(super) fn depose_leader(cluster: &mut ServerCluster) -> Step<Option<u64>> {
     cluster.heal()?;
-    let Some(old) = cluster.hosts.leader_of(0).filter(|_| cluster.hosts.voters().len() >= 3) else {
+    let Some(old) = cluster.hosts.leader_of(0) else { return Ok(None) };
+    if cluster.hosts.voters().len() < 3 {
         return Ok(None);
-    };
+    }
     cluster.hosts.isolate(old, ELECTION_MAX);
     cluster.hosts.disturb();
     cluster.while_idle(|cluster| {
-        let programs = [(); 3]
-            .map(|()| cluster.clients.start_one_shot(0, vec![cluster.hosts[old].address()], Caller::append));
+        let mut programs = Vec::new();
+        for _ in 0..3 {
+            let addresses = vec![cluster.hosts[old].address()];
+            programs.push(cluster.clients.start_one_shot(0, addresses, Caller::append));
+        }
         cluster.run_for(Duration::from_millis(300))?;
-        programs.into_iter().for_each(OneShot::kill);
+        for program in programs {
+            program.kill();
+        }
         let leads = |at: usize, host: &Host| {
             at != old && host.status().is_some_and(|status| status.leader == Some(status.node))
         };
-        cluster
-            .run_until(ELECTION_MAX, |cluster| {
-                cluster.hosts.iter().enumerate().any(|(at, host)| leads(at, host))
-            })
-            .map(drop)
+        cluster.run_until(ELECTION_MAX, |cluster| {
+            cluster.hosts.iter().enumerate().any(|(at, host)| leads(at, host))
+        })?;
+        Ok(())
     })?;
     Ok(Some(old as u64 + 1))
 }
@@ -167,7 +180,8 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
     if workload::exists() || cluster.random.per_mille(800) {
         return restore(cluster, target, backup);
     }
-    // The clients only read. They have seen more than the new cluster contains, and must not wait for that.
+    // Let the clients read a state that is newer than the backup. After the restore, their sequential reads
+    // must not wait for the new cluster to reach that position.
     cluster.while_idle(|cluster| {
         cluster.heal()?;
         cluster.run_one_shot(0, "many commands", |caller| {
@@ -182,8 +196,8 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
     })
 }
 
-/// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know
-/// their sessions, and must not take them for those of its own new clients.
+/// Restores a fresh backup while clients with newer sessions pause between two commands. The new cluster must
+/// not confuse those sessions with the ones that its own clients open.
 pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) -> Step {
     cluster.heal()?;
     complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
@@ -202,12 +216,15 @@ pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) 
     restore(cluster, target, backup)?;
     let later = start(cluster, 3 * HEAD_START);
     cluster.run_for(4 * HEAD_START)?;
-    earlier.into_iter().chain(later).for_each(OneShot::kill);
+    for program in earlier.into_iter().chain(later) {
+        program.kill();
+    }
     Ok(())
 }
 
 fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step {
-    let (first, mut members) = (cluster.hosts.resolve(0, target)?, cluster.hosts.wanted());
+    let first = cluster.hosts.resolve(0, target)?;
+    let mut members = cluster.hosts.wanted();
     members.retain(|at| cluster.hosts[*at].is_established);
     let mut old = stop_all(cluster, &members);
     if workload::exists() {
@@ -218,14 +235,13 @@ fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step 
         workload::on_restore(backup.began);
     }
     let disk = SimulatedFileSystem::new(cluster.random.number());
-    let restored =
-        write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {
-            run_tool(&mut cluster.hosts, first, disk, || {
-                let restored = quorate::recovery::Backup::open(BACKUP)
-                    .and_then(|backup| backup.restore(DIRECTORY, |_| ()));
-                restored.map(drop).map_err(|error| error.to_string())
-            })
-        });
+    write(&disk, Path::new(BACKUP), &backup.file)
+        .map_err(|error| cluster.context.violate(0, RECOVERY, error.to_string()))?;
+    let restored = run_tool(&mut cluster.hosts, first, disk, || {
+        let restored =
+            quorate::recovery::Backup::open(BACKUP).and_then(|backup| backup.restore(DIRECTORY, |_| ()));
+        restored.map(drop).map_err(|error| error.to_string())
+    });
     restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
     cluster.context.count(Count::BackupsRestored);
     continue_on(cluster, first, backup.histories, backup.clusters, old)
@@ -244,17 +260,19 @@ fn surviving_history(hosts: &Hosts, group: usize, intact: &[usize]) -> History {
         // Every majority contains one of the survivors.
         return state.history.truncated(state.history.latest);
     }
-    // A replica may apply an entry before it is durable on its own disk, but not a second before.
+    // A replica may apply an entry up to a second before it is durable on its own disk. So use the third
+    // newest sample, which is at least that old.
     let durable = replicas.into_iter().filter_map(|at| {
         let output = hosts[*at].running.as_ref()?.output.lock();
         let sample =
             output.samples.get(&group)?.get(2).filter(|sample| sample.incarnation == state.incarnation)?;
-        Some(sample.contents.view.position).filter(|_| sample.contents.view.origin == state.history.origin)
+        let view = &sample.contents.view;
+        if view.origin == state.history.origin { Some(view.position) } else { None }
     });
     state.history.truncated(durable.max().unwrap_or_default())
 }
 
-/// Cuts the power of all machines with servers, and returns the disks of some.
+/// Cuts the power of all server machines, and returns the disks of the `kept` hosts.
 fn stop_all(cluster: &mut ServerCluster, kept: &[usize]) -> Vec<OldDisk> {
     cluster.hosts.end_network_faults();
     cluster.operators.abandon(|_| true);
@@ -265,8 +283,7 @@ fn stop_all(cluster: &mut ServerCluster, kept: &[usize]) -> Vec<OldDisk> {
     kept.iter().map(|at| (*at, after_power_failure(&cluster.hosts[*at].machine.disk(), 0))).collect()
 }
 
-/// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from
-/// them.
+/// Copies the surviving data directories to a new disk on host `first`, and runs the recovery there.
 fn recover(
     cluster: &mut ServerCluster,
     first: usize,
@@ -288,8 +305,8 @@ fn recover(
     run_tool(&mut cluster.hosts, first, new, move || run_recovery(&context, &places))
 }
 
-/// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be
-/// durable.
+/// Runs an operator's tool on host `at` with this disk. Cuts the power afterwards, to check that the tool's
+/// output is durable.
 fn run_tool<T: Send + 'static>(
     hosts: &mut Hosts,
     at: usize,
@@ -302,8 +319,8 @@ fn run_tool<T: Send + 'static>(
     result.unwrap_or_else(|| Err("the program was killed".to_owned()))
 }
 
-/// Starts the first server of a new cluster, and lets the others join it. Some or all of them first come back
-/// with their `old` disks, until their operators notice.
+/// Starts the first server of the new cluster, and lets the others join it. Some of them may first restart
+/// by mistake with their `old` disks.
 fn continue_on(
     cluster: &mut ServerCluster,
     first: usize,
@@ -311,15 +328,19 @@ fn continue_on(
     predecessors: BTreeSet<u64>,
     mut old: Vec<OldDisk>,
 ) -> Step {
-    let (earlier, address) = (cluster.context.lock().cluster, cluster.hosts[first].address());
+    let earlier = cluster.context.lock().cluster;
+    let address = cluster.hosts[first].address();
     cluster.hosts.begin_cluster();
     cluster.context.lock().checker = Checker::default();
-    (cluster.hosts.lost_data_at, cluster.hosts.network.is_unreliable) = (None, true);
+    cluster.hosts.lost_data_at = None;
+    cluster.hosts.network.is_unreliable = true;
     cluster.hosts[first].options.is_learner = false;
     {
         let mut shared = cluster.context.lock();
         shared.predecessors = predecessors;
-        shared.groups.iter_mut().zip(histories).for_each(|(state, history)| state.history = history);
+        for (state, history) in shared.groups.iter_mut().zip(histories) {
+            state.history = history;
+        }
     }
     for at in 0..cluster.hosts.len() {
         if at != first {
@@ -327,13 +348,16 @@ fn continue_on(
             cluster.hosts.empty(at, delay);
         }
         let host = &mut cluster.hosts[at];
-        (host.was_member, host.copy, host.downtime) = (at == first, None, None);
-        (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(vec![address.clone()]), false);
+        host.was_member = at == first;
+        host.copy = None;
+        host.downtime = None;
+        host.options.bootstrap = Bootstrap::Join(vec![address.clone()]);
+        host.options.takes_over = false;
     }
     old.retain(|(at, _)| *at != first);
     let is_early = cluster.random.per_mille(500);
     if is_early {
-        // They come back before the new cluster starts, so their clients return to them.
+        // The old servers restart before the new cluster does, so clients reconnect to the old cluster first.
         let chance = if cluster.random.per_mille(500) { 1_000 } else { 500 };
         for (at, disk) in old.drain(..) {
             if cluster.random.per_mille(chance) {
@@ -368,9 +392,10 @@ fn continue_on(
 fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
     cluster.context.note(format!("{} comes back with its old data", names::server(at)));
     cluster.context.count(Count::OldServersReturned);
-    let (context, host) = (cluster.context.clone(), &cluster.hosts[at]);
-    let (new, options) =
-        (host.machine.disk(), api::ServerOptions { is_latest: true, ..host.options.clone() });
+    let context = cluster.context.clone();
+    let host = &cluster.hosts[at];
+    let new = host.machine.disk();
+    let options = api::ServerOptions { is_latest: true, ..host.options.clone() };
     let process = host.machine.start_process("old server");
     for path in disk.files() {
         let Ok(name) = path.strip_prefix(DIRECTORY) else { continue };
@@ -382,21 +407,26 @@ fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem
     cluster.hosts.network.add_foreign_server(process, cluster.hosts[at].address(), end);
 }
 
-/// Recovers a cluster from these directories. Each comes with whether it is expected to be intact.
+/// Recovers a cluster from these directories. Each flag says whether the directory should be intact.
 fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise, String> {
-    let (mut all, mut intact) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut intact = Vec::new();
     for (place, is_intact) in places {
         if !matches!(RecoveryPlan::of([place]), Err(RecoveryError::NoMember(_))) {
-            intact.extend(is_intact.then_some(place));
+            if *is_intact {
+                intact.push(place);
+            }
             all.push(place);
         }
     }
     let latest = groups_in(&all).filter(|log| log.group == GroupId::MAIN).map(|log| log.last).max();
     let mut plan = RecoveryPlan::of(all).map_err(|error| error.to_string())?;
     context.note(plan.to_string());
-    let (main, mut promise) =
-        (plan.groups().iter().find(|it| it.group == GroupId::MAIN), Promise::AllSurvivors);
-    if let Some(main) = main.filter(|main| !main.has_loss() && Some(main.last) < latest) {
+    let mut promise = Promise::AllSurvivors;
+    if let Some(main) = plan.groups().iter().find(|it| it.group == GroupId::MAIN)
+        && !main.has_loss()
+        && Some(main.last) < latest
+    {
         return Err(format!(
             "the chosen log ends at {}, but the most up-to-date log ends at {latest:?}",
             main.last
@@ -413,14 +443,16 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         let is_kept = |other: &GroupPlan| {
             plan.groups().iter().any(|own| own.group == other.group && own.last >= other.last)
         };
-        if let Some(other) = RecoveryPlan::of(intact).ok().filter(|other| !other.groups().iter().all(is_kept))
+        if let Ok(other) = RecoveryPlan::of(intact)
+            && !other.groups().iter().all(is_kept)
         {
             context.note(other.to_string());
             plan = other;
         }
         plan = plan.accept_loss();
     }
-    plan.execute(DIRECTORY, |_, _| ()).map(|()| promise).map_err(|error| error.to_string())
+    plan.execute(DIRECTORY, |_, _| ()).map_err(|error| error.to_string())?;
+    Ok(promise)
 }
 
 /// Returns the groups in the logs of these directories, except in logs that cannot be opened.

@@ -20,7 +20,7 @@ use crate::{
     servers::{
         Step,
         api::{Request, session_limits},
-        clients::{Caller, OneShot},
+        clients::Caller,
         cluster::ServerCluster,
         injector::UNTIL_ENDED,
         ledger::Command,
@@ -32,31 +32,36 @@ use crate::{
 /// The size of the state. Its snapshot needs ten seconds on a slow link.
 const STATE_BYTES: usize = 500_000;
 
-/// A client sends a command of this size after each pause. That is about half of what a slow link carries.
+/// The command size and the write interval of a background writer. Together they use about half of a slow
+/// link's bandwidth.
 const COMMAND_BYTES: usize = 600;
 const WRITE_PAUSE: Duration = Duration::from_millis(25);
 
 /// The backoff before a rejected command is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A follower has caught up when it lacks no more entries than are on their way to it.
+/// The number of entries by which a caught-up follower may lag, because they are still in flight.
 const LAG_MAX: u64 = 5;
 
 /// The size of each command on a congested link. With the initial window, it needs four round trips.
 const CONGESTED_COMMAND_BYTES: usize = 250_000;
 
-/// The pause after each of these commands. It leaves room on the link, and is too short to count as idle.
+/// The pause between commands on a congested link. It leaves spare bandwidth, but is too short for the link
+/// to count as idle.
 const CONGESTED_PAUSE: Duration = Duration::from_millis(200);
 
-/// The time in which the leader must adapt to a congested link, and the time for which it is then measured.
+/// The time that the leader gets to adapt to a congested link.
 const ADAPTATION_TIME: Duration = Duration::from_secs(6);
+
+/// How long throughput is measured after [`ADAPTATION_TIME`].
 const MEASURING_TIME: Duration = Duration::from_secs(10);
 
-/// Gives one machine a fault, and checks that the other servers apply the commands of a client meanwhile.
+/// Injects a lasting fault on one machine, and checks that the other servers keep applying commands.
 pub(super) fn sustain_fault(cluster: &mut ServerCluster, target: Target, fault: Fault) -> Step {
     let nodes = &cluster.context.plan.nodes;
     let is_one_way = matches!(fault, Fault::Isolate(Direction::Inbound));
-    // Thesis §6.2 and §9.6.
+    // A server that can send but not receive blocks progress without check-quorum (thesis §6.2) and pre-vote
+    // (thesis §9.6).
     require(!is_one_way || (nodes.pre_vote && nodes.check_quorum), "it needs pre-vote and check-quorum")?;
     cluster.heal()?;
     require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
@@ -65,7 +70,9 @@ pub(super) fn sustain_fault(cluster: &mut ServerCluster, target: Target, fault: 
     cluster.hosts.disturb();
     // These commands use up any preallocated space that remains on a full disk.
     let program = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
-        (0..10).try_for_each(|_| until_accepted(caller, || pad(caller, 4_000)))?;
+        for _ in 0..10 {
+            until_accepted(caller, || pad(caller, 4_000))?;
+        }
         until_accepted(caller, || caller.append())
     });
     cluster.await_one_shot(program, &format!("a client during {fault:?} on {}", names::server(at)))?;
@@ -110,12 +117,17 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
     let at = cluster.hosts.resolve(0, Target::Follower)?;
     cluster.hosts.keep_down(at, PowerLoss::None);
-    // The leader keeps no more entries for a follower than twice the size of its snapshot.
-    (0..4).try_for_each(|_| store(cluster, STATE_BYTES))?;
-    // Larger commands of another group spread the entries that the follower needs thinly over the files of
-    // the log.
+    // Force a snapshot transfer: the leader keeps at most twice its snapshot size in entries for a follower.
+    for _ in 0..4 {
+        store(cluster, STATE_BYTES)?;
+    }
+    // Larger commands in a second group scatter the main group's entries across many log segments.
     let other = cluster.context.wanted_groups().into_iter().find(|group| *group > 0);
-    let loads = [(0, 0)].into_iter().chain(other.map(|group| (group, COMMAND_BYTES)));
+    // Each load is a group and a command size.
+    let mut loads = vec![(0, 0)];
+    if let Some(group) = other {
+        loads.push((group, COMMAND_BYTES));
+    }
     let start_writer = |(group, bytes)| {
         cluster.clients.start_one_shot(group, cluster.hosts.members_except(at), move |caller| {
             loop {
@@ -124,7 +136,7 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
             }
         })
     };
-    let writers: Vec<_> = loads.map(start_writer).collect();
+    let writers: Vec<_> = loads.into_iter().map(start_writer).collect();
     cluster.hosts.add_fault(at, Fault::SlowLinks, UNTIL_ENDED);
     cluster.hosts[at].start_at = Some(cluster.now());
     cluster.run_for(Duration::from_secs(3))?;
@@ -133,7 +145,9 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
         lag.is_none_or(|lag| lag > LAG_MAX)
             .then(|| format!("{} is {lag:?} entries behind on a slow link", names::server(at)))
     })?;
-    writers.into_iter().for_each(OneShot::kill);
+    for writer in writers {
+        writer.kill();
+    }
     cluster.hosts.end_network_faults();
     store(cluster, 0)?;
     Ok(())
@@ -164,7 +178,8 @@ pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> St
     writer.kill();
     cluster.hosts.end_network_faults();
     let time_each = MEASURING_TIME / commands.load(Ordering::Relaxed).max(1);
-    // Each command may take two round trips, and as long as a pause for its transmission and its writes.
+    // Allow each command two round trips, the client's pause, and the same time again for transmission and
+    // disk writes.
     if time_each > 2 * (congestion.latency + congestion.foreign_queue + CONGESTED_PAUSE) {
         let what = format!("the client completed only one command every {time_each:?} with {congestion:?}");
         return Err(cluster.context.violate(0, "throughput on a congested link", what));

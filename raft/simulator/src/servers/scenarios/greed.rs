@@ -27,8 +27,8 @@ use crate::{
     },
 };
 
-/// The greedy client opens more sessions, and asks for more bytes, than [small limits](api::session_limits)
-/// allow.
+/// The number of sessions that the greedy client opens. Both this number and the total size of its large
+/// replies exceed the [small session limits](api::session_limits).
 const SESSIONS: usize = 40;
 const LARGE_REPLIES: usize = 8;
 const LARGE_REPLY_BYTES: usize = 20_000;
@@ -39,7 +39,7 @@ const MODEST_REPLY_BYTES: usize = 1_000;
 /// Long enough for a command to be applied.
 const APPLIED: Duration = Duration::from_millis(500);
 
-/// Other clients may still open this many sessions, for commands that they have sent before they became idle.
+/// The number of extra sessions tolerated for commands that other clients sent before they became idle.
 const LATE_SESSIONS: u64 = 4;
 
 /// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get
@@ -47,10 +47,11 @@ const LATE_SESSIONS: u64 = 4;
 pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
     require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
-    // Other clients must not open sessions while these are counted.
+    // Drain the other clients' commands, which could open sessions and distort the count.
     cluster.run_for(backlog_time(&cluster.hosts))?;
     let modest = lose_reply(cluster)?;
-    let (before, addresses) = (open_sessions(&cluster.hosts), cluster.hosts.contact_addresses());
+    let before = open_sessions(&cluster.hosts);
+    let addresses = cluster.hosts.contact_addresses();
     cluster.run_one_shot(0, "a greedy client", move |caller| open_many_sessions(caller, &addresses))?;
     modest.process.resume();
     cluster.await_one_shot(modest, "a modest client competing with a greedy one")?;
@@ -71,16 +72,21 @@ fn open_sessions(hosts: &Hosts) -> u64 {
 /// Returns a paused client whose command was applied, and whose connections broke before the reply arrived.
 fn lose_reply(cluster: &mut ServerCluster) -> Step<OneShot> {
     let servers: Vec<IpAddr> = cluster.hosts.iter().map(|host| host.machine.host()).collect();
-    let (own, is_blocked) = (cluster.operators.machine.host(), Arc::new(AtomicBool::new(false)));
-    let (senders, has_blocked) = (servers.clone(), Arc::clone(&is_blocked));
-    let (os, in_client) = (cluster.context.os.clone(), cluster.context.os.clone());
+    let own = cluster.operators.machine.host();
+    let os = cluster.context.os.clone();
+    let is_blocked = Arc::new(AtomicBool::new(false));
+    let senders = servers.clone();
+    let has_blocked = Arc::clone(&is_blocked);
     let modest = cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), move |caller| {
         caller.append()?;
-        senders.iter().for_each(|server| in_client.block(*server, own));
+        // Block only the direction from the servers, so that the next command arrives but its reply does not.
+        for server in &senders {
+            caller.context.os.block(*server, own);
+        }
         has_blocked.store(true, Ordering::Relaxed);
         let may_be_evicted = api::session_limits(&caller.context.plan).is_some();
         match caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES))) {
-            // The history shows whether the command is applied twice.
+            // An eviction makes the outcome unknown. The history check still detects a duplicate execution.
             Err(error) if may_be_evicted && error.may_have_taken_effect() => caller.append(),
             result => result,
         }

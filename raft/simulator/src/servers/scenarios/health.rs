@@ -31,18 +31,18 @@ const TRUTH: &str = "status accuracy";
 /// The interval between status requests.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The number of status requests to a healthy cluster. Together they span more than the time a replica may go
-/// without progress.
+/// The number of status requests to a healthy cluster. Together they last long enough for a false report of
+/// a stalled replica to appear.
 const QUESTIONS: usize = 4;
 
-/// The guide says that the status shows every impairment after this time.
+/// The time within which the status must report every impairment, according to the guide.
 const DETECTION: Duration = Duration::from_secs(10);
 
 /// A group with fewer voters cannot tolerate any failure.
 const VOTERS_MIN: usize = 3;
 
-/// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with
-/// `victim`.
+/// Optionally impairs a server, then kills as many voters as the reported fault tolerance allows, starting
+/// with `victim`. The cluster must still commit commands.
 pub(super) fn check_health(
     cluster: &mut ServerCluster,
     group: usize,
@@ -59,7 +59,10 @@ pub(super) fn check_health(
     let impaired = cluster.hosts.resolve(group, target)?;
     let programs = match impairment {
         Some(impairment) => impair(cluster, group, impairment, impaired)?,
-        None => expect_lasting_health(cluster).map(|()| Vec::new())?,
+        None => {
+            expect_lasting_health(cluster)?;
+            Vec::new()
+        }
     };
     let mut promised = usize::MAX;
     for _ in 0..2 {
@@ -71,7 +74,8 @@ pub(super) fn check_health(
                 format!("the status reports no problem after {impairment:?}"),
             ));
         }
-        // Most plans have a small group, which would hide what the status says about the others.
+        // The cluster's fault tolerance is the minimum over its groups. Most plans have a named group with
+        // fewer than three voters, so ignore such groups, or the result would nearly always be 0.
         for server in status.servers.values_mut() {
             server.quorums.retain(|quorum| quorum.group == MAIN_GROUP || quorum.voters.len() >= VOTERS_MIN);
         }
@@ -79,8 +83,10 @@ pub(super) fn check_health(
         cluster.run_for(INTERVAL)?;
     }
     if promised > 0 {
-        // Killing a read replica or the server that is impaired anyway would show nothing.
-        let (first, mut victims) = (cluster.hosts.resolve(group, victim)?, cluster.hosts.voters());
+        // Killing a read replica or the impaired server would not test the fault tolerance, so choose only
+        // voters, and the impaired one last.
+        let first = cluster.hosts.resolve(group, victim)?;
+        let mut victims = cluster.hosts.voters();
         victims.sort_by_key(|at| (impairment.is_some() && *at == impaired, *at != first));
         let mut groups = cluster.context.wanted_groups();
         groups.retain(|group| {
@@ -89,7 +95,9 @@ pub(super) fn check_health(
                 .statuses()
                 .all(|status| status.group(*group).is_none_or(|it| it.servers.len() >= VOTERS_MIN))
         });
-        victims.into_iter().take(promised).for_each(|at| cluster.hosts.keep_down(at, PowerLoss::None));
+        for at in victims.into_iter().take(promised) {
+            cluster.hosts.keep_down(at, PowerLoss::None);
+        }
         for group in groups {
             let what = "a command after failures within the reported fault tolerance";
             cluster.run_one_shot(group, what, |caller| {
@@ -99,7 +107,9 @@ pub(super) fn check_health(
         cluster.context.count(Count::FailuresTolerated);
     }
     load::release_queries();
-    programs.into_iter().for_each(OneShot::kill);
+    for program in programs {
+        program.kill();
+    }
     cluster.hosts.disturb();
     cluster.heal()?;
     Ok(())
@@ -120,7 +130,8 @@ fn impair(
         }
         Impairment::StalledDisk => cluster.hosts.add_fault(at, Fault::StallDisk, UNTIL_ENDED),
         Impairment::LinkBetweenFollowers => {
-            let (leader, mut followers) = (cluster.hosts.leader_of(0), cluster.hosts.wanted());
+            let leader = cluster.hosts.leader_of(0);
+            let mut followers = cluster.hosts.wanted();
             followers.retain(|other| Some(*other) != leader);
             followers.sort_by_key(|other| *other != at);
             require(followers.len() >= 2, "there are fewer than two followers")?;
@@ -150,7 +161,7 @@ fn impair(
     Ok(programs)
 }
 
-/// Waits until the status finds no problem. Nothing may fail meanwhile.
+/// Waits until the status reports no problems. Call this only while no faults are active.
 pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
     let end = cluster.now() + cluster.context.plan.liveness_phase;
     loop {
@@ -169,8 +180,8 @@ pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
     }
 }
 
-/// Checks that the status of a healthy cluster finds nothing, and allows a minority of its smallest group to
-/// fail.
+/// Checks that a healthy cluster keeps reporting no problems, and a fault tolerance equal to the largest
+/// minority of its smallest group.
 fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
     // The last faults may have left connections behind that have yet to time out.
     cluster.run_for(DETECTION / 2)?;
@@ -181,7 +192,8 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
         let leaders = cluster.context.lock().counts.of(Count::Leaders);
         cluster.run_for(INTERVAL)?;
         let health = status(cluster)?.health;
-        // The guide says that a group has no healthy majority while it elects, which it does after a transfer too.
+        // The guide allows a group to report a problem during an election, including one that a leadership
+        // transfer triggers. Ignore the report if a new leader was indeed elected.
         let is_of_election = |problem: &String| problem.contains("there is no leader");
         if !health.problems.is_empty() && health.problems.iter().all(is_of_election) {
             cluster.run_for(INTERVAL)?;
@@ -189,10 +201,11 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
                 continue;
             }
         }
-        let voters = |status: Arc<Status>| {
+        let fewest_voters = |status: Arc<Status>| {
             status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
         };
-        let expected = cluster.hosts.statuses().map(voters).min().map(|voters| voters.saturating_sub(1) / 2);
+        let smallest_group = cluster.hosts.statuses().map(fewest_voters).min();
+        let expected = smallest_group.map(|voters| voters.saturating_sub(1) / 2);
         if !health.problems.is_empty() || health.fault_tolerance != expected {
             return Err(cluster.context.violate(
                 0,

@@ -8,7 +8,7 @@ use crate::{
     servers::{Step, clients::Caller, cluster::ServerCluster, history::LOG_TIME, require, shared::ProbeKind},
 };
 
-/// The servers tell connected clients the new addresses within a quarter of a second.
+/// How long to wait for connected clients to learn new server addresses. Servers announce them within 250 ms.
 const ANNOUNCEMENT: Duration = Duration::from_millis(500);
 
 /// How long the power or the network fails.
@@ -17,11 +17,11 @@ const FAILURE: Duration = Duration::from_secs(8);
 /// The time after which all servers know that they have no leader.
 const DETECTION: Duration = Duration::from_secs(4);
 
-/// The interval at which an idle leader writes timestamps. A leader that was restarted or cut off may lose
-/// this much.
+/// The interval at which an idle leader writes timestamps. Log time may fall behind by this much when the
+/// leader restarts or is partitioned.
 const TIMESTAMP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time that an entry needs to reach a follower, and a tick.
+/// The time to replicate an entry to a follower, plus one tick.
 const REPLICATION: Duration = Duration::from_millis(200);
 
 /// Follows the steps under "Migrate to new machines" in the guide.
@@ -43,8 +43,8 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
 pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
     if !cluster.context.plan.nodes.pre_vote {
-        // A server that was cut off deposes the leader when it is connected again, and the log's time stands
-        // still meanwhile.
+        // Without pre-vote, a partitioned server deposes the leader when it reconnects. Log time stops during
+        // that election, so wait for it before measuring.
         cluster.run_for(DETECTION)?;
         cluster.heal()?;
     }
@@ -53,7 +53,9 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
         cluster.run_one_shot(group, "a lease", Caller::check_long_lease)?;
     }
     cluster.run_for((first.answered + lasts).saturating_sub(cluster.now()))?;
-    let (failed, servers) = (cluster.now(), cluster.hosts.wanted());
+    let failed = cluster.now();
+    let servers = cluster.hosts.wanted();
+    // Log time must lose at least `standstill`, and at most the time until the next reply plus `delay`.
     let (standstill, delay) = match then {
         LeaderLoss::Crash if cluster.hosts.voters().len() >= 3 => {
             let leader = cluster.hosts.resolve(0, Target::Leader)?;
@@ -63,11 +65,15 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
         LeaderLoss::NetworkFailure
             if cluster.hosts.voters().len() >= 2 && cluster.context.plan.nodes.check_quorum =>
         {
-            servers.into_iter().for_each(|at| cluster.hosts.isolate(at, FAILURE));
+            for at in servers {
+                cluster.hosts.isolate(at, FAILURE);
+            }
             (FAILURE - DETECTION, TIMESTAMP_INTERVAL + REPLICATION)
         }
         _ => {
-            servers.into_iter().for_each(|at| cluster.hosts.crash(at, PowerLoss::Whole, FAILURE));
+            for at in servers {
+                cluster.hosts.crash(at, PowerLoss::Whole, FAILURE);
+            }
             (FAILURE, TIMESTAMP_INTERVAL + REPLICATION)
         }
     };
@@ -76,11 +82,11 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
         cluster.run_for(FAILURE)?;
     }
     let last = cluster.run_one_shot(0, "a command", Caller::append)?;
-    // The commands were stamped between their requests and their replies, so only bounds of the loss are
-    // known.
+    // Each command got its timestamp at some point between its request and its reply, so the lost log time
+    // is only known to lie between `least` and `most`.
     let counted = last.time.saturating_sub(first.time);
-    let [least, most] =
-        [last.sent - first.answered, last.answered - first.sent].map(|passed| passed.saturating_sub(counted));
+    let least = (last.sent - first.answered).saturating_sub(counted);
+    let most = (last.answered - first.sent).saturating_sub(counted);
     let allowed = standstill..=last.answered - failed + delay;
     if most < *allowed.start() || least > *allowed.end() {
         let message = format!("log time lost {least:?} to {most:?} in a {then:?}, expected {allowed:?}");

@@ -19,16 +19,17 @@ use crate::{
 pub(super) struct Joiner {
     host: usize,
     node: NodeId,
-    /// The member that is down.
+    /// The host of the existing member that is kept down meanwhile, if any.
     down: Option<usize>,
-    /// The groups that it must have applied before it votes, each with its commit index from before its
-    /// start.
+    /// For each group, the commit index before the joiner started. The joiner must apply up to these indexes
+    /// before it becomes a voter.
     targets: Vec<(GroupId, LogIndex)>,
-    /// The operator who promotes it.
+    /// The admin process that promotes the server, if it is a read replica.
     operator: Option<Process>,
 }
 
 impl Joiner {
+    /// Starts a join or a promotion, and slows the server's catch-up with the fault `delay`.
     pub(super) fn start(
         cluster: &mut ServerCluster,
         is_promoted: bool,
@@ -54,7 +55,7 @@ impl Joiner {
         store(cluster, LARGE_BYTES)?;
         let mut groups = vec![GroupId::MAIN];
         if is_promoted {
-            // A read replica has all groups.
+            // A read replica replicates every group, so it must catch up in the named groups too.
             let named = cluster.hosts.groups_with_majority(down.as_slice());
             groups.extend(named.into_iter().filter_map(|group| cluster.context.lock().groups[group].id));
         }
@@ -68,16 +69,23 @@ impl Joiner {
         })?;
         let node = cluster.hosts[host].status().map(|status| status.node).unwrap_or_default();
         let promote = move |admin: quorate::admin::Admin| admin.promote(node.to_string()).wait(UNTIL_ENDED);
-        let operator = is_promoted.then(|| cluster.operators.start_admin(&cluster.hosts, promote).0);
+        let operator = if is_promoted {
+            let (process, _task) = cluster.operators.start_admin(&cluster.hosts, promote);
+            Some(process)
+        } else {
+            None
+        };
         Ok(Self { host, node, down, targets, operator })
     }
 
-    /// Ends the server with a fault. Then the others must remove it, and serve the clients.
+    /// Injects the fault `end` into the joiner. The other servers must still remove it and serve clients.
     pub(super) fn lose(mut self, cluster: &mut ServerCluster, after: Duration, end: Fault) -> Step {
         self.watch(cluster, after, |_| false)?;
         inject(cluster, 0, Target::Machine(self.host as u64 + 1), end, UNTIL_ENDED)?;
         self.watch(cluster, Duration::from_secs(2), |_| false)?;
-        self.operator.iter().for_each(Process::kill);
+        if let Some(operator) = &self.operator {
+            operator.kill();
+        }
         let removal = Goal::Remove(self.host);
         cluster.operators.begin_job(&mut cluster.hosts, 0, removal, Via::Admin, Duration::ZERO, false);
         let host = self.host;
@@ -90,7 +98,7 @@ impl Joiner {
         cluster.heal()
     }
 
-    /// Lets time pass, and checks that the server gets no vote too early.
+    /// Runs until `is_done` or `limit`, checking that the joiner catches up before it becomes a voter.
     fn watch(
         &mut self,
         cluster: &mut ServerCluster,

@@ -1,4 +1,4 @@
-//! Executes the actions of a plan, if the cluster can survive them.
+//! Executes the actions of a plan. Skips any action that the cluster is not guaranteed to survive.
 //!
 //! | file | |
 //! |---|---|
@@ -53,7 +53,7 @@ use super::{
     Step,
     api::Bootstrap,
     checks::repairs::require_no_corruption,
-    clients::{Caller, OneShot},
+    clients::Caller,
     cluster::ServerCluster,
     hosts::{Host, Hosts},
     names,
@@ -66,7 +66,7 @@ use crate::{
     plan::{Action, Fault, PowerLoss, Target},
 };
 
-/// After a power failure of all machines, they start within this time of each other.
+/// After a cluster-wide power failure, all machines restart within this time of each other.
 pub(super) const RESTART_SPREAD: Duration = Duration::from_millis(300);
 
 pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action) -> Step {
@@ -117,13 +117,10 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
             diverge(cluster, group, *target, *verifies, *interrupt)
         }
         Action::Rebuild { target } => rebuild_meanwhile(cluster, group, *target),
-        Action::Panic { bug, corrected, after } => cluster.failures.plant(
-            &mut cluster.hosts,
-            &cluster.clients,
-            group,
-            *bug,
-            corrected.map(|target| (target, *after)),
-        ),
+        Action::Panic { bug, corrected, after } => {
+            let corrected = corrected.map(|target| (target, *after));
+            cluster.failures.plant(&mut cluster.hosts, &cluster.clients, group, *bug, corrected)
+        }
         Action::RestartClients => {
             cluster.clients.start();
             Ok(())
@@ -188,22 +185,29 @@ fn inject_at(cluster: &mut ServerCluster, at: usize, fault: Fault, lasts: Durati
     Ok(())
 }
 
+/// Kills all servers at once while three clients write.
 fn kill_all_under_load(cluster: &mut ServerCluster, downtime: Duration) -> Step {
     cluster.heal()?;
     let position = |cluster: &ServerCluster| cluster.context.lock().groups[0].history.latest;
-    let (before, run) = (position(cluster), move |caller: &Caller| caller.append_until_error(downtime / 2));
-    let programs =
-        [(); 3].map(|()| cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), run));
+    let before = position(cluster);
+    let run = move |caller: &Caller| caller.append_until_error(downtime / 2);
+    let mut programs = Vec::new();
+    for _ in 0..3 {
+        programs.push(cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), run));
+    }
     cluster.run_until(downtime, |cluster| position(cluster) >= before + 10)?;
-    cluster.hosts.wanted().into_iter().for_each(|at| cluster.hosts.crash(at, PowerLoss::None, downtime));
+    for at in cluster.hosts.wanted() {
+        cluster.hosts.crash(at, PowerLoss::None, downtime);
+    }
     cluster.hosts.disturb();
     cluster.run_for(downtime)?;
-    programs.into_iter().for_each(OneShot::kill);
+    for program in programs {
+        program.kill();
+    }
     Ok(())
 }
 
-/// Gives an initial member a list in which another initial member is missing, as if an operator had made a
-/// mistake.
+/// Simulates a configuration mistake: the bootstrap list on host `at` omits machine number `initial_member`.
 fn omit_initial_member(hosts: &mut Hosts, at: usize, initial_member: u64) -> Step {
     let initial_members = hosts.initial_members();
     require(hosts.context.now().is_zero(), "the initial members may have run before")?;

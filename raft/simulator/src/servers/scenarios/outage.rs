@@ -31,7 +31,7 @@ const REJECTION_MAX: Duration = Duration::from_secs(30);
 /// failed one.
 const JOIN_MAX: Duration = Duration::from_secs(20);
 
-/// Lets the clients connect to the server that will stop, and completes some operations.
+/// Connects the clients to host `first`, which the outage will stop, and then runs `ops` to completion.
 pub(super) fn change_before_outage(
     cluster: &mut ServerCluster,
     group: usize,
@@ -43,8 +43,8 @@ pub(super) fn change_before_outage(
     complete_operations(cluster, group, ops, via)
 }
 
-/// Lets the clients connect to the server on a host. If that server needs a restart before others can join, the
-/// restart comes first, because only connected clients learn new addresses.
+/// Connects the clients to the server on host `at`. A single-server cluster must restart before others can
+/// join. That restart happens first, because only connected clients learn new addresses.
 pub(super) fn connect_before_growth(cluster: &mut ServerCluster, at: usize) -> Step {
     let spare = cluster.hosts.iter().find(|host| !host.is_wanted).map(Host::address);
     if let Some(spare) = spare
@@ -73,7 +73,7 @@ pub(super) fn complete_operations(
             begun => begun?,
         }
         cluster.expect(|cluster| cluster.operators.unfinished())?;
-        // Nothing tells an operator when these are done.
+        // These operations have no admin request that reports completion, so wait for the cluster to settle.
         if matches!(op, AdminOp::Join | AdminOp::JoinLearner | AdminOp::CreateGroup) {
             cluster.heal()?;
         }
@@ -134,7 +134,8 @@ fn operate_during_outage(
     via: Via,
     running: &[usize],
 ) -> Step {
-    let (servers, rejections) = (cluster.hosts.voters().len(), cluster.operators.rejections);
+    let servers = cluster.hosts.voters().len();
+    let rejections = cluster.operators.rejections;
     for op in ops {
         match begin_operation(cluster, group, *op, via, Duration::ZERO) {
             Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
@@ -142,8 +143,8 @@ fn operate_during_outage(
         }
     }
     let stays = |at: &&usize| !cluster.operators.is_removing(**at);
-    let (staying, running_after) =
-        (cluster.hosts.voters().iter().filter(stays).count(), running.iter().filter(stays).count());
+    let staying = cluster.hosts.voters().iter().filter(stays).count();
+    let running_after = running.iter().filter(stays).count();
     let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
         && running_after < running.len()
         && 2 * running_after <= staying;
@@ -156,7 +157,8 @@ fn operate_during_outage(
         );
         return Err(cluster.context.violate(0, "rejection of unsafe removals", message));
     }
-    cluster.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
+    cluster.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none())?;
+    Ok(())
 }
 
 /// Returns whether a server joins within [`JOIN_MAX`], measured from when it finishes replaying earlier
@@ -176,24 +178,28 @@ fn joins_in_time(cluster: &mut ServerCluster, host: usize) -> Step<bool> {
             .iter()
             .map(|(id, commit)| cluster.context.lock().checker.applied(host, *id).min(*commit).0)
             .sum();
-        if std::mem::replace(&mut replayed, applied) < applied {
+        if applied > replayed {
             deadline = cluster.now() + JOIN_MAX;
         }
+        replayed = applied;
     }
     Ok(false)
 }
 
-/// Lets a new server vanish while it joins, and checks that nothing waits for it.
+/// Cuts the power of a server while it joins, and checks that this blocks neither clients nor a later join.
 pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) -> Step {
     cluster.heal()?;
-    let (is_alone, groups) = (cluster.hosts.voters().len() == 1, &cluster.context.plan.groups);
+    let is_alone = cluster.hosts.voters().len() == 1;
+    let groups = &cluster.context.plan.groups;
+    // A named group without a fixed placement gets a replica on the new server.
     let grows =
         cluster.context.wanted_groups().into_iter().skip(1).any(|group| groups[group - 1].voters.is_empty());
     require(grows || !is_alone, "a second server would be a voter at once, and then both are needed")?;
     let joiner = set_up_joiner(&mut cluster.hosts)?;
-    // Its program is slow to start the named groups.
-    cluster.context.lock().without_groups = (is_alone || cluster.random.per_mille(300)).then_some(joiner);
-    // It needs some time to catch up over slow links.
+    // The joiner's application may be slow to start the named groups.
+    let delays_groups = is_alone || cluster.random.per_mille(300);
+    cluster.context.lock().without_groups = if delays_groups { Some(joiner) } else { None };
+    // Slow links prolong the catch-up, so that the power failure can interrupt it.
     cluster.hosts.add_fault(joiner, Fault::SlowLinks, Duration::from_secs(10));
     cluster.hosts.disturb();
     cluster.expect(|cluster| {
@@ -203,7 +209,7 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     if after.is_zero() {
         cluster.run_until(DETECTION, |cluster| cluster.hosts.statuses().any(|status| status.is_changing))?;
     }
-    // Without its groups, it must stay a learner however long it runs.
+    // A joiner that has not started its named groups must stay a learner, however long it runs.
     cluster.run_for(if is_alone { after + DETECTION } else { after })?;
     cluster.hosts.keep_down(joiner, PowerLoss::Whole);
     cluster.context.lock().without_groups = None;
@@ -239,12 +245,13 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     Ok(())
 }
 
-/// Begins to replace a server by one that cannot catch up, and removes that one. The old server must remain a
-/// member.
+/// Starts replacing a server with one that cannot catch up, then removes the replacement. The old server must
+/// remain a member.
 pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, via: Via) -> Step {
     cluster.heal()?;
     let old = cluster.hosts.resolve(0, target)?;
-    let (address, status) = (cluster.hosts[old].address(), cluster.hosts[old].status());
+    let address = cluster.hosts[old].address();
+    let status = cluster.hosts[old].status();
     let mut groups = status.iter().flat_map(|status| &status.groups);
     let has_replica =
         groups.any(|group| group.servers.contains(&address) || group.learners.contains(&address));
@@ -269,7 +276,7 @@ pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, vi
     Ok(())
 }
 
-/// Starts a new server with `join`, and with the same program as the others.
+/// Starts a new server with `join`, running the newest application version in the cluster. Returns its host.
 pub(super) fn set_up_joiner(hosts: &mut Hosts) -> Step<usize> {
     let is_latest = hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
     let at = hosts.set_up(Bootstrap::Join(hosts.contact_addresses()))?;

@@ -30,20 +30,19 @@ const BURST: usize = 200;
 /// The execution time of each request. One burst amounts to several election timeouts of work.
 const COST: Duration = Duration::from_millis(20);
 
-/// A steady load of such requests keeps the window narrower than this.
+/// An upper bound on the server's admission window under a steady load of requests that each take [`COST`].
 const WINDOW: u32 = 128;
 
-/// The size of a large reply. It is more than a connection may hold if the budget is used up.
+/// The size of a large reply. It exceeds what a connection may buffer once the memory budget is exhausted.
 const REPLY_BYTES: usize = 24_000;
 
 /// How long a hostile client waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The requests of the modest client, including the one that opens its session.
+/// The number of requests that the modest client sends, including the one that opens its session.
 const MODEST_REQUESTS: u32 = 7;
 
-/// The connections of hostile clients that may have a request in the replica, including those that have
-/// vanished.
+/// The maximum number of hostile connections with a request in progress, including closed connections.
 const CONNECTIONS: u32 = 8;
 
 /// A hostile client's behavior after each burst.
@@ -63,16 +62,20 @@ struct HostileClient {
     behavior: Behavior,
 }
 
-/// Sends the load for a group to one server, which may have to forward it.
+/// Overloads a group through one server, which may have to forward the requests to the leader.
 pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
     cluster.heal()?;
-    let id = cluster.context.lock().groups[group].id.filter(|_| group > 0);
-    let group = if id.is_some() && cluster.context.wanted_groups().contains(&group) { group } else { 0 };
+    let id = cluster.context.lock().groups[group].id;
+    let (group, id) = match id {
+        Some(id) if group > 0 && cluster.context.wanted_groups().contains(&group) => (group, id),
+        _ => (0, GroupId::MAIN),
+    };
     cluster.probe(ProbeKind::Call, vec![group])?;
     await_preferred_leaders(cluster)?;
-    // An election that the last fault has caused must be over.
+    // Let any election caused by the last fault finish, so that it is not blamed on the overload.
     cluster.run_for(Duration::from_secs(1))?;
-    let (before, at) = (leadership(&cluster.hosts, group), cluster.hosts.resolve(group, target)?);
+    let before = leadership(&cluster.hosts, group);
+    let at = cluster.hosts.resolve(group, target)?;
     cluster.run_for(Duration::from_secs(1))?;
     require(before.1.is_some() && before == leadership(&cluster.hosts, group), "the leadership is changing")?;
 
@@ -90,7 +93,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
                 secret: api::secret(&cluster.context.plan, Role::Client),
                 ..TcpOptions::default()
             },
-            group: id.filter(|_| group > 0).unwrap_or(GroupId::MAIN),
+            group: id,
             load,
             command: request.unwrap_or_default(),
             behavior,
@@ -114,10 +117,10 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         let message = format!("the term and leader changed from {before:?} to {after:?}");
         return Err(cluster.context.violate(group, "leader stability under client overload", message));
     }
-    // The guide's limit for each request. The state machine spends up to half of its time on reads, which
-    // wait for a second.
-    let commands = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX).min(WINDOW)
-        + CONNECTIONS;
+    // The guide's bound: a request waits for one admission window plus one request per connection. Double
+    // that, because reads may take half of the state machine's time, and allow a second for queued reads.
+    let window = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX);
+    let commands = window.min(WINDOW) + CONNECTIONS;
     if took > MODEST_REQUESTS * (2 * commands * COST + Duration::from_secs(1)) {
         return Err(cluster.context.violate(
             group,
@@ -135,7 +138,7 @@ fn leadership(hosts: &Hosts, group: usize) -> (Option<u64>, Option<usize>) {
 }
 
 impl HostileClient {
-    /// Connects again whenever a connection has ended, until the process is killed.
+    /// Sends load and reconnects whenever the connection closes, until the process is killed.
     fn run(&self) {
         loop {
             let _closed = self.use_connection();
@@ -148,7 +151,10 @@ impl HostileClient {
         connection.send_load(self.group, self.load, &self.command, BURST)?;
         loop {
             let more = match self.behavior {
-                Behavior::Greedy => connection.receive_load().map(|_| 1)?,
+                Behavior::Greedy => {
+                    connection.receive_load()?;
+                    1
+                }
                 Behavior::NotReading => {
                     os::sleep(Duration::from_secs(1));
                     BURST

@@ -45,7 +45,7 @@ const PAUSE: Duration = Duration::from_millis(2_200);
 /// The longest timeout that any seed picks for a command waiting on the state machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The rounds in which a client finds the leader, and in which the server's window grows.
+/// The extra round trips allowed for the client to find the leader and for the admission window to grow.
 const FIRST_ROUNDS: usize = 8;
 
 /// The time for which each expensive query runs.
@@ -57,19 +57,19 @@ const FAULT_TIME: Duration = Duration::from_millis(300);
 /// Long enough for a server to check a watch.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
-/// The number of queries that are sent with a read that hangs.
+/// The number of queries that are pipelined together with a hung read.
 const BESIDE_HUNG: usize = 100;
 
-/// How far the program and the main thread have got.
+/// The progress of the scenario, through which the client and the main thread synchronize.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Started,
     Connected,
-    /// The program may send its requests.
+    /// The client may send its requests.
     Sending,
     /// The faults have ended, and a leader has served another client.
     Served,
-    /// All requests have ended, except for those that are exempt.
+    /// All requests have completed, except for the hung read and the queries sent with it.
     Ended,
 }
 
@@ -105,7 +105,7 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
             cluster.run_for(FAULT_TIME)?;
         }
     }
-    // This is also the change for which the watches wait.
+    // This command shows that a leader is available. It also triggers the pipelined watches.
     cluster.run_one_shot(group, "a command sent during pipelining", Caller::append)?;
     *phase.lock() = Phase::Served;
     check_prompt_end(cluster, program, pipeline, &phase)?;
@@ -123,7 +123,7 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     Ok(())
 }
 
-/// Checks that the program ends in time. No fault is active, and a leader serves.
+/// Checks that the client's requests complete within the time limit. Requires an available leader.
 fn check_prompt_end(
     cluster: &mut ServerCluster,
     program: OneShot,
@@ -147,13 +147,13 @@ fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     let requests = || (0..pipeline.count).map(|number| pipeline.requests.at(number));
     let commands = requests().filter(|kind| *kind == PipelineRequests::Commands).count();
     let expensive = requests().filter(|kind| *kind == PipelineRequests::ExpensiveQueries).count();
-    // The limits of the log may be so small that each command needs a round of its own.
+    // The log's limits may be so small that each command needs its own round trip.
     let rounds = FIRST_ROUNDS + commands + (pipeline.count - commands).div_ceil(api::reads_at_a_time(plan));
-    // The client's server may have to ask the leader, and that asks its followers.
+    // A round trip has up to six hops: client to server, server to leader, leader to followers, and back.
     let round = 6 * plan.network.delay_max.max(pipeline.latency) + 2 * plan.disks.sync_max;
     let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
-    // A server reads nothing from a connection whose budget is used up. If its state hangs, commands hold
-    // their part of the budget until they time out.
+    // A server stops reading from a connection that has exhausted its memory budget. If the state machine
+    // hangs, commands hold their share of the budget until they time out.
     let in_budget = api::requests_in_budget(plan);
     let is_throttled = pipeline.hung_read.is_some() && pipeline.count > in_budget;
     let timeouts = if is_throttled { commands.div_ceil(in_budget) } else { 0 };
@@ -200,13 +200,13 @@ fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Res
     }
     *phase.lock() = Phase::Ended;
     if !exempt.is_empty() {
-        // The read that hangs must not move to another server meanwhile.
+        // Wait long enough to detect a client that wrongly retries the hung read on another server.
         os::sleep(SILENCE);
     }
     caller.append()
 }
 
-/// Sends a read that hangs, and further queries. Those in its batch hang with it.
+/// Sends a read that hangs, along with other queries. The queries in the same batch hang too.
 fn send_hung_read(caller: &Caller, read: HungRead, seen: &View) -> Result<Vec<Outstanding>, CallError> {
     let mut requests = Vec::new();
     if read == HungRead::Watch {
@@ -218,7 +218,8 @@ fn send_hung_read(caller: &Caller, read: HungRead, seen: &View) -> Result<Vec<Ou
         caller.append()?;
         os::sleep(WATCH_TIME);
     }
-    // A late command of another client may have ended the watch.
+    // If no watch is left to hang, send a slow query instead. Another client's late command may have
+    // completed the watch.
     let needs_query = load::query_runs() == 0
         && requests.iter_mut().all(|watch| watch.pending.wait(Duration::ZERO).is_ok());
     for number in 1..=BESIDE_HUNG {
@@ -230,7 +231,7 @@ fn send_hung_read(caller: &Caller, read: HungRead, seen: &View) -> Result<Vec<Ou
 
 fn wait_in_turn(caller: &Caller, requests: Vec<Outstanding>) {
     for request in requests {
-        // Small limits for sessions may make a command end with an error.
+        // A command may fail if small session limits evict its session.
         let _result = caller.wait(request);
     }
 }
@@ -248,7 +249,7 @@ fn wait_in_threads(caller: &Caller, mut requests: Vec<Outstanding>) {
     }
 }
 
-/// Polls all requests as futures, until each has ended.
+/// Polls all requests as futures until they have all completed.
 fn wait_together(caller: &Caller, mut requests: Vec<Outstanding>) {
     struct Unpark(Thread);
 

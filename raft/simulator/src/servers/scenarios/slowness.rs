@@ -19,11 +19,11 @@ use crate::{
     },
 };
 
-/// A command of this size needs more than [`SLOW`] on a slow link.
+/// The size of a command that takes longer than [`SLOW`] to cross a slow link.
 pub(super) const LARGE_BYTES: usize = 250_000;
 
-/// Blocks a state machine with a query, and checks that the other servers continue. Or runs the query in the
-/// background, and checks that all servers continue.
+/// Runs a slow query on one server. If the query blocks the state machine, the other servers must keep
+/// serving clients. If it runs in the background, all servers must.
 pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
     cluster.heal()?;
     let at = cluster.hosts.resolve(group, target)?;
@@ -35,7 +35,7 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     let group = if has_replica { group } else { 0 };
     cluster.probe(ProbeKind::Connect(at), vec![group])?;
     load::hold_queries();
-    let blocked = cluster.random.per_mille(500).then_some(at);
+    let blocked = if cluster.random.per_mille(500) { Some(at) } else { None };
     let query = if blocked.is_some() { Query::SlowGet } else { Query::BackgroundGet };
     let query = Request::Query(Consistency::Local, query);
     let program = cluster.clients.start_one_shot(group, vec![address], |caller| caller.send(query));
@@ -75,8 +75,8 @@ fn read_first_from(cluster: &mut ServerCluster, group: usize, at: usize) -> Step
     Ok(())
 }
 
-/// Sends a large command and takes a backup over slow links. Then lets a server join, and makes the state
-/// small again.
+/// Sends a large command and takes a backup over slow links. Then adds a server, which must receive the large
+/// state, and finally shrinks the state again.
 pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
     cluster.heal()?;
     for at in cluster.hosts.wanted() {
@@ -97,6 +97,7 @@ pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
     Ok(())
 }
 
+/// Stores a blob of `bytes` bytes in the main group, replacing the previous one.
 pub(super) fn store(cluster: &mut ServerCluster, bytes: usize) -> Step {
     let what = format!("a command of {bytes} bytes");
     cluster.run_one_shot(0, &what, move |caller| {

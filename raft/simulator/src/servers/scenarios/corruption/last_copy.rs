@@ -25,7 +25,7 @@ use crate::{
 /// The time in which an idle log confirms its last write, with a margin for slow syncs.
 const CONFIRMATION: Duration = Duration::from_millis(750);
 
-/// How long a group must wait. That is enough for several elections.
+/// How long a group that lacks a committed entry is checked to stay unavailable. Covers several elections.
 const WAIT: Duration = Duration::from_secs(6);
 
 /// Corrupts a committed entry on all servers.
@@ -35,7 +35,8 @@ pub(super) fn corrupt_all_copies(
     choice: u64,
     are_running: bool,
 ) -> Step {
-    let (id, mut random) = (prepare_scenario(cluster, group)?, Random::new(choice, "defects"));
+    let id = prepare_scenario(cluster, group)?;
+    let mut random = Random::new(choice, "defects");
     let entry = commit_entry(cluster, group, id, &cluster.hosts.wanted())?;
     cluster.run_for(CONFIRMATION)?;
     let defects = defects_in(cluster, id, entry, &cluster.hosts.wanted(), &mut random)?;
@@ -46,9 +47,9 @@ pub(super) fn corrupt_all_copies(
         await_replacement(cluster, id, entry)?;
         return cluster.heal();
     }
-    cluster.hosts.wanted().into_iter().for_each(|at| cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER));
+    crash_all(cluster);
     expect_wait(cluster, group, entry, &defects)?;
-    // One copy can be read again.
+    // Restore one copy, from which the other servers must repair theirs.
     let (at, _) = defects[random.index(defects.len())];
     cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER);
     cluster.hosts[at].machine.disk().undo_corruption();
@@ -64,25 +65,26 @@ pub(super) fn corrupt_last_write(
     choice: u64,
     idle: Duration,
 ) -> Step {
-    let (id, mut random) = (prepare_scenario(cluster, group)?, Random::new(choice, "defects"));
-    let (first, mut voters) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    let id = prepare_scenario(cluster, group)?;
+    let mut random = Random::new(choice, "defects");
+    let first = cluster.hosts.resolve(group, target)?;
+    let mut voters = cluster.hosts.replica_hosts(group);
     voters.retain(|at| !cluster.hosts[*at].options.is_learner);
     voters.sort_by_key(|at| *at != first);
     require(voters.len() >= 3, "the group has too few servers")?;
     let (majority, minority) = voters.split_at(voters.len() / 2 + 1);
     let absent = [minority, &cluster.hosts.learners()].concat();
     require(cluster.hosts.groups_with_majority(&absent).contains(&0), "the main group needs these servers")?;
-    absent.iter().for_each(|at| cluster.hosts.keep_down(*at, PowerLoss::None));
+    for at in absent {
+        cluster.hosts.keep_down(at, PowerLoss::None);
+    }
+    // Do not return early if the scenario is skipped from here on: the absent servers must be restarted.
     let defects = commit_entry(cluster, group, id, majority).and_then(|entry| {
         cluster.run_for(idle)?;
         Ok((entry, defects_in(cluster, id, entry, &majority[1..], &mut random)?))
     });
     if let Ok((entry, defects)) = &defects {
-        cluster
-            .hosts
-            .wanted()
-            .into_iter()
-            .for_each(|at| cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER));
+        crash_all(cluster);
         cluster.hosts.keep_down(majority[0], PowerLoss::None);
         expect_wait(cluster, group, *entry, defects)?;
     }
@@ -106,14 +108,17 @@ pub(super) fn corrupt_both_zones(
     let disk = cluster.hosts[at].machine.disk();
     let log = read_log(&disk).map_err(|_| Abort::Skipped("it has no log"))?;
     let mut copies = cluster.repairs.copies(&cluster.hosts);
-    let groups = copies.logs.get_mut(&at).into_iter().flat_map(|log| log.groups.values_mut());
-    groups.flat_map(|group| &mut group.entries).for_each(|entry| entry.place = None);
+    // Check that the other servers could repair this log even if it lost every entry.
+    if let Some(own_log) = copies.logs.get_mut(&at) {
+        for replica in own_log.groups.values_mut() {
+            for entry in &mut replica.entries {
+                entry.place = None;
+            }
+        }
+    }
     require(copies.lost().is_empty(), "it has the only copy of an entry")?;
-    cluster.repairs.apply_defect(
-        &mut cluster.hosts,
-        at,
-        &Defect::in_both_zones(&log, &mut Random::new(choice, "defects")),
-    );
+    let defect = Defect::in_both_zones(&log, &mut Random::new(choice, "defects"));
+    cluster.repairs.apply_defect(&mut cluster.hosts, at, &defect);
     for _ in 0..30 {
         cluster.run_for(Duration::from_secs(1))?;
         if read_log(&disk).is_ok() {
@@ -139,8 +144,17 @@ fn prepare_scenario(cluster: &mut ServerCluster, group: usize) -> Step<GroupId> 
         "a directory may be beyond repair",
     )?;
     let id = if group == 0 { Some(GroupId::MAIN) } else { cluster.context.lock().groups[group].id };
-    id.filter(|_| cluster.context.wanted_groups().contains(&group))
-        .ok_or(Abort::Skipped("there is no such group"))
+    match id {
+        Some(id) if cluster.context.wanted_groups().contains(&group) => Ok(id),
+        _ => Err(Abort::Skipped("there is no such group")),
+    }
+}
+
+/// Kills all servers. They restart after [`RESTART_AFTER`].
+fn crash_all(cluster: &mut ServerCluster) {
+    for at in cluster.hosts.wanted() {
+        cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER);
+    }
 }
 
 fn finish_scenario(cluster: &mut ServerCluster) -> Step {
@@ -169,21 +183,24 @@ fn defects_in(
     hosts: &[usize],
     random: &mut Random,
 ) -> Step<Vec<(usize, Defect)>> {
-    let (copies, mut defects) = (cluster.repairs.copies(&cluster.hosts), Vec::new());
+    let copies = cluster.repairs.copies(&cluster.hosts);
+    let mut defects = Vec::new();
     for (at, replica) in copies.replicas(group).filter(|(at, _)| hosts.contains(at)) {
         let defect = find(replica, entry).and_then(|entry| Defect::in_entry(entry, random));
-        let defect = defect.filter(|_| replica.report.snapshot.is_none_or(|last| last.index < entry.index));
-        let (defect, disk) = (
-            defect.ok_or(Abort::Skipped("a snapshot has the entry"))?,
-            cluster.hosts[at].machine.disk().fork(0),
-        );
+        let is_in_snapshot = replica.report.snapshot.is_some_and(|last| last.index >= entry.index);
+        let defect = match defect {
+            Some(defect) if !is_in_snapshot => defect,
+            _ => return Err(Abort::Skipped("a snapshot has the entry")),
+        };
+        // Try the defect on a copy of the disk, to check that it destroys the entry but not its record.
+        let disk = cluster.hosts[at].machine.disk().fork(0);
         let log = defect.apply(&disk).ok().and_then(|_| read_log(&disk).ok());
         let log = log.filter(|log| promises(log) == promises(&copies.logs[&at]));
         let log = log.ok_or(Abort::Skipped("the entry's record would be corrupted too"))?;
         let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
         require(is_hit, "the entry has only zeros in that page")?;
-        // If another server has the entry, it may be unconfirmed here. Later entries may be on no other
-        // server.
+        // A server may discard a corrupt unconfirmed write as torn. Allow that only for this entry, which
+        // another server can supply. Later entries may have no other copy.
         let runs = log.groups.iter().flat_map(|(id, it)| it.report.corrupt.iter().map(|run| (*id, run)));
         let mut unconfirmed = runs.filter(|(_, run)| run.is_unconfirmed);
         require(
@@ -202,20 +219,16 @@ fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId
     let bad_blocks_before = bad_blocks(cluster);
     for _ in 0..30 {
         cluster.run_for(Duration::from_secs(1))?;
-        if cluster
-            .repairs
-            .copies(&cluster.hosts)
-            .lost()
-            .iter()
-            .all(|(_, item)| *item != Item::Entry(group, entry))
-        {
+        let lost = cluster.repairs.copies(&cluster.hosts).lost();
+        if lost.iter().all(|(_, item)| *item != Item::Entry(group, entry)) {
             cluster.context.count(Count::AllCopiesReplaced);
             return Ok(());
         }
         let has_restarted = bad_blocks(cluster) < bad_blocks_before;
         if has_restarted || cluster.hosts.wanted().into_iter().any(|at| cluster.hosts[at].status().is_none())
         {
-            // A write to a bad block has stopped a server, so its memory is gone, and the last copy with it.
+            // A write to a bad block stopped a server, whose memory may have held the last copy. Revert the
+            // corruption if so.
             cluster.repairs.check_copies(&mut cluster.hosts);
             return Ok(());
         }

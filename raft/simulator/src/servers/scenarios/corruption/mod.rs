@@ -16,6 +16,8 @@ pub(in crate::servers) mod places;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use quorate::{GroupId, consensus::EntryId};
+
 use self::{
     last_copy::{corrupt_all_copies, corrupt_both_zones, corrupt_last_write},
     places::{Defect, is_small_file},
@@ -36,7 +38,7 @@ use crate::{
     },
 };
 
-/// How many defects are tried for each one that a plan asks for.
+/// The number of candidate defects to try per planned defect. Unsurvivable candidates are discarded.
 const ATTEMPTS: u32 = 4;
 
 pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Corruption) -> Step {
@@ -53,10 +55,10 @@ pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Co
         Corruption::LastWrite { target, choice, idle } => {
             cluster.while_idle(|cluster| corrupt_last_write(cluster, group, target, choice, idle))
         }
-    }?;
-    Ok(())
+    }
 }
 
+/// Applies up to `places` survivable defects to each target, optionally after crashing it.
 fn scatter_corruption(
     cluster: &mut ServerCluster,
     group: usize,
@@ -72,32 +74,39 @@ fn scatter_corruption(
         targets.iter().map(|target| cluster.hosts.resolve(group, *target)).collect::<Step<BTreeSet<_>>>()?;
     // Find the hosts whose logs cannot end in a torn write.
     let is_whole = |host: &Host| {
-        let since = host.running.as_ref().filter(|_| host.status().is_some()).map(|running| running.since);
-        since.is_some_and(|since| since + 2 * CHECK_INTERVAL < cluster.now())
+        let Some(running) = &host.running else { return false };
+        host.status().is_some()
+            && running.since + 2 * CHECK_INTERVAL < cluster.now()
             && !host.has_disk_fault()
             && !host.disk_history.was_exhausted
     };
     let mut whole: Vec<_> = hosts.iter().copied().filter(|at| is_whole(&cluster.hosts[*at])).collect();
     if let Some((power, down)) = crash {
-        whole.retain(|_| power == PowerLoss::None);
-        hosts.iter().for_each(|at| cluster.hosts.crash(*at, power, down));
+        if power != PowerLoss::None {
+            whole.clear();
+        }
+        for at in &hosts {
+            cluster.hosts.crash(*at, power, down);
+        }
     }
     cluster.hosts.disturb();
-    let (mut copies, mut random) = (cluster.repairs.copies(&cluster.hosts), Random::new(choice, "defects"));
-    // Half of the time, the same entry is hit on all these servers, as far as the cluster must survive that.
-    let replicas: Vec<_> = copies.logs.values().flat_map(|log| &log.groups).collect();
-    let common =
-        random.pick(&replicas).and_then(|(id, replica)| Some((**id, random.pick(&replica.entries)?.id)));
-    let common = common.filter(|_| random.per_mille(500));
+    let mut copies = cluster.repairs.copies(&cluster.hosts);
+    let mut random = Random::new(choice, "defects");
+    let common = choose_common_entry(&copies, &mut random);
     for at in hosts {
-        let (mut left, mut common) = (places, common);
+        let mut left = places;
+        // Only the first attempt on each host aims at the common entry.
+        let mut common = common;
         for _ in 0..places * ATTEMPTS {
-            let Some(log) = copies.logs.get(&at).filter(|_| left > 0) else { break };
-            let aimed = common
-                .take()
-                .and_then(|(group, id)| Defect::in_entry(find(log.groups.get(&group)?, id)?, &mut random));
-            if let Some(defect) =
-                aimed.or_else(|| Defect::choose(&cluster.hosts[at].machine.disk(), log, &mut random))
+            if left == 0 {
+                break;
+            }
+            let Some(log) = copies.logs.get(&at) else { break };
+            let aimed = common.take().and_then(|(group, id)| find(log.groups.get(&group)?, id));
+            let defect = aimed
+                .and_then(|entry| Defect::in_entry(entry, &mut random))
+                .or_else(|| Defect::choose(&cluster.hosts[at].machine.disk(), log, &mut random));
+            if let Some(defect) = defect
                 && is_survivable(&cluster.hosts, at, &defect, &mut copies, whole.contains(&at))?
             {
                 cluster.repairs.apply_defect(&mut cluster.hosts, at, &defect);
@@ -109,7 +118,19 @@ fn scatter_corruption(
     Ok(())
 }
 
+/// Half of the time, chooses an entry to corrupt on every target. Independent defects would rarely hit
+/// several copies of the same entry.
+fn choose_common_entry(copies: &Copies, random: &mut Random) -> Option<(GroupId, EntryId)> {
+    let replicas: Vec<_> = copies.logs.values().flat_map(|log| &log.groups).collect();
+    let (group, replica) = *random.pick(&replicas)?;
+    let entry = random.pick(&replica.entries)?;
+    if random.per_mille(500) { Some((*group, entry.id)) } else { None }
+}
+
 /// Returns whether the cluster must survive a defect, and if so, records it in `copies`.
+///
+/// `is_whole` means that the log cannot end in a torn write. A single defect in such a log must not change
+/// its term, vote or last entry, unless it hits both copies of a record.
 fn is_survivable(
     hosts: &Hosts,
     at: usize,
@@ -117,21 +138,26 @@ fn is_survivable(
     copies: &mut Copies,
     is_whole: bool,
 ) -> Step<bool> {
-    let (disk, before) = (hosts[at].machine.disk().fork(0), copies.lost());
+    let disk = hosts[at].machine.disk().fork(0);
+    let before = copies.lost();
     let is_first = !disk.corrupt_files().contains(&defect.path);
     if is_small_file(&defect.path) {
         return Ok(is_first);
     }
-    let (Ok(()), Ok(intact), Ok(_)) = (disk.write_back(&defect.path), read_log(&disk), defect.apply(&disk))
-    else {
+    if disk.write_back(&defect.path).is_err() {
         return Ok(false);
-    };
-    // The defect may be in a segment whose name is not durable yet, which a server that was only killed still
-    // finds.
+    }
+    let Ok(intact) = read_log(&disk) else { return Ok(false) };
+    if defect.apply(&disk).is_err() {
+        return Ok(false);
+    }
+    // The defect may be in a segment whose directory entry is not durable yet. That segment survives a
+    // process kill but not a power failure, so the log must be readable in both cases.
     let log = match read_log_with(&disk, Unsynced::Kept).and_then(|_| read_log(&disk)) {
         Ok(log) if promises(&log) == promises(&intact) => log,
         read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {
-            let (before, after) = (promises(&intact), read.as_ref().map(promises));
+            let before = promises(&intact);
+            let after = read.as_ref().map(promises);
             let message = format!(
                 "{defect:?} alone changes the log of {} from {before:?} to {after:?}",
                 names::server(at)
@@ -142,8 +168,8 @@ fn is_survivable(
     };
     copies.logs.insert(at, log);
     let is_survivable = copies.lost().is_subset(&before);
-    if !is_survivable {
-        copies.logs.extend(read_log(&hosts[at].machine.disk()).map(|log| (at, log)));
+    if !is_survivable && let Ok(unchanged) = read_log(&hosts[at].machine.disk()) {
+        copies.logs.insert(at, unchanged);
     }
     Ok(is_survivable)
 }

@@ -36,25 +36,29 @@ pub(in crate::servers) enum Kind {
 }
 
 impl Defect {
-    /// Chooses any defect in a server's directory. Most are aimed at a part of the format, because chance
-    /// would seldom hit it.
+    /// Chooses a defect in a server's directory. Most defects target a specific structure of the file format,
+    /// which a uniformly random offset would rarely hit.
     pub(in crate::servers) fn choose(
         disk: &SimulatedFileSystem,
         log: &LogContents,
         random: &mut Random,
     ) -> Option<Self> {
         let groups: Vec<_> = log.groups.values().collect();
-        let (entries, (last, ends)) = (&random.pick(&groups)?.entries, log.end.clone());
+        let entries = &random.pick(&groups)?.entries;
+        let (last, ends) = log.end.clone();
         let (path, offset) = match random.below(12) {
-            0..=2 => return Some(Self::in_entry(random.pick(entries)?, random)?.widened(random)),
+            0..=2 => {
+                let entry = random.pick(entries)?;
+                return Some(Self::in_entry(entry, random)?.widened(random));
+            }
             3 | 4 => {
-                return Some(
-                    Self::in_entry(entries.iter().rev().nth(random.index(3))?, random)?.widened(random),
-                );
+                let recent_entry = entries.iter().rev().nth(random.index(3))?;
+                return Some(Self::in_entry(recent_entry, random)?.widened(random));
             }
             // The last records of a zone, or its end marker.
             5 | 6 => (last, (ends[random.index(2)] + 15).saturating_sub(random.below(200))),
             7 => (any_place(disk, "log/segment-", random)?.0, random.below(HEADER_BYTES)),
+            // Any segment or snapshot.
             8 => any_place(disk, "log/s", random)?,
             9 | 10 => any_place(disk, "log/snapshot-", random)?,
             _ => return Self::in_small_file(disk, random),
@@ -73,7 +77,7 @@ impl Defect {
         Some(Self::at(path, bytes.start + random.below(bytes.end - bytes.start), random))
     }
 
-    /// Chooses a range that has all records of the last segment, in both zones.
+    /// Chooses a defect that covers all records of the last segment, in both zones.
     pub(super) fn in_both_zones(log: &LogContents, random: &mut Random) -> Self {
         let (path, [_, end]) = log.end.clone();
         Self { kind: [Kind::Zero, Kind::Misplaced(2)][random.index(2)], path, bytes: 0..end }
@@ -91,11 +95,13 @@ impl Defect {
         Self { kind: kinds[random.index(kinds.len())], path, bytes: offset..offset + 1 }
     }
 
-    /// Often adds the pages before and after this defect.
+    /// Randomly extends the defect by up to 16 pages in each direction. A bit flip is never extended.
     fn widened(self, random: &mut Random) -> Self {
         let mut more =
             || if self.kind == Kind::FlipBit { 0 } else { PAGE * [0, 0, 0, 1, 2, 16][random.index(6)] };
-        Self { bytes: self.bytes.start.saturating_sub(more())..self.bytes.end + more(), ..self }
+        let start = self.bytes.start.saturating_sub(more());
+        let end = self.bytes.end + more();
+        Self { bytes: start..end, ..self }
     }
 
     /// Returns whether this defect may destroy both copies of a record. The index zone is the first eighth of
@@ -111,23 +117,30 @@ impl Defect {
         disk.write_back(path)?;
         let contents = disk.contents(path)?;
         let pages: Vec<_> = contents.chunks(usize::try_from(PAGE).map_err(io::Error::other)?).collect();
-        let mut numbers = bytes.start / PAGE..bytes.end.div_ceil(PAGE).min(pages.len() as u64);
+        let numbers = bytes.start / PAGE..bytes.end.div_ceil(PAGE).min(pages.len() as u64);
         match *kind {
             Kind::FlipBit => {
-                disk.flip_bit(path, bytes.start, bytes.start.to_le_bytes()[0]).map(|()| Count::BitsFlipped)
+                disk.flip_bit(path, bytes.start, bytes.start.to_le_bytes()[0])?;
+                Ok(Count::BitsFlipped)
             }
             Kind::Zero => {
-                numbers.try_for_each(|page| disk.zero_page(path, page * PAGE)).map(|()| Count::PagesZeroed)
+                for page in numbers {
+                    disk.zero_page(path, page * PAGE)?;
+                }
+                Ok(Count::PagesZeroed)
             }
-            Kind::Unreadable => numbers
-                .try_for_each(|page| disk.make_unreadable(path, page * PAGE))
-                .map(|()| Count::PagesUnreadable),
+            Kind::Unreadable => {
+                for page in numbers {
+                    disk.make_unreadable(path, page * PAGE)?;
+                }
+                Ok(Count::PagesUnreadable)
+            }
             Kind::Misplaced(distance) => {
-                let other =
-                    |page: u64| pages[usize::try_from(page + distance).unwrap_or_default() % pages.len()];
-                numbers
-                    .try_for_each(|page| disk.misplace_page(path, page * PAGE, other(page)))
-                    .map(|()| Count::PagesMisplaced)
+                for page in numbers {
+                    let source = usize::try_from(page + distance).unwrap_or_default() % pages.len();
+                    disk.misplace_page(path, page * PAGE, pages[source])?;
+                }
+                Ok(Count::PagesMisplaced)
             }
         }
     }
@@ -138,10 +151,11 @@ pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
     path.parent() == Some(Path::new(DIRECTORY))
 }
 
-/// Chooses a byte in a file whose name in the server's directory begins with `prefix`, or in a small file if
-/// that is empty. Zeros are left out, and so are files that are being written under a temporary name.
+/// Chooses a nonzero byte in a file whose path, relative to the server's directory, starts with `prefix`. An
+/// empty prefix selects the [small files](is_small_file). Ignores temporary files and the lock file.
 fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> Option<(PathBuf, u64)> {
-    let (start, mut files) = (format!("{DIRECTORY}/{prefix}"), disk.files());
+    let start = format!("{DIRECTORY}/{prefix}");
+    let mut files = disk.files();
     files.retain(|path| {
         let matches =
             if prefix.is_empty() { is_small_file(path) } else { path.to_string_lossy().starts_with(&start) };
@@ -149,5 +163,7 @@ fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> O
     });
     let path = random.pick(&files)?.clone();
     let written = (0..).zip(disk.contents(&path).ok()?).filter(|(_, byte)| *byte != 0);
-    Some((path, *random.pick(&written.map(|(offset, _)| offset).collect::<Vec<_>>())?))
+    let offsets: Vec<u64> = written.map(|(offset, _)| offset).collect();
+    let offset = *random.pick(&offsets)?;
+    Some((path, offset))
 }
