@@ -29,8 +29,8 @@ const REACTION_TIME_MIN: Duration = Duration::from_millis(200);
 /// The maximum time that an operator takes to read an error and follow its advice.
 const REACTION_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// After this time, the cluster has told an operator which group keeps it from replacing a server that has
-/// lost its data.
+/// The time after a data loss by which the cluster has reported any group that blocks the server's
+/// replacement.
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
@@ -52,7 +52,7 @@ impl Exit {
         }
     }
 
-    /// Returns whether the error says that an operation on a file has failed.
+    /// Returns whether the exit reports a failed file operation.
     fn blames_disk(&self) -> bool {
         let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
         let of_node = |error: &StartError| match error {
@@ -98,8 +98,8 @@ impl Operators {
         }
     }
 
-    /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if
-    /// that cause has affected the program that exits. Any other exit is a violation.
+    /// Follows the advice in a server's exit error. Reports a violation unless a fault or operation that
+    /// affected this process explains this kind of exit.
     pub(in crate::servers) fn follow_advice(
         &mut self,
         hosts: &mut Hosts,
@@ -171,7 +171,7 @@ impl Operators {
         self.random.duration(REACTION_TIME_MIN, REACTION_TIME_MAX)
     }
 
-    /// Handles a server that says that it was removed. Returns whether that can be true.
+    /// Handles a server that exited because it was removed. Returns whether the removal is plausible.
     fn on_removed(&mut self, hosts: &mut Hosts, at: usize) -> bool {
         if self.is_removing(at) {
             self.retire(hosts, at);
@@ -194,8 +194,8 @@ impl Operators {
         is_corrupt
     }
 
-    /// Removes the address of another cluster from the list of a sole server. Returns whether there can be such
-    /// a cluster.
+    /// Removes a rival cluster's address from a sole server's list. Returns whether the simulation has ever
+    /// started a server of another cluster.
     fn on_rival(&self, host: &mut Host, rival: &str) -> bool {
         let (Bootstrap::Create(list) | Bootstrap::Join(list)) = &host.options.bootstrap;
         let others = list.iter().filter(|address| *address != rival).cloned().collect();
@@ -206,7 +206,9 @@ impl Operators {
 
     /// Handles a server that cannot create or join its cluster. Returns whether the failure is legitimate.
     fn on_rejection(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
-        let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
+        let members = hosts.members_except(at);
+        let was_settled = hosts.was_settled;
+        let host = &mut hosts[at];
         if let JoinError::ListChanged { earlier } = error {
             if earlier.contains(&host.options.address) {
                 host.options.bootstrap = Bootstrap::Create(earlier.clone());
@@ -214,10 +216,11 @@ impl Operators {
                 self.start_as_new_member(hosts, at);
             }
         } else if let JoinError::ClusterExists { address } = error {
-            (host.options.bootstrap, host.options.takes_over) =
-                (Bootstrap::Join(vec![address.to_owned()]), host.was_member);
+            host.options.bootstrap = Bootstrap::Join(vec![address.to_owned()]);
+            host.options.takes_over = host.was_member;
         } else if matches!(error, JoinError::DataLost { .. }) && !members.is_empty() {
-            (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
+            host.options.bootstrap = Bootstrap::Join(members);
+            host.options.takes_over = true;
         } else if let JoinError::MemberDataLost { .. } = error {
             if was_settled {
                 return false;
@@ -232,12 +235,12 @@ impl Operators {
         {
             prepare_growth(hosts, address, at);
         } else if let JoinError::Rejected { reason, .. } = error {
-            // The program is too old, or the address belongs to the server that was here before.
-            *(if reason.contains("version") {
-                &mut host.options.is_latest
+            if reason.contains("version") {
+                host.options.is_latest = true;
             } else {
-                &mut host.options.takes_over
-            }) = true;
+                // The address still belongs to the previous server on this host.
+                host.options.takes_over = true;
+            }
         } else {
             correct_addresses(hosts, at);
         }
@@ -246,10 +249,12 @@ impl Operators {
 
     /// Empties the server's directory and starts it with `join`, as the error advises.
     fn start_as_new_member(&mut self, hosts: &mut Hosts, at: usize) {
-        let (delay, members) = (self.reading_time(), hosts.members_except(at));
+        let delay = self.reading_time();
+        let members = hosts.members_except(at);
         hosts.empty(at, delay);
         let options = &mut hosts[at].options;
-        (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
+        options.bootstrap = Bootstrap::Join(members);
+        options.takes_over = true;
     }
 
     /// Empties the directories of all initial members and restarts them, as the error advises.
@@ -260,16 +265,17 @@ impl Operators {
             let delay = self.reading_time();
             hosts.empty(at, delay);
             let host = &mut hosts[at];
-            (host.options.bootstrap, host.options.takes_over) =
-                (Bootstrap::Create(initial_members.clone()), false);
-            (host.was_member, host.copy) = (false, None);
+            host.options.bootstrap = Bootstrap::Create(initial_members.clone());
+            host.options.takes_over = false;
+            host.was_member = false;
+            host.copy = None;
         }
         hosts.emptied_initial_members = 0;
     }
 }
 
-/// Removes each group that was created on one or two servers, of which one had lost its data. Such a group
-/// never has a leader, and the messages say that it must be removed.
+/// Removes each group that was placed on one or two servers and lost its quorum when one of them lost its
+/// data. Such a group can never elect a leader, and the library's messages advise removing it.
 pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
     if cluster.hosts.lost_data_at.is_none_or(|at| cluster.now() < at + LOST_GROUP_WAIT) {
         return;
@@ -283,13 +289,14 @@ pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
             && !overviews.is_empty()
             && overviews.iter().all(|overview| overview.servers.len() < 3 && overview.leader.is_none());
         if is_lost {
-            // If it is skipped, the next tick tries again.
+            // If the removal is skipped, the next tick tries again.
             let _begun = begin_operation(cluster, group, AdminOp::RemoveGroup, Via::Admin, Duration::ZERO);
         }
     }
 }
 
-/// Restarts the sole server at `address` with `join`, as it has advised the server on the host `joiner`.
+/// Restarts the sole server at `address` with `join`, as advised in its rejection of the server on host
+/// `joiner`.
 fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
     let sole = hosts.iter().position(|host| host.options.address == address);
     let seed = hosts[joiner].address();
@@ -301,8 +308,10 @@ fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
 
 /// Gives a server the current addresses of the others.
 fn correct_addresses(hosts: &mut Hosts, at: usize) {
-    let (members, initial_members) = (hosts.members_except(at), hosts.initial_members());
-    let (was_settled, host) = (hosts.was_settled, &mut hosts[at]);
+    let members = hosts.members_except(at);
+    let initial_members = hosts.initial_members();
+    let was_settled = hosts.was_settled;
+    let host = &mut hosts[at];
     match host.options.bootstrap {
         Bootstrap::Create(_) if !was_settled => {
             host.options.bootstrap = Bootstrap::Create(initial_members);

@@ -27,7 +27,8 @@ impl Operators {
         self.follow_update_advice(hosts);
         let mut number = 0;
         while number < self.jobs.len() {
-            let (now, job) = (self.context.now(), &mut self.jobs[number]);
+            let now = self.context.now();
+            let job = &mut self.jobs[number];
             match job.attempt.take_if(|attempt| attempt.task.is_finished()) {
                 Some(attempt) => {
                     let job = self.jobs.remove(number);
@@ -44,15 +45,15 @@ impl Operators {
         self.check_expectation(hosts);
     }
 
+    /// Kills the process that runs a job's attempt, if the planned interruption is due.
     fn interrupt_if_due(&mut self, hosts: &mut Hosts, number: usize) {
-        let (now, job) = (self.context.now(), &mut self.jobs[number]);
-        let Some(attempt) = job.attempt.as_ref().filter(|attempt| now >= attempt.began + job.interrupt)
-        else {
-            return;
-        };
-        if std::mem::take(&mut job.interrupt).is_zero() {
+        let now = self.context.now();
+        let job = &mut self.jobs[number];
+        let Some(attempt) = &job.attempt else { return };
+        if job.interrupt.is_zero() || now < attempt.began + job.interrupt {
             return;
         }
+        job.interrupt = Duration::ZERO;
         match attempt.host {
             Some(at) => hosts.crash(at, PowerLoss::None, RESTART_AFTER),
             None => attempt.process.kill(),
@@ -62,7 +63,9 @@ impl Operators {
 
     fn begin_attempt(&mut self, hosts: &Hosts, number: usize) {
         let job = &self.jobs[number];
-        let (request, via, began) = (request(hosts, job), job.via, self.context.now());
+        let request = request(hosts, job);
+        let via = job.via;
+        let began = self.context.now();
 
         let backup = if let AdminRequest::Backup(path) = &request {
             let shared = self.context.lock();
@@ -76,12 +79,12 @@ impl Operators {
         };
         let running: Vec<_> = hosts.wanted().into_iter().filter(|at| hosts[*at].status().is_some()).collect();
         let Some(at) = self.random.pick(&running).copied() else { return };
-        let (Some(running), Some(cluster)) = (&hosts[at].running, self.context.lock().cluster) else {
-            return;
-        };
+        let Some(running) = &hosts[at].running else { return };
+        let Some(cluster) = self.context.lock().cluster else { return };
         self.context.note(format!("{request:?} via {via:?}, {}", names::server(at)));
         let attempt = if via == Via::Server {
-            let (process, program) = (running.process.clone(), running.output.lock().program.clone());
+            let process = running.process.clone();
+            let program = running.output.lock().program.clone();
             let task = process.spawn("operator", move || {
                 program.upgrade().ok_or(AdminError::Aborted)?.administer(&request)
             });
@@ -92,14 +95,16 @@ impl Operators {
             } else {
                 hosts.contact_addresses()
             };
-            let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
+            let plan = self.context.plan.clone();
+            let process = self.machine.start_process("admin");
             let task = process.spawn("operator", move || {
                 api::administer(&api::admin(&plan, &addresses, cluster), &request).map(|()| false)
             });
             Attempt { task, process, host: None, began, backup }
         };
         let job = &mut self.jobs[number];
-        (job.attempt, job.attempts) = (Some(attempt), job.attempts + 1);
+        job.attempt = Some(attempt);
+        job.attempts += 1;
         if job.attempts == 2 {
             self.context.count(Count::OperationsRetried);
         }
@@ -112,10 +117,15 @@ impl Operators {
         if host.is_none() {
             process.kill();
         }
-        let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
+        let text = match &result {
+            Ok(_) => "done".to_owned(),
+            Err(error) => error.to_string(),
+        };
         self.context.note(format!("{:?}: {text}", job.goal));
         let is_rejected = matches!(result, Err(AdminError::Rejected { .. }));
-        self.rejections += u64::from(is_rejected);
+        if is_rejected {
+            self.rejections += 1;
+        }
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= hosts.last_action);
         let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });
         if result == Ok(true) && is_undisturbed && must_be_settled {
@@ -132,15 +142,17 @@ impl Operators {
             self.on_done(hosts, &job);
             return None;
         }
-        (job.retry_at, job.interrupt) = (self.context.now() + RETRY_AFTER, Duration::ZERO);
+        job.retry_at = self.context.now() + RETRY_AFTER;
+        job.interrupt = Duration::ZERO;
         match job.goal {
+            // The cluster cannot settle without these operations, so retry them until they succeed.
             Goal::Add(_)
             | Goal::Replace { .. }
             | Goal::Promote(_)
             | Goal::Demote(_)
             | Goal::Remove(_)
             | Goal::RemoveGroup(_) => {}
-            // These are possible in every healthy cluster.
+            // These operations must never fail in a healthy cluster.
             Goal::Backup | Goal::Inspect | Goal::BalanceLeaders if is_undisturbed => {
                 self.context.violate(
                     0,
@@ -157,7 +169,8 @@ impl Operators {
 }
 
 fn request(hosts: &Hosts, job: &Job) -> AdminRequest {
-    let (address, group) = (|at: &usize| hosts[*at].address(), name_of(job.group));
+    let address = |at: &usize| hosts[*at].address();
+    let group = name_of(job.group);
     match &job.goal {
         Goal::Add(at) | Goal::Promote(at) => AdminRequest::Promote(address(at)),
         Goal::Demote(at) => AdminRequest::Demote(address(at)),

@@ -10,15 +10,23 @@ use crate::{
     servers::{api, history::History, hosts::Hosts, program::STATUS_INTERVAL, scenarios::disaster::Backup},
 };
 
-/// The guarantee that an operation which was reported as done has had its effect.
+/// The guarantee that an operation has taken effect when it reports success.
 pub(super) const EFFECT: &str = "effect of an operation";
 
-/// The time in which the statuses of the servers must show such an effect.
+/// The time within which the server statuses must show the effect of a successful operation.
 const VISIBLE_AFTER: Duration = STATUS_INTERVAL.saturating_mul(5);
 
-/// Without pre-vote, a server that was cut off has a high term. It learns that it was demoted only after an
-/// election.
+/// The extra time for a demotion to become visible without pre-vote. A server that was partitioned has a high
+/// term, so it learns of its demotion only after an election.
 const DISRUPTION: Duration = Duration::from_secs(3);
+
+/// An operation that completed undisturbed, and whose effect must become visible by a deadline.
+pub(in crate::servers) struct Expectation {
+    goal: Goal,
+    group: usize,
+    completed_at: Duration,
+    deadline: Duration,
+}
 
 impl Operators {
     pub(super) fn on_done(&mut self, hosts: &mut Hosts, job: &Job) {
@@ -45,12 +53,18 @@ impl Operators {
         }
         if job.undisturbed_since.is_some_and(|since| since >= hosts.last_action) {
             let may_disrupt = matches!(job.goal, Goal::Demote(_)) && !self.context.plan.nodes.pre_vote;
-            let at = self.context.now() + if may_disrupt { DISRUPTION } else { Duration::ZERO };
-            self.expectation = Some((job.goal.clone(), job.group, self.context.now(), at + VISIBLE_AFTER));
+            let disruption = if may_disrupt { DISRUPTION } else { Duration::ZERO };
+            let now = self.context.now();
+            self.expectation = Some(Expectation {
+                goal: job.goal.clone(),
+                group: job.group,
+                completed_at: now,
+                deadline: now + disruption + VISIBLE_AFTER,
+            });
         }
     }
 
-    /// Copies the file of a backup, as a power failure would leave it.
+    /// Saves a completed backup for a later restore, and checks that its file would survive a power failure.
     pub(super) fn keep_backup(
         &mut self,
         machine: &Machine,
@@ -76,8 +90,9 @@ impl Operators {
     /// Checks that the servers show the effect of the last operation, unless an action has disturbed them
     /// since.
     pub(super) fn check_expectation(&mut self, hosts: &Hosts) {
-        let Some((goal, group, done, deadline)) = self.expectation.take() else { return };
-        if hosts.last_action >= done {
+        let Some(expectation) = self.expectation.take() else { return };
+        let Expectation { ref goal, group, completed_at, deadline } = expectation;
+        if hosts.last_action >= completed_at {
             return;
         }
         let has_replica = |at: usize| {
@@ -86,7 +101,7 @@ impl Operators {
                 .statuses()
                 .all(|status| status.group(group).is_some_and(|overview| overview.servers.contains(&address)))
         };
-        let is_visible = match goal {
+        let is_visible = match *goal {
             Goal::Transfer(to) => hosts.leader_of(group) == Some(to),
             Goal::MoveReplica { old, new } => has_replica(new) && (old == new || !has_replica(old)),
             Goal::Promote(at) => hosts[at].status().is_some_and(|status| status.is_voter()),
@@ -101,26 +116,29 @@ impl Operators {
                 format!("{goal:?} reported success, but the servers do not show its effect"),
             );
         } else if !is_visible {
-            self.expectation = Some((goal, group, done, deadline));
+            self.expectation = Some(expectation);
         }
     }
 }
 
-/// Returns false if a server leads a group, and another server with a replica of it leads two groups fewer.
-/// Only the servers with the highest priority in that group count. The main group may count or not.
+/// Returns whether leadership is balanced: no named group has a replica whose server leads at least two
+/// groups fewer than the group's leader does. Only replicas with the group's highest priority are considered.
+/// The leader counts may either include or exclude the main group.
 fn are_leaders_balanced(hosts: &Hosts) -> bool {
     let Some(status) = hosts.statuses().next() else { return true };
     let leaders: Vec<_> = (0..=hosts.context.plan.groups.len()).map(|group| hosts.leader_of(group)).collect();
-    (0..2).any(|first| {
-        let led = |at: usize| leaders[first..].iter().filter(|leader| **leader == Some(at)).count();
-        (1..leaders.len()).filter_map(|group| Some((leaders[group]?, status.group(group)?))).all(
-            |(leader, overview)| {
-                let mut replicas = hosts.wanted();
-                replicas.retain(|at| overview.servers.contains(&hosts[*at].address()));
-                let priority = |at: &usize| api::priority(&hosts.context.plan, *at);
-                let highest = replicas.iter().map(priority).max();
-                replicas.iter().all(|at| Some(priority(at)) < highest || led(*at) + 1 >= led(leader))
-            },
-        )
-    })
+    let priority = |at: &usize| api::priority(&hosts.context.plan, *at);
+    let is_balanced = |counted: &[Option<usize>]| {
+        let groups_led = |at: usize| counted.iter().filter(|leader| **leader == Some(at)).count();
+        (1..leaders.len()).all(|group| {
+            let Some(leader) = leaders[group] else { return true };
+            let Some(overview) = status.group(group) else { return true };
+            let mut candidates = hosts.wanted();
+            candidates.retain(|at| overview.servers.contains(&hosts[*at].address()));
+            let highest = candidates.iter().map(priority).max();
+            candidates.retain(|at| Some(priority(at)) == highest);
+            candidates.iter().all(|at| groups_led(*at) + 1 >= groups_led(leader))
+        })
+    };
+    is_balanced(&leaders) || is_balanced(&leaders[1..])
 }

@@ -36,13 +36,13 @@ use crate::{
 
 const FINALITY: &str = "finality of a skip";
 
-/// The message of the panics.
+/// The panic message of a planted bug.
 const MESSAGE: &str = "a planted bug";
 
 /// How long a server that applied the command stays down. The skip cannot succeed during this time.
 const DOWNTIME: Duration = Duration::from_secs(15);
 
-/// How long a late operator leaves a failure alone.
+/// How long a slow operator waits before handling a failure.
 const LATE: Duration = Duration::from_secs(10);
 
 /// The number of failed skips in a row after which the operator suspects that a repair blocks them.
@@ -56,16 +56,26 @@ thread_local! {
 /// The status of one planted command.
 #[derive(Default)]
 struct Planted {
-    /// The machines whose programs can apply it.
+    /// The machines that run the fixed application, which can apply the command.
     corrected: BTreeSet<IpAddr>,
-    /// The machines on which it was applied.
+    /// The machines that have applied the command.
     applied: BTreeSet<IpAddr>,
-    /// Whether it breaks the timer.
+    /// Whether the bug triggers in the state machine's timer instead of in the command itself.
     is_timer: bool,
-    /// Whether a skip was reported as done.
+    /// Whether a skip of the command reported success.
     is_skipped: bool,
-    /// Whether replicas have come or gone since it was planted. One that has applied it may be gone.
+    /// Whether the membership may have changed since the command was planted. If so, a replica that applied
+    /// the command may have left before the skip.
     has_new_members: bool,
+}
+
+/// A power failure that interrupts a skip. The server restarts with the fixed application.
+struct ScheduledCrash {
+    due: Duration,
+    host: usize,
+    /// The number of the planted command that the fixed application can apply.
+    number: u64,
+    downtime: Duration,
 }
 
 /// Fails after the state was modified, unless this machine runs the fixed application.
@@ -74,7 +84,9 @@ pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
     let (host, is_alive) = (process.machine().host(), process.is_alive());
     let is_corrected = with(number, |planted| {
         let is_corrected = planted.corrected.contains(&host);
-        planted.applied.extend(Some(host).filter(|_| is_corrected && is_alive));
+        if is_corrected && is_alive {
+            planted.applied.insert(host);
+        }
         is_corrected
     });
     if !is_corrected {
@@ -85,7 +97,7 @@ pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
     }
 }
 
-/// Fails, unless the program on this machine is corrected.
+/// Panics in the state machine's timer, unless this machine runs the fixed application.
 pub(in crate::servers) fn fail_in_timer(number: u64) {
     if !with(number, |planted| planted.corrected.contains(&Process::current().machine().host())) {
         fail();
@@ -106,7 +118,7 @@ pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
         || (is_temporary && PLANTED.with_borrow(|planted| !planted.is_empty()))
 }
 
-/// Returns the number of the planted command that a failure shows.
+/// Returns the number of the planted command that caused a failure, if any.
 fn number_in(failure: &Failure) -> Option<u64> {
     let Command::Poison(number, _) = serde_json::from_str(failure.command.as_ref()?).ok()? else {
         return None;
@@ -114,6 +126,7 @@ fn number_in(failure: &Failure) -> Option<u64> {
     Some(number)
 }
 
+/// Runs `change` on the status of a planted command, creating the status if necessary.
 fn with<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T {
     PLANTED.with_borrow_mut(|planted| change(planted.entry(number).or_default()))
 }
@@ -122,44 +135,44 @@ fn with<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T {
 pub(in crate::servers) struct FailureOperator {
     context: Context,
     random: Random,
-    /// The programs that send the planted commands.
+    /// The clients that send the planted commands.
     senders: Vec<OneShot>,
     /// The groups in which a bug may still trigger because no later command has been applied, each with the
     /// client that is sending one, if any.
     suspects: BTreeMap<usize, Option<OneShot>>,
     /// The operation in progress, and the number of the command that it skips.
     task: Option<(AdminTask<()>, Option<u64>)>,
-    /// The earliest time for the next operation. The servers have published the effects of the last one by
-    /// then.
+    /// The earliest time for the next operation. Leaves time for the statuses to reflect the previous one.
     due: Duration,
-    /// For a command, the host that loses its power during the first skip, and how long after its beginning.
+    /// By command number: the host that loses power during the first skip, and the delay before it does.
     interruptions: BTreeMap<u64, (usize, Duration)>,
-    /// The time of the next such power failure, the host, the command, and the downtime.
-    crash: Option<(Duration, usize, u64, Duration)>,
+    /// The interruption that is scheduled for the current skip.
+    crash: Option<ScheduledCrash>,
     /// The number of skips that have failed since a command was last skipped or fixed.
     failed_skips: u32,
 }
 
 impl FailureOperator {
-    /// Begins a simulation, in which nothing is planted yet.
+    /// Creates the operator, and clears the commands planted by any previous simulation on this thread.
     pub(in crate::servers) fn new(context: &Context) -> Self {
         PLANTED.take();
-        let (senders, suspects, interruptions) = Default::default();
-        let (context, random) = (context.clone(), Random::new(context.plan.seed, "failures"));
         Self {
-            context,
-            random,
-            senders,
-            suspects,
+            context: context.clone(),
+            random: Random::new(context.plan.seed, "failures"),
+            senders: Vec::new(),
+            suspects: BTreeMap::new(),
             task: None,
             due: Duration::ZERO,
-            interruptions,
+            interruptions: BTreeMap::new(),
             crash: None,
             failed_skips: 0,
         }
     }
 
-    /// Has a client send a command with this bug.
+    /// Starts a client that sends a command with this bug.
+    ///
+    /// `corrected` names a server that gets the fixed application and loses power that long after the skip
+    /// starts. With a delay of zero, the server has the fix from the start, so it can apply the command.
     pub(in crate::servers) fn plant(
         &mut self,
         hosts: &mut Hosts,
@@ -169,17 +182,20 @@ impl FailureOperator {
         corrected: Option<(Target, Duration)>,
     ) -> Step {
         let group = if self.context.wanted_groups().contains(&group) { group } else { 0 };
-        // A broken timer is never skipped.
-        let corrected = corrected.filter(|_| bug != Bug::Timer);
-        let corrected =
-            corrected.map(|(target, after)| Ok((hosts.resolve(group, target)?, after))).transpose()?;
+        let corrected = match corrected {
+            // A broken timer is never skipped, so there is no skip to interrupt.
+            Some((target, after)) if bug != Bug::Timer => Some((hosts.resolve(group, target)?, after)),
+            _ => None,
+        };
         let number = self.context.next_number();
-        let at_once = corrected.filter(|(_, after)| after.is_zero()).map(|(at, _)| hosts[at].machine.host());
-        with(number, |planted| {
-            planted.corrected.extend(at_once);
-            planted.is_timer = bug == Bug::Timer;
-        });
-        self.interruptions.extend(corrected.map(|corrected| (number, corrected)));
+        with(number, |planted| planted.is_timer = bug == Bug::Timer);
+        if let Some((at, after)) = corrected {
+            if after.is_zero() {
+                let host = hosts[at].machine.host();
+                with(number, |planted| planted.corrected.insert(host));
+            }
+            self.interruptions.insert(number, (at, after));
+        }
         self.send_unchecked(hosts, clients, group, Command::Poison(number, bug));
         hosts.disturb();
         Ok(())
@@ -189,16 +205,22 @@ impl FailureOperator {
         let sender =
             clients.start_one_shot(group, hosts.contact_addresses(), |caller| caller.send_unchecked(command));
         self.senders.push(sender);
-        self.suspects.insert(group, None).flatten().into_iter().for_each(OneShot::kill);
+        let previous = self.suspects.insert(group, None);
+        if let Some(Some(follow_up)) = previous {
+            follow_up.kill();
+        }
     }
 
     /// Describes a planted bug that is not handled yet, if there is one.
     pub(in crate::servers) fn unhandled(&self, hosts: &Hosts) -> Option<String> {
-        let suspect = self.suspects.keys().next();
-        self.known(hosts)
-            .or_else(|| Some(format!("group {} has applied nothing since the bug was injected", suspect?)))
+        if let Some(known) = self.known(hosts) {
+            return Some(known);
+        }
+        let suspect = self.suspects.keys().next()?;
+        Some(format!("group {suspect} has applied nothing since the bug was injected"))
     }
 
+    /// Describes a failure that a server reports or that the operator is still handling, if there is one.
     fn known(&self, hosts: &Hosts) -> Option<String> {
         let FailureOperator { senders, task, due, crash, .. } = &self;
         let reported = hosts
@@ -217,7 +239,8 @@ impl FailureOperator {
             let is_late = self.context.wanted_groups().len() > 1 && self.random.per_mille(300);
             self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
         }
-        if let Some((_, at, number, downtime)) = self.crash.take_if(|(due, ..)| *due <= now) {
+        if let Some(crash) = self.crash.take_if(|crash| crash.due <= now) {
+            let ScheduledCrash { host: at, number, downtime, .. } = crash;
             self.context.note(format!(
                 "{} loses power and gets a fixed application that can apply command {number}",
                 names::server(at)
@@ -268,7 +291,7 @@ impl FailureOperator {
         }
     }
 
-    /// Skips a failure that a server reports.
+    /// Picks a panic or abort that a server reports, and starts skipping the entry that caused it.
     fn begin_handling(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let mut failures: Vec<_> = hosts.statuses().flat_map(|status| status.failures.clone()).collect();
         failures.retain(|(_, failure)| matches!(failure.cause, FailureCause::Panic | FailureCause::Abort));
@@ -279,16 +302,18 @@ impl FailureOperator {
     }
 
     fn begin_skip(&mut self, hosts: &Hosts, operators: &Operators, group: usize, failure: &Failure) {
-        let (index, number) = (failure.index, number_in(failure));
+        let index = failure.index;
+        let number = number_in(failure);
         self.context.note(format!("skip index {index} of group {group} "));
         if let Some(number) = number
             && let Some((at, after)) = self.interruptions.remove(&number)
         {
             let downtime = if after.is_zero() { DOWNTIME } else { after };
-            self.crash = Some((self.context.now() + after, at, number, downtime));
+            let due = self.context.now() + after;
+            self.crash = Some(ScheduledCrash { due, host: at, number, downtime });
         }
         let task = operators.start_admin(hosts, move |admin| {
-            // A server that has applied the command is down by then.
+            // Wait one tick, so that a crash without delay takes down the server that applied the command.
             os::sleep(TICK);
 
             admin.group(name_of(group)).skip(index).wait(Duration::MAX)
@@ -305,19 +330,24 @@ impl FailureOperator {
         {
             let machines = || hosts.iter().map(|host| host.machine.host());
             PLANTED.with_borrow_mut(|planted| {
-                planted.values_mut().filter(|it| it.is_timer).for_each(|it| it.corrected.extend(machines()));
+                for timer_bug in planted.values_mut().filter(|it| it.is_timer) {
+                    timer_bug.corrected.extend(machines());
+                }
             });
             self.context.count(Count::TimersCorrected);
             return restart_failed(hosts, |failure| failure.command.is_none());
         }
         let is_final = end.is_ok() || rejection.contains("has applied") || self.is_blocked_by_repair(hosts);
-        let Some(number) = number.filter(|_| is_final) else {
-            self.failed_skips += 1;
-            return;
+        let number = match number {
+            Some(number) if is_final => number,
+            _ => {
+                self.failed_skips += 1;
+                return;
+            }
         };
         self.failed_skips = 0;
-        // The bug is fixed in any case. After a skip, that must make no difference to any server that starts
-        // later.
+        // Deploy the fix even if the skip succeeded. A server that starts later must still skip the command,
+        // although it could now apply it.
         with(number, |planted| {
             planted.is_skipped |= end.is_ok();
             planted.corrected.extend(hosts.iter().map(|host| host.machine.host()));
@@ -339,7 +369,7 @@ impl FailureOperator {
     }
 }
 
-/// Restarts the servers that report such a failure.
+/// Restarts each server that reports a failure for which `is_corrected` returns true.
 fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
     for at in 0..hosts.len() {
         if hosts[at].status().is_some_and(|status| status.failures.values().any(|it| is_corrected(it))) {
@@ -352,21 +382,26 @@ fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
 /// Checks that no server whose promise the skip required ever applied the skipped command.
 fn check_promises(hosts: &Hosts) {
     let broken = PLANTED.with_borrow_mut(|planted| {
-        planted.iter_mut().find_map(|(number, planted)| {
+        for (number, planted) in planted {
             planted.has_new_members |= hosts.is_reconfiguring;
-            let host = planted.applied.first();
-            Some((*number, *host.filter(|_| planted.is_skipped && !planted.has_new_members)?))
-        })
+            if planted.is_skipped
+                && !planted.has_new_members
+                && let Some(host) = planted.applied.first()
+            {
+                return Some((*number, *host));
+            }
+        }
+        None
     });
     if let Some((number, host)) = broken {
         hosts.context.violate(0, FINALITY, format!("command {number} was skipped, but {host} applied it"));
     }
 }
 
-/// Checks that no replica contains a command that was skipped. They must have converged.
+/// Checks that no replica contains a skipped command. Call this only after the replicas have converged.
 pub(in crate::servers) fn check_skips(hosts: &Hosts) -> Step {
-    for (at, running) in hosts.iter().enumerate().filter_map(|(at, host)| Some((at, host.running.as_ref()?)))
-    {
+    for (at, host) in hosts.iter().enumerate() {
+        let Some(running) = &host.running else { continue };
         let output = running.output.lock();
         let samples = output.samples.values().filter_map(|samples| samples.front());
         let mut applied = samples.flat_map(|sample| &sample.contents.poisons);

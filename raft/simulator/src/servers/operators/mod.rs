@@ -14,7 +14,10 @@ use quorate::{
     admin::{Admin, AdminError},
 };
 
-use self::roles::{prepare_demotion, prepare_promotion};
+use self::{
+    effects::Expectation,
+    roles::{prepare_demotion, prepare_promotion},
+};
 use super::{
     Abort, Step,
     api::AdminRequest,
@@ -33,7 +36,7 @@ use crate::{
     servers::{api::Placement, shared::name_of},
 };
 
-/// An operator's program, while it runs.
+/// A running admin operation: its process, and the task that returns its result.
 pub(super) type AdminTask<T> = (Process, Task<Result<T, AdminError>>);
 
 /// The operators, with their operations in progress.
@@ -43,9 +46,8 @@ pub(super) struct Operators {
     /// The machine on which each `Admin` runs. It never fails.
     pub(super) machine: Machine,
     jobs: Vec<Job>,
-    /// An operation that completed undisturbed: its goal, group and completion time, and the deadline for its
-    /// effect to become visible.
-    pub(super) expectation: Option<(Goal, usize, Duration, Duration)>,
+    /// The operation whose effect has yet to appear in the server statuses.
+    pub(super) expectation: Option<Expectation>,
     pub(super) backups: Vec<Backup>,
     /// The number of attempts that the library rejected.
     pub(super) rejections: u64,
@@ -90,18 +92,18 @@ struct Job {
     attempts: u32,
     attempt: Option<Attempt>,
     retry_at: Duration,
-    /// When the operation began, if the cluster was settled and without faults then.
+    /// The start time of the operation, or `None` if the cluster was unsettled or had faults at that time.
     undisturbed_since: Option<Duration>,
 }
 
 struct Attempt {
-    /// Returns whether replicas are known to be moving when the operation is done.
+    /// On success, the task returns whether replicas were known to be still moving.
     task: Task<Result<bool, AdminError>>,
     process: Process,
-    /// The host of the server that runs it, unless an `Admin` does.
+    /// The host whose server runs the attempt, or `None` for a remote `Admin`.
     host: Option<usize>,
     began: Duration,
-    /// For a backup: its file, and the incarnation and the history of each group when it began.
+    /// For a backup: the file path, and each group's incarnation and history when the attempt started.
     backup: Option<(String, Vec<(u64, History)>)>,
 }
 
@@ -152,13 +154,15 @@ impl Operators {
         self.jobs.iter().any(|job| job.group == group && matches!(job.goal, Goal::RemoveGroup(_)))
     }
 
-    /// Gives up all operations for which `is_over` returns true.
+    /// Abandons all operations for which `is_over` returns true.
     pub(super) fn abandon(&mut self, is_over: impl Fn(&Goal) -> bool) {
         for job in self.jobs.extract_if(.., |job| is_over(&job.goal)) {
-            job.attempt
-                .filter(|attempt| attempt.host.is_none())
-                .iter()
-                .for_each(|attempt| attempt.process.kill());
+            // Kill only remote admins. Any other attempt runs in a server's process.
+            if let Some(attempt) = job.attempt
+                && attempt.host.is_none()
+            {
+                attempt.process.kill();
+            }
         }
     }
 
@@ -175,7 +179,8 @@ impl Operators {
         if let Goal::Remove(old) | Goal::Replace { old, .. } = goal {
             self.context.lock().removals.insert(old);
         }
-        let (retry_at, undisturbed_since) = (self.context.now(), is_undisturbed.then(|| self.context.now()));
+        let now = self.context.now();
+        let undisturbed_since = if is_undisturbed { Some(now) } else { None };
         self.jobs.push(Job {
             goal,
             group,
@@ -183,7 +188,7 @@ impl Operators {
             interrupt,
             attempts: 0,
             attempt: None,
-            retry_at,
+            retry_at: now,
             undisturbed_since,
         });
         hosts.is_reconfiguring = true;
@@ -209,18 +214,20 @@ impl Operators {
             hosts.wanted().into_iter().partition(|at| servers.contains(&hosts[*at].address()));
         let old = hosts.resolve(group, target)?;
         let old = if with.contains(&old) { old } else { with.first().copied().unwrap_or(old) };
-        // If all servers have a replica, the operator names one of them by mistake.
-        Ok(Goal::MoveReplica { old, new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old) })
+        // If every server already has a replica, simulate an operator who picks one of them by mistake.
+        let new = self.random.pick(&without).or(with.last()).copied().unwrap_or(old);
+        Ok(Goal::MoveReplica { old, new })
     }
 
     /// Returns a server that the operators may try to remove. The library must reject the removal if the
     /// server is still needed.
     fn removable(&self, hosts: &mut Hosts, group: usize, target: Target) -> Step<usize> {
         let at = hosts.resolve(group, target)?;
-        self.check_dispensable(hosts, at).map(|()| at)
+        self.check_dispensable(hosts, at)?;
+        Ok(at)
     }
 
-    /// Switches off a server that was removed.
+    /// Shuts down a removed server and wipes its disk, which makes its host a spare.
     pub(super) fn retire(&mut self, hosts: &mut Hosts, at: usize) {
         self.context.count(Count::ServersRemoved);
         hosts.empty(at, Duration::ZERO);
@@ -236,10 +243,13 @@ impl Operators {
         hosts: &Hosts,
         run: impl FnOnce(Admin) -> Result<T, AdminError> + Send + 'static,
     ) -> AdminTask<T> {
-        let (addresses, cluster) = (hosts.contact_addresses(), self.context.lock().cluster);
-        let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
+        let addresses = hosts.contact_addresses();
+        let cluster = self.context.lock().cluster;
+        let plan = self.context.plan.clone();
+        let process = self.machine.start_process("admin");
         let task = process.spawn("operator", move || {
-            run(crate::servers::api::admin(&plan, &addresses, cluster.ok_or(AdminError::Aborted)?))
+            let cluster = cluster.ok_or(AdminError::Aborted)?;
+            run(crate::servers::api::admin(&plan, &addresses, cluster))
         });
         (process, task)
     }
@@ -258,7 +268,7 @@ pub(super) fn begin_operation(
     {
         cluster.await_settled()?;
     }
-    // The effect of this operation can only be checked if nothing else happens until it is visible.
+    // Leader balance can only be checked if no other action intervenes, so heal first and await the result.
     let is_checked = op == AdminOp::BalanceLeaders
         && interrupt.is_zero()
         && cluster.hosts.iter().all(|host| host.start_at.is_some());
@@ -282,9 +292,10 @@ pub(super) fn begin_operation(
 fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Option<Goal>> {
     let overview = cluster.hosts.statuses().find_map(|status| status.group(group).cloned());
     let is_wanted = cluster.context.lock().groups[group].is_wanted;
-    Ok(Some(match op {
+    let goal = match op {
         AdminOp::Join | AdminOp::JoinLearner => {
-            return cluster.hosts.set_up_as(op == AdminOp::JoinLearner).map(|_| None);
+            cluster.hosts.set_up_as(op == AdminOp::JoinLearner)?;
+            return Ok(None);
         }
         AdminOp::Add => {
             let at = cluster.hosts.set_up_as(false)?;
@@ -309,10 +320,12 @@ fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Optio
             return Ok(None);
         }
         AdminOp::RemoveGroup => {
-            let id = overview.filter(|_| is_wanted).ok_or(Abort::Skipped("there is no such group"))?.id;
+            require(is_wanted, "there is no such group")?;
+            let id = overview.ok_or(Abort::Skipped("there is no such group"))?.id;
             let state = &mut cluster.context.lock().groups[group];
             require(!state.removed.contains(&id), "the group was not created again yet")?;
-            (state.is_wanted, state.incarnation) = (false, state.incarnation + 1);
+            state.is_wanted = false;
+            state.incarnation += 1;
             Goal::RemoveGroup(id)
         }
         AdminOp::MoveReplica(target) => {
@@ -322,10 +335,8 @@ fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Optio
         AdminOp::Inspect => Goal::Inspect,
         AdminOp::Backup => Goal::Backup,
         AdminOp::Misdirected(choice) => {
-            let (wrong, old) = (
-                cluster.hosts.network.foreign_address(&cluster.context),
-                cluster.hosts.contact_addresses().remove(0),
-            );
+            let wrong = cluster.hosts.network.foreign_address(&cluster.context);
+            let old = cluster.hosts.contact_addresses().remove(0);
             Goal::Misdirected(match choice % 4 {
                 0 => AdminRequest::Promote(wrong),
                 1 => AdminRequest::Remove(wrong),
@@ -333,5 +344,6 @@ fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Optio
                 _ => AdminRequest::Transfer { group: name_of(0), to: wrong },
             })
         }
-    }))
+    };
+    Ok(Some(goal))
 }

@@ -15,10 +15,12 @@ impl Operators {
         target: Target,
     ) -> Step<Goal> {
         let old = self.removable(hosts, group, target)?;
-        Ok(Goal::Replace { old, new: hosts.set_up_as(hosts[old].options.is_learner)? })
+        let new = hosts.set_up_as(hosts[old].options.is_learner)?;
+        Ok(Goal::Replace { old, new })
     }
 
-    /// Checks that no other operation concerns a server, and that another one will remain a voter.
+    /// Skips the action if another operation involves the server on host `at`, or if no other voter would
+    /// remain.
     pub(super) fn check_dispensable(&self, hosts: &Hosts, at: usize) -> Step {
         let stays = |other: usize| {
             hosts[other].is_established && !self.is_removing(other) && !self.is_changing_role(other)
@@ -33,23 +35,27 @@ impl Operators {
 }
 
 pub(super) fn prepare_promotion(cluster: &mut ServerCluster, group: usize, target: Target) -> Step<Goal> {
-    let (aimed, learners) = (cluster.hosts.resolve(group, target)?, cluster.hosts.learners());
+    let aimed = cluster.hosts.resolve(group, target)?;
+    let learners = cluster.hosts.learners();
+    // Prefer the target, but fall back to any read replica.
     let at = learners
         .into_iter()
         .min_by_key(|at| *at != aimed)
         .ok_or(Abort::Skipped("there is no read replica"))?;
-    change_role(cluster, at, false).map(|()| Goal::Promote(at))
+    change_role(cluster, at, false)?;
+    Ok(Goal::Promote(at))
 }
 
 pub(super) fn prepare_demotion(cluster: &mut ServerCluster, group: usize, target: Target) -> Step<Goal> {
     let at = cluster.hosts.resolve(group, target)?;
     require(!cluster.hosts[at].options.is_learner, "it is a read replica")?;
-    change_role(cluster, at, true).map(|()| Goal::Demote(at))
+    change_role(cluster, at, true)?;
+    Ok(Goal::Demote(at))
 }
 
 fn change_role(cluster: &mut ServerCluster, at: usize, is_learner: bool) -> Step {
-    // An attempt whose operator has given up may still wait on a server that is cut off. It must end before
-    // the opposite operation begins, because it would rightly undo that one.
+    // An abandoned attempt at the previous role change may still be pending on a partitioned server. Let it
+    // finish first, or it could legitimately undo this change.
     if cluster.operators.changed_roles.contains(&at) {
         cluster.heal()?;
         cluster.hosts.network.is_unreliable = true;
