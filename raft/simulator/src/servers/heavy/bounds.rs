@@ -20,7 +20,7 @@ type Checked = Result<(), BrokenGuarantee>;
 /// The maximum apply lag of a ready server behind the commit index, and of a leader behind its followers.
 const LAG_MAX: Duration = Duration::from_secs(15);
 
-/// For this long after a stop, nodes may find that their leader is gone.
+/// How long after a server stops the other nodes may legitimately lose contact with their leader.
 const FAILOVER: Duration = Duration::from_secs(3);
 
 /// A server's baseline memory usage, including fixed-size buffers.
@@ -69,6 +69,7 @@ impl Bounds {
         Ok(())
     }
 
+    /// Checks that no node loses contact with its leader, except shortly after a server stopped.
     fn check_elections(&mut self, hosts: &[Host]) -> Checked {
         let context = &self.cluster.context;
         let has_majority = 2 * hosts.iter().filter(|host| host.healthy_since.is_some()).count() > hosts.len();
@@ -80,6 +81,7 @@ impl Bounds {
         ensure(context.now() < self.stopped_at + FAILOVER, "leader stability under load", message)
     }
 
+    /// Checks that neither a ready server nor the leader lags by more than [`LAG_MAX`].
     fn check_lags(&mut self, hosts: &[Host]) -> Checked {
         let now = self.cluster.context.now();
         let checker = &self.cluster.context.lock().checker;
@@ -128,7 +130,8 @@ impl Bounds {
         commands.min(self.groups() * load.keys) * load.command_bytes as u64 + commands * 100
     }
 
-    /// Leaves out the terms for replies and for greedy clients, because there are none.
+    /// Returns the guide's memory bound, without its terms for large replies and greedy clients, which this
+    /// load does not have.
     fn memory_max(&self) -> u64 {
         let plan = &self.cluster.context.plan;
         let nodes = &plan.nodes;
@@ -156,7 +159,8 @@ impl Bounds {
     }
 }
 
-/// The guide allows for six segments, but a log keeps six more for reuse if they are below the default size.
+/// The number of segments in the disk bound: six as in the guide, plus six that the log keeps for reuse when
+/// segments are smaller than the default.
 const SEGMENTS: u64 = 12;
 
 fn in_flight_bytes(cluster: &Cluster) -> u64 {

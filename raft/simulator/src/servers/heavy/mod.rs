@@ -29,18 +29,18 @@ use crate::{
     violation::Violation,
 };
 
-/// The interval at which the servers are examined.
+/// The interval at which servers publish their status and the bounds are checked.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// As much as Linux buffers for a busy connection.
+/// The socket buffer size, which matches what Linux gives a busy connection.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// A machine, and what its program has published.
+/// A machine, and the status that its server last published.
 struct Host {
     machine: Machine,
     process: Option<Process>,
     start_at: Duration,
-    /// The downtime of a requested stop.
+    /// If set, the server must stop and then stay down for this long.
     downtime: Option<Duration>,
     has_stopped: bool,
     is_ready: bool,
@@ -116,8 +116,12 @@ impl Cluster {
                     }
                 });
             }
-            SlowPart::Apply => _ = context.lock().apply_times.insert(slow.host(), load.slow_time),
-            SlowPart::Restore => _ = context.lock().restore_times.insert(slow.host(), load.slow_time),
+            SlowPart::Apply => {
+                context.lock().apply_times.insert(slow.host(), load.slow_time);
+            }
+            SlowPart::Restore => {
+                context.lock().restore_times.insert(slow.host(), load.slow_time);
+            }
         }
         Self { context: context.clone(), load, hosts: Arc::new(Mutex::new(hosts)) }
     }
@@ -148,12 +152,13 @@ impl Cluster {
     fn tick(&self, bounds: &mut Bounds) -> Step {
         let context = &self.context;
         for (at, host) in self.hosts.lock().iter_mut().enumerate() {
-            if std::mem::take(&mut host.has_stopped)
-                && let Some(process) = host.process.take()
-            {
-                process.kill();
-                context.on_exit(at);
-                host.start_at = context.now() + host.downtime.take().unwrap_or_default();
+            if host.has_stopped {
+                host.has_stopped = false;
+                if let Some(process) = host.process.take() {
+                    process.kill();
+                    context.on_exit(at);
+                    host.start_at = context.now() + host.downtime.take().unwrap_or_default();
+                }
             }
             if host.process.is_none() && context.now() >= host.start_at {
                 let process = host.machine.start_process(&format!("server on {}", names::server(at)));
@@ -183,11 +188,12 @@ impl Cluster {
         let is_complete = hosts.iter().all(|host| host.process.is_some() && host.downtime.is_none());
         super::require(is_complete, "another server is down")?;
         let (leader, _) = self.context.lock().checker.leader(GroupId::MAIN).unwrap_or_default();
-        let at = match target {
+        let position = match target {
             Target::Machine(machine) => usize::try_from(machine.saturating_sub(1)).unwrap_or_default(),
             Target::Leader => leader,
             Target::Follower => leader + 1 + number % 2,
-        } % hosts.len();
+        };
+        let at = position % hosts.len();
         hosts[at].downtime = Some(lasts);
         Ok(())
     }
@@ -232,8 +238,11 @@ impl Cluster {
             let host = &mut hosts[at];
             let must_stop = has_started && host.downtime.is_some();
             host.is_ready = !must_stop && status.readiness_failures().next().is_none();
-            host.healthy_since =
-                (is_healthy && !must_stop).then(|| host.healthy_since.unwrap_or(context.now()));
+            if !is_healthy || must_stop {
+                host.healthy_since = None;
+            } else if host.healthy_since.is_none() {
+                host.healthy_since = Some(context.now());
+            }
             drop(hosts);
             if must_stop {
                 break;
