@@ -24,18 +24,18 @@ use crate::{plan::Plan, random::Random};
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
 
-/// How long a server waits for others when it starts, before its operator checks its options.
+/// How long a starting server waits for its peers. After a timeout, the operator reviews its options.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The time after which the cluster gives up a join that makes no progress.
+/// The time after which the cluster aborts a join that makes no progress.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The seed chooses one of these for all servers. The last is the default.
+/// Intervals between replica digest comparisons. The seed picks one for all servers. The last is the default.
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
-/// The seed picks one of these. With the longer interval, a node often hits corruption before the scrubber
-/// does.
+/// Scrub intervals, of which the seed picks one. With the longer one, a node often hits corruption before the
+/// scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
 /// Returns the maximum number of client commands that a server has in flight per group.
@@ -55,7 +55,8 @@ pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
 /// Returns small limits on the session count and cached reply bytes for half of the seeds. Returns `None`
 /// with a user workload, whose checks do not expect evictions.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
-    (!workload::exists() && Random::new(plan.seed, "sessions").per_mille(500)).then_some((25, 128 << 10))
+    let has_small_limits = !workload::exists() && Random::new(plan.seed, "sessions").per_mille(500);
+    if has_small_limits { Some((25, 128 << 10)) } else { None }
 }
 
 /// The seed picks one of these client memory budgets. The last is the default.
@@ -73,7 +74,7 @@ pub(super) fn requests_in_budget(plan: &Plan) -> usize {
 
 /// Returns a lower bound on the number of small reads that a server runs concurrently per connection.
 pub(super) fn reads_at_a_time(plan: &Plan) -> usize {
-    // One connection gets four fifths of the window, which begins with 64.
+    // One connection gets four fifths of the read window, whose initial size is at most 64.
     let in_window = (plan.nodes.max_pending_requests / 4).min(64) * 4 / 5;
     requests_in_budget(plan).min(in_window).max(1)
 }
@@ -88,9 +89,9 @@ pub(super) struct ServerOptions {
     pub(super) takes_over: bool,
     /// Whether the server should be a read replica.
     pub(super) is_learner: bool,
-    /// Whether the program supports the latest version of the state.
+    /// Whether the application supports the latest state machine version.
     pub(super) is_latest: bool,
-    /// Whether the program passes a [different initial state](Argument::Later) to groups that already exist.
+    /// Whether the application passes a [different initial state](Argument::Later) to existing groups.
     pub(super) has_later_state: bool,
 }
 
@@ -101,7 +102,7 @@ pub(super) enum Bootstrap {
     Join(Vec<String>),
 }
 
-/// Where a named group runs, as one server knows it.
+/// One server's view of where a named group's replicas are.
 #[derive(Clone, Debug)]
 pub(super) struct Placement {
     pub(super) name: String,
@@ -126,7 +127,7 @@ pub(super) enum Request {
     WaitUntil(u64),
     /// Waits until the state differs from this one.
     Watch(View),
-    /// Does the same as `Watch`, with [`Query::SlowGet`].
+    /// Like `Watch`, but uses [`Query::SlowGet`].
     SlowWatch(View),
     /// Waits until the answer to the query is not the empty view.
     WatchQuery(Consistency, Query),
@@ -153,7 +154,7 @@ pub(super) enum AdminRequest {
         new: String,
     },
     BalanceLeaders,
-    /// Asks for all reports, and fails unless this many servers answer.
+    /// Fetches the status of every group and of the cluster. Fails unless exactly `servers` servers respond.
     Inspect {
         servers: usize,
     },
@@ -225,7 +226,7 @@ impl<
 {
 }
 
-/// Starts a server in the current process. `place` is the index of its machine, and its directory.
+/// Starts a server in the current process. `place` is its host index and data directory.
 pub(super) fn start_server(
     context: &Context,
     place: (usize, &str),
@@ -242,7 +243,7 @@ pub(super) fn start_server(
     }
 }
 
-/// Returns the value that a program passes to `start` for a group.
+/// A constructor for the initial state that the application passes to a group's `start`.
 type NewState<S> = fn(&Context, usize, Argument) -> S;
 
 fn ledger<const VERSION: u32>(_: &Context, group: usize, argument: Argument) -> Ledger<VERSION> {
@@ -298,8 +299,7 @@ fn start<S: AnyLedger>(
     Ok(Box::new(TypedServer { server, state, has_later_state, context: context.clone() }))
 }
 
-/// Runs the only server of another cluster, until its process is killed. Its operators have switched off its
-/// timeouts.
+/// Runs an unrelated single-server cluster, with timeouts disabled, until its process is killed.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
     let builder = || {
         let builder = builder(context, (0, directory)).logger(quorate::logging::discard());
@@ -318,11 +318,12 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 fn builder<S: State>(context: &Context, (host, directory): (usize, &str)) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
     Server::builder(directory).leader_priority(priority(&context.plan, host)).insecure().configure(|config| {
-        (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
+        config.raft = nodes.config(NodeId(host as u64 + 1), 0);
+        config.node = nodes.options();
         config.tcp.secret = secret(&context.plan, Role::Server);
         config.disk.segment_bytes = nodes.segment_bytes;
         if context.plan.load.is_some() {
-            // The same ratios as between the defaults.
+            // Keep the ratios that these limits have in the default configuration.
             config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
             config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
             return;
@@ -338,11 +339,18 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str)) -> Ser
 
 /// Returns the secret of a role, if the plan uses secrets.
 pub(super) fn secret(plan: &Plan, role: Role) -> Option<Secret> {
-    plan.secrets.then(|| Secret::from_bytes("the secret of the simulated cluster")?.derive(role))?.ok()
+    if !plan.secrets {
+        return None;
+    }
+    let secret = Secret::from_bytes("the secret of the simulated cluster").ok()?;
+    secret.derive(role).ok()
 }
 
 fn with_role<T>(builder: ClientBuilder<T>, plan: &Plan, role: Role) -> ClientBuilder<T> {
-    secret(plan, role).into_iter().fold(builder, ClientBuilder::secret)
+    match secret(plan, role) {
+        Some(secret) => builder.secret(secret),
+        None => builder,
+    }
 }
 
 pub(super) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
@@ -368,7 +376,7 @@ pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<d
     Arc::new(TypedHandle { group, local: None })
 }
 
-/// Executes an operation.
+/// Executes an admin operation and waits for it without a timeout.
 pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), AdminError> {
     let mut operation = match request {
         AdminRequest::Promote(address) => admin.promote(address),
@@ -380,7 +388,9 @@ pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), Ad
         AdminRequest::MoveReplica { group, old, new } => admin.group(group).replica(old).move_to(new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
         AdminRequest::Inspect { servers } => {
-            admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).status().map(drop))?;
+            for group in &admin.groups()? {
+                admin.group(&group.name).status()?;
+            }
             return have_answered(admin.status()?.servers.len(), *servers);
         }
         AdminRequest::Backup(path) => admin.backup(path),
@@ -389,11 +399,13 @@ pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), Ad
 }
 
 fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
-    let failed = || AdminError::Rejected {
+    if answered == servers {
+        return Ok(());
+    }
+    Err(AdminError::Rejected {
         cause: quorate::admin::RejectionCause::Unhealthy,
         message: format!("only {answered} of {servers} servers responded"),
-    };
-    if answered == servers { Ok(()) } else { Err(failed()) }
+    })
 }
 
 struct TypedServer<S: State> {
@@ -418,7 +430,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         let state = (self.state)(&self.context, group, argument);
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
             if plan.load.is_some() {
-                // The same ratio as between the defaults.
+                // Keep the default ratio between the thresholds of named groups and the main group.
                 config.node.compact_after_bytes = plan.nodes.compact_after_bytes / 8;
             }
         });
@@ -461,7 +473,9 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         #[expect(clippy::expect_used, reason = "the library promises it")]
         let mut status = self.server.status().expect("a server has a replica of the main group");
         // A replica that is being restarted has stopped, but its server has not.
-        if std::mem::replace(&mut status.stopped, self.server.stop_reason()).is_some() {
+        let has_replica_stopped = status.stopped.is_some();
+        status.stopped = self.server.stop_reason();
+        if has_replica_stopped {
             status.core.leader = None;
         }
         status
@@ -480,7 +494,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn admin(&self) -> Admin {
-        // From now on, the server also collects the status of the cluster for its metrics.
+        // The first call to `metrics` makes the server start polling the status of the other servers.
         drop(self.server.metrics().render());
         self.server.admin().with_timeout(START_TIMEOUT)
     }
@@ -548,7 +562,7 @@ impl<S: AnyLedger> Handle for TypedHandle<S> {
     }
 
     fn status(&self) -> Option<NodeStatus> {
-        // The last status of a replica that is being restarted is out of date.
+        // A restarting replica reports a stale status.
         self.local.as_ref()?.status().filter(|status| !matches!(status.stopped, Some(StopReason::Requested)))
     }
 

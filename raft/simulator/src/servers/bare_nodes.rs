@@ -42,7 +42,7 @@ use crate::{
 /// The maximum delay of a reordered message, which spans several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
-/// The [ledger](super::ledger) as a state machine that works with bytes: see [`command`].
+/// The [ledger](super::ledger) as a byte-level state machine. See [`command`] for the encoding.
 #[derive(Default)]
 struct Ledger {
     contents: Contents,
@@ -54,22 +54,24 @@ struct Ledger {
     is_inline: bool,
 }
 
-/// Encodes the command with this number. The command `after` must be applied before it, and the command
-/// `before` must not. 0 stands for no command.
+/// Encodes command `number` with its ordering constraints: it must be applied after command `after` and
+/// before command `before`. 0 means no constraint.
 fn command(number: u64, after: u64, before: u64) -> Vec<u8> {
     [number, after, before].map(u64::to_be_bytes).concat()
 }
 
 impl StateMachine for Ledger {
     type Response = Contents;
-    /// Whether all positions are wanted.
+    /// Whether the answer should contain the full contents instead of only the view.
     type Query = bool;
     type Answer = Contents;
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Contents, BoxError> {
         self.last = id;
         let mut command = command.clone();
-        let [number, after, before] = [(); 3].map(|()| command.get_u64());
+        let number = command.get_u64();
+        let after = command.get_u64();
+        let before = command.get_u64();
         if after != 0 && !self.contents.positions.contains_key(&after) {
             self.contents.view.broken_rule =
                 Some(format!("command {number} was applied without command {after} from the same batch"));
@@ -126,8 +128,8 @@ impl StateMachine for Ledger {
     }
 }
 
-/// The log, with a compaction that can fail halfway. Like a user's own storage, it does not remember the
-/// failure, so the node must.
+/// Log storage whose compaction can report an error after taking effect. Like a user's own storage, it does
+/// not reject writes after the error, so the node itself must stop writing.
 struct FallibleStorage {
     log: DiskStorage,
     program: Program,
@@ -219,9 +221,9 @@ struct World {
     random: Random,
     messages: u64,
     is_healed: bool,
-    /// The number of membership changes started. `confirmed` is the result of the last one, unless it
-    /// overlapped another.
+    /// The number of membership changes started.
     changes: u64,
+    /// The result of the last membership change, if it succeeded and did not overlap another.
     confirmed: Option<Membership>,
 }
 
@@ -239,21 +241,26 @@ impl Transport for Program {
             if wire::encode(&envelope, &mut bytes).is_ok() && Process::current().is_alive() {
                 let to = usize::try_from(envelope.to.0 - 1).unwrap_or_default();
                 let wake = self.world.lock().carry(&self.context, (self.at, to), &bytes.freeze());
-                let _gone = wake.map(|wake| wake.send(()));
+                if let Some(wake) = wake {
+                    // The receiver may have exited.
+                    let _gone = wake.send(());
+                }
             }
         }
     }
 }
 
 impl World {
-    /// Decides when a message arrives, and how often. Returns the channel that wakes its receiver.
+    /// Drops, delays or duplicates a message. Unless it is dropped, returns the channel that wakes its
+    /// receiver.
     fn carry(
         &mut self,
         context: &Context,
         (from, to): (usize, usize),
         bytes: &Bytes,
     ) -> Option<os::channel::Sender<()>> {
-        let (network, random) = (self.faults.conditions(), &mut self.random);
+        let network = self.faults.conditions();
+        let random = &mut self.random;
         let mut happens = |chance, count| {
             let happens = !self.is_healed && random.per_mille(chance);
             context.lock().counts.add(count, happens.into());
@@ -285,37 +292,42 @@ impl Program {
 
     /// Runs the node until it stops by itself, and returns the reason.
     fn run(&self) -> Result<StopReason, BoxError> {
-        let (plan, id) = (&self.context.plan, NodeId(self.at as u64 + 1));
+        let plan = &self.context.plan;
+        let id = NodeId(self.at as u64 + 1);
         let logger = self.context.logger();
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
         let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
         let storage = FallibleStorage { log, program: self.clone() };
-        // The program does not bother to choose a new seed for each start.
+        // Reuse the same seed on every restart, as a careless application would.
         let config = plan.nodes.config(id, id.0);
-        let database = plan.on_disk.then(|| Database::open(Path::new("/"))).transpose()?;
+        let database = if plan.on_disk { Some(Database::open(Path::new("/"))?) } else { None };
         let is_inline = !plan.on_disk && self.world.lock().random.per_mille(500);
         let ledger = Ledger { database, is_inline, ..Ledger::default() };
         let node = Node::start(config, plan.nodes.options(), ledger, storage, self.clone(), logger)?;
         for (name, body) in
             [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]
         {
-            let (program, handle) = (self.clone(), node.handle());
+            let program = self.clone();
+            let handle = node.handle();
             os::spawn(name, move || body(&program, &handle));
         }
         let handle = node.handle();
         loop {
             let is_leader = handle.status().core.role == StateRole::Leader;
-            for (op, node) in self.with_host(|host| {
-                (host.has_started, host.is_leader) = (true, is_leader);
+            let orders = self.with_host(|host| {
+                host.has_started = true;
+                host.is_leader = is_leader;
                 std::mem::take(&mut host.orders)
-            }) {
+            });
+            for (op, node) in orders {
                 let handle = handle.clone();
                 let program = self.clone();
                 os::spawn("operator", move || match op {
                     AdminOp::Transfer(_) => {
                         let _outcome = handle.transfer_leader(node).wait(100 * TICK);
-                        // The last entry may be the new leader's no-op, which `apply` does not get.
+                        // Snapshot now: the last entry may be the new leader's no-op, which `apply` never
+                        // sees.
                         drop(handle.snapshot());
                     }
                     _ => program.change_role(&handle, node, matches!(op, AdminOp::Promote(_))),
@@ -364,16 +376,21 @@ impl Program {
                 first => Err(first.map_or(LATE_MAX, |first| first.key().0 - now)),
             });
             match next {
-                Ok(bytes) => wire::decode(bytes).into_iter().for_each(|envelope| handle.deliver(envelope)),
+                Ok(bytes) => {
+                    if let Ok(envelope) = wire::decode(bytes) {
+                        handle.deliver(envelope);
+                    }
+                }
                 Err(wait) => drop(woken.recv_timeout(wait.min(TICK))),
             }
         }
     }
 
-    /// Sends one request after another, and checks the replies. After the last fault, it must get a reply of
-    /// each kind.
+    /// Sends random requests and checks the replies. After the last fault, one command (if this node accepts
+    /// commands) and one query must succeed.
     fn use_node(&self, handle: &Handle<Ledger>) {
-        let (context, plan) = (&self.context, &self.context.plan);
+        let context = &self.context;
+        let plan = &context.plan;
         let mut random = Random::new(plan.seed, &format!("client {} at {:?}", self.at, context.now()));
         while !self.world.lock().is_healed {
             match random.pick(&[None, None, Some(Consistency::Linearizable), Some(Consistency::Lease)]) {
@@ -407,7 +424,8 @@ impl Program {
                     context.report(0, ensure(confirmed == actual, "effect of a confirmed change", message));
                 }
                 context.report(0, history.check_end(&contents));
-                return self.with_host(|host| host.has_converged = true);
+                self.with_host(|host| host.has_converged = true);
+                return;
             }
             os::sleep(TICK);
         }
@@ -418,7 +436,8 @@ impl Program {
         self.request(Some(number), || handle.propose(command(number, 0, 0)))
     }
 
-    /// Proposes a batch with a large command in its middle, and another command without waiting for it.
+    /// Proposes a batch with a large command in the middle, then another command without waiting for the
+    /// batch.
     fn append_several(&self, handle: &Handle<Ledger>, random: &mut Random) {
         let [first, second, third, last] = [(); 4].map(|()| self.context.next_number());
         let large = [command(second, first, last), vec![0; random.index(600)]].concat();
@@ -447,20 +466,28 @@ impl Program {
         }
     }
 
-    /// Sends the command with this number, or a linearizable query.
+    /// Sends a request and checks its reply. `number` is the command's number, or `None` for a linearizable
+    /// query.
     fn request(&self, number: Option<u64>, send: impl FnOnce() -> Ticket<Contents>) -> Option<Contents> {
         let least = self.context.lock().groups[0].history.latest + u64::from(number.is_some());
-        let outcome =
-            send().wait(self.context.plan.clients.timeout).ok().filter(|_| Process::current().is_alive())?;
+        let outcome = send().wait(self.context.plan.clients.timeout).ok()?;
+        if !Process::current().is_alive() {
+            return None;
+        }
         let Outcome::Applied(contents) = outcome else {
-            let rejected = number.filter(|_| matches!(outcome, Outcome::Rejected(_)));
-            self.context.lock().groups[0].history.rejected.extend(rejected);
+            if let Some(number) = number
+                && matches!(outcome, Outcome::Rejected(_))
+            {
+                self.context.lock().groups[0].history.rejected.insert(number);
+            }
             return None;
         };
         self.context.count(if number.is_some() { Count::Commands } else { Count::ReadsLinearizable });
         let checked = {
             let history = &mut self.context.lock().groups[0].history;
-            number.into_iter().for_each(|number| history.on_acknowledged(number, &contents.view));
+            if let Some(number) = number {
+                history.on_acknowledged(number, &contents.view);
+            }
             history.on_linearizable(&contents.view, least)
         };
         self.context.report(0, check_rules(&contents.view).and(checked));
@@ -532,9 +559,11 @@ fn run_until(context: &Context, shared: &Arc<Mutex<World>>, end: Duration) -> St
 }
 
 impl World {
-    /// Starts the program of a machine if it is due, and checks why it has ended.
+    /// Starts a host's node when it is due. If the node has exited, checks that an injected fault explains
+    /// it.
     fn supervise(&mut self, program: Program) {
-        let (context, at) = (program.context.clone(), program.at);
+        let context = program.context.clone();
+        let at = program.at;
         let is_exhausted = self.faults.has(at, Fault::FullDisk) || self.faults.has(at, Fault::NoDescriptors);
         let host = &mut self.hosts[at];
         let failures = host.machine.disk().statistics().injected(disk::Fault::IoError);
@@ -551,8 +580,11 @@ impl World {
                         program.with_host(|host| host.exit = Some(exit));
                     }
                 });
-                (host.process, host.failures) = (Some(process), failures);
-                (host.has_started, host.was_exhausted, host.has_converged) = (false, false, false);
+                host.process = Some(process);
+                host.failures = failures;
+                host.has_started = false;
+                host.was_exhausted = false;
+                host.has_converged = false;
                 host.has_failed_compaction = false;
                 host.operators = 0;
             }
@@ -583,8 +615,11 @@ impl World {
         if power == PowerLoss::Whole && host.machine.is_on() {
             host.machine.power_off(Unsynced::Random);
         }
-        host.process.take().iter().for_each(Process::kill);
-        (host.start_at, host.is_leader) = (context.now() + downtime, false);
+        if let Some(process) = host.process.take() {
+            process.kill();
+        }
+        host.start_at = context.now() + downtime;
+        host.is_leader = false;
     }
 
     fn resolve(&mut self, target: Target) -> usize {
@@ -605,7 +640,8 @@ impl World {
                 op: op @ (AdminOp::Transfer(target) | AdminOp::Demote(target) | AdminOp::Promote(target)),
                 ..
             } => {
-                let (leader, node) = (self.resolve(Target::Leader), NodeId(self.resolve(target) as u64 + 1));
+                let leader = self.resolve(Target::Leader);
+                let node = NodeId(self.resolve(target) as u64 + 1);
                 self.hosts[leader].orders.push((op, node));
                 return Ok(());
             }
@@ -616,10 +652,12 @@ impl World {
         match fault {
             Fault::Crash(power) => self.crash(context, at, power, lasts),
             Fault::Stop => self.crash(context, at, PowerLoss::None, lasts),
-            Fault::CrashAll => (0..self.hosts.len()).for_each(|at| {
-                let later = self.random.duration(Duration::ZERO, RESTART_SPREAD);
-                self.crash(context, at, PowerLoss::Whole, lasts + later);
-            }),
+            Fault::CrashAll => {
+                for at in 0..self.hosts.len() {
+                    let later = self.random.duration(Duration::ZERO, RESTART_SPREAD);
+                    self.crash(context, at, PowerLoss::Whole, lasts + later);
+                }
+            }
             Fault::CrashInWrite(operation) => {
                 disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
             }

@@ -50,7 +50,8 @@ pub(super) struct ServerCluster {
 
 impl ServerCluster {
     pub(super) fn new(context: Context) -> Self {
-        let (hosts, operators) = (Hosts::new(&context), Operators::new(&context));
+        let hosts = Hosts::new(&context);
+        let operators = Operators::new(&context);
         Self {
             random: Random::new(context.plan.seed, "scenarios"),
             clients: Clients::new(&context, &hosts, operators.machine.clone()),
@@ -68,7 +69,8 @@ impl ServerCluster {
         self.hosts.publish_addresses();
         self.clients.start();
         if workload::exists() {
-            // Faults that only delay the bootstrap would show nothing about the user's state.
+            // Wait for the bootstrap first. Faults that only delay it would not test the user's state
+            // machine.
             self.expect(Self::why_unsettled)?;
             self.context.lock().may_begin_tasks = true;
         }
@@ -88,7 +90,7 @@ impl ServerCluster {
         self.context.now()
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for `time`.
     pub(super) fn run_for(&mut self, time: Duration) -> Step {
         if !time.is_zero() {
             self.run_until(time, |_| false)?;
@@ -96,7 +98,7 @@ impl ServerCluster {
         Ok(())
     }
 
-    /// Lets time pass until `is_done` returns true, or for `limit` at most. Returns the last result of
+    /// Runs the simulation until `is_done` returns true or `limit` elapses. Returns the last result of
     /// `is_done`.
     pub(super) fn run_until(
         &mut self,
@@ -106,7 +108,8 @@ impl ServerCluster {
         let end = self.now() + limit;
         loop {
             self.tick()?;
-            let (is_done, rest) = (is_done(self), end.saturating_sub(self.now()));
+            let is_done = is_done(self);
+            let rest = end.saturating_sub(self.now());
             if is_done || rest.is_zero() {
                 return Ok(is_done);
             }
@@ -146,8 +149,8 @@ impl ServerCluster {
 
     fn tick_settled(&mut self) {
         for group in 1..=self.context.plan.groups.len() {
-            // A program that was starting the group during its removal has created it again, or it is from a
-            // backup.
+            // A removed group can reappear: a server that was starting it during the removal may recreate it,
+            // or a backup may restore it.
             let ids: Vec<_> =
                 self.hosts.statuses().filter_map(|status| Some(status.group(group)?.id)).collect();
             let is_back = {
@@ -159,16 +162,20 @@ impl ServerCluster {
                 self.context.want_group(group);
             }
         }
-        let (now, is_settled) = (self.now(), self.why_unsettled().is_none());
+        let now = self.now();
+        let is_settled = self.why_unsettled().is_none();
         let mut shared = self.context.lock();
-        shared.settled_since = is_settled.then(|| shared.settled_since.unwrap_or(now));
         if is_settled {
-            (self.hosts.was_settled, self.hosts.is_reconfiguring, self.hosts.lost_data_at) =
-                (true, false, None);
+            shared.settled_since.get_or_insert(now);
+            self.hosts.was_settled = true;
+            self.hosts.is_reconfiguring = false;
+            self.hosts.lost_data_at = None;
+        } else {
+            shared.settled_since = None;
         }
     }
 
-    /// Runs `steps` while the clients send nothing except for probes.
+    /// Runs `steps` while the clients send only probe requests.
     pub(super) fn while_idle(&mut self, steps: impl FnOnce(&mut Self) -> Step) -> Step {
         let was_idle = std::mem::replace(&mut self.context.lock().is_idle, true);
         let result = steps(self);
@@ -183,7 +190,8 @@ impl ServerCluster {
         let is_latest = workload::programs::has_earlier()
             || self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
         for at in self.hosts.wanted() {
-            let (soon, host) = (self.now() + RESTART_AFTER, &mut self.hosts[at]);
+            let soon = self.now() + RESTART_AFTER;
+            let host = &mut self.hosts[at];
             host.machine.disk().stop_failing();
             host.start_at = Some(host.start_at.map_or(soon, |start| start.min(soon)));
             host.downtime = None;
@@ -207,7 +215,7 @@ impl ServerCluster {
         ))
     }
 
-    /// Waits a while until the cluster has settled. Skips the action if it has not.
+    /// Waits up to [`SETTLE_WAIT`] for the cluster to settle, and skips the action if it does not.
     pub(super) fn await_settled(&mut self) -> Step {
         let is_settled =
             self.run_until(SETTLE_WAIT, |cluster| cluster.context.lock().settled_since.is_some())?;
@@ -221,7 +229,8 @@ impl ServerCluster {
             return Some(unfinished);
         }
         let fresh_since = self.hosts.last_action.max(self.now().saturating_sub(2 * STATUS_INTERVAL));
-        let (mut members, mut statuses) = (BTreeMap::new(), Vec::new());
+        let mut members = BTreeMap::new();
+        let mut statuses = Vec::new();
         for at in self.hosts.wanted() {
             let Some(status) = self.hosts[at].status().filter(|status| status.at > fresh_since) else {
                 return Some(format!("the server on {} has not started", names::server(at)));
@@ -233,7 +242,8 @@ impl ServerCluster {
             let found = statuses.iter().filter(|(at, _)| self.hosts[*at].options.is_learner == is_learner);
             found.map(|(_, status)| status.node).collect()
         };
-        let (voters, learners) = (nodes(false), nodes(true));
+        let voters = nodes(false);
+        let learners = nodes(true);
         statuses.iter().find_map(|(at, status)| {
             let trouble = if status.leader.is_none() {
                 "no leader".to_owned()
@@ -256,7 +266,7 @@ impl ServerCluster {
         })
     }
 
-    /// Lets all clients send requests to these groups. It is a violation if one of them is not served.
+    /// Makes all clients probe `groups`. Reports a violation if a client is not served in time.
     pub(super) fn probe(&mut self, kind: ProbeKind, groups: Vec<usize>) -> Step {
         self.operators.expectation = None;
         self.clients.begin_probe(kind, groups);
@@ -264,24 +274,24 @@ impl ServerCluster {
         self.run_until(limit, |cluster| unserved(cluster).is_none())?;
         let unserved = unserved(self);
         self.context.lock().probe = None;
-        unserved
-            .map_or(Ok(()), |text| Err(self.context.violate(0, PROGRESS, format!("after {limit:?}, {text}"))))
+        match unserved {
+            Some(text) => Err(self.context.violate(0, PROGRESS, format!("after {limit:?}, {text}"))),
+            None => Ok(()),
+        }
     }
 
-    /// Waits until all replicas of each group have the same state, and compares that with what clients were
-    /// told.
+    /// Waits until all replicas of each group have the same state, and checks it against the client history.
     pub(super) fn converge(&mut self) -> Step {
         let was_idle = std::mem::replace(&mut self.context.lock().is_idle, true);
         self.expect(|cluster| {
-            let running = cluster.hosts.iter().filter_map(|host| host.running.as_ref());
-            running.for_each(|running| running.output.lock().wants_positions = true);
-            cluster.why_unsettled().or_else(|| {
-                cluster
-                    .context
-                    .wanted_groups()
-                    .into_iter()
-                    .find_map(|group| why_diverged(&cluster.hosts, group))
-            })
+            for running in cluster.hosts.iter().filter_map(|host| host.running.as_ref()) {
+                running.output.lock().wants_positions = true;
+            }
+            if let Some(trouble) = cluster.why_unsettled() {
+                return Some(trouble);
+            }
+            let groups = cluster.context.wanted_groups();
+            groups.into_iter().find_map(|group| why_diverged(&cluster.hosts, group))
         })?;
         for running in self.hosts.iter().filter_map(|host| host.running.as_ref()) {
             let mut output = running.output.lock();
@@ -295,13 +305,15 @@ impl ServerCluster {
             }
         }
         for host in self.hosts.iter_mut().filter(|host| host.directory == Directory::Restored) {
-            host.directory = host.status().map_or(host.directory, |status| Directory::Of(status.node));
+            if let Some(status) = host.status() {
+                host.directory = Directory::Of(status.node);
+            }
         }
         self.context.lock().is_idle = was_idle;
         self.tick()
     }
 
-    /// Waits for the end of a client's program. It is a violation if it fails.
+    /// Waits for a one-shot client to finish. Reports a violation if it fails.
     pub(super) fn await_one_shot(&mut self, program: OneShot, what: &str) -> Step<TimeSample> {
         let OneShot { process, task, group } = program;
         self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not completed")))?;
@@ -310,7 +322,7 @@ impl ServerCluster {
         result.map_err(|error| self.context.violate(group, PROGRESS, format!("{what} failed: {error}")))
     }
 
-    /// Runs a client's program with the addresses of all servers.
+    /// Runs a one-shot client that knows the addresses of all servers, and waits for it to succeed.
     pub(super) fn run_one_shot(
         &mut self,
         group: usize,
@@ -325,7 +337,7 @@ impl ServerCluster {
         self.await_one_shot(program, what)
     }
 
-    /// Waits for the end of an operator's program.
+    /// Waits for an admin task to finish, and returns its result.
     pub(super) fn await_admin<T: Send + 'static>(
         &mut self,
         (process, task): AdminTask<T>,
@@ -334,10 +346,11 @@ impl ServerCluster {
         self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not completed")))?;
         let result = task.join().unwrap_or(Err(AdminError::Aborted));
         process.kill();
-        self.context.note(format!(
-            "{what}: {}",
-            result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned())
-        ));
+        let outcome = match &result {
+            Ok(_) => "done".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        self.context.note(format!("{what}: {outcome}"));
         Ok(result)
     }
 }

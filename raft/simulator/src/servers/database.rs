@@ -40,6 +40,9 @@ use crate::{
 
 const FILE_NAME: &str = "ledger";
 
+/// The size of the length and checksum that precede each record.
+const RECORD_HEADER_BYTES: u64 = 16;
+
 /// The on-disk state machine of an application that supports versions up to `VERSION`.
 pub(super) struct Database<const VERSION: u32> {
     contents: Contents,
@@ -50,7 +53,7 @@ pub(super) struct Database<const VERSION: u32> {
     /// Whether this process wrote the whole file. After a failed fsync, pages written by a previous process
     /// may never reach the disk.
     has_written_file: bool,
-    /// A sync on another thread holds a clone.
+    /// Detects a background sync in progress, which holds a clone of this `Arc`.
     sync_token: Arc<()>,
     path: PathBuf,
     log: Log,
@@ -77,8 +80,8 @@ struct Record {
 struct Log {
     file: Box<dyn File>,
     end: u64,
-    /// The checksum of the last record. The next one depends on it, so that leftovers of a crash are not
-    /// valid.
+    /// The checksum of the last record. Checksums are chained, so that stale records left by a crash are
+    /// invalid.
     checksum: u64,
 }
 
@@ -93,23 +96,29 @@ impl Log {
         };
         let mut bytes = vec![0; usize::try_from(file.size()?)?];
         file.read_exact_at(&mut bytes, 0)?;
-        let (mut log, mut records, mut rest) = (Self { file, end: 0, checksum: 0 }, Vec::new(), &bytes[..]);
+        let mut log = Self { file, end: 0, checksum: 0 };
+        let mut records = Vec::new();
+        let mut rest = &bytes[..];
         while let (Ok(length), Ok(checksum)) = (rest.try_get_u64_le(), rest.try_get_u64_le())
             && let Some((record, after)) = rest.split_at_checked(usize::try_from(length)?)
             && log.checksum_of(record) == checksum
         {
             records.push(state::decode(record)?);
-            (log.end, log.checksum, rest) = (log.end + 16 + length, checksum, after);
+            log.end += RECORD_HEADER_BYTES + length;
+            log.checksum = checksum;
+            rest = after;
         }
         Ok((log, records))
     }
 
     fn append(&mut self, record: &Record) -> Result<(), DatabaseError> {
         let record = state::encode(record)?;
-        let (length, checksum) = (record.len() as u64, self.checksum_of(&record));
+        let length = record.len() as u64;
+        let checksum = self.checksum_of(&record);
         self.file
             .write_all_at(&[&length.to_le_bytes(), &checksum.to_le_bytes(), &*record].concat(), self.end)?;
-        (self.end, self.checksum) = (self.end + 16 + length, checksum);
+        self.end += RECORD_HEADER_BYTES + length;
+        self.checksum = checksum;
         Ok(())
     }
 
@@ -124,7 +133,8 @@ impl<const VERSION: u32> Database<VERSION> {
     pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join(FILE_NAME);
         let (log, records) = Log::open(&path)?;
-        let (mut contents, mut metadata) = (Contents::default(), BTreeMap::new());
+        let mut contents = Contents::default();
+        let mut metadata = BTreeMap::new();
         for mut record in records {
             let before = mem::replace(&mut contents, record.contents);
             let added = mem::replace(&mut contents.positions, before.positions);
@@ -154,7 +164,7 @@ impl<const VERSION: u32> Database<VERSION> {
         Ok(database)
     }
 
-    /// Commits contents to which a bare node has applied commands by itself.
+    /// Commits `contents`. Used by bare nodes, which apply commands outside the database.
     pub(super) fn store(&mut self, contents: &Contents, metadata: &[u8]) -> Result<(), DatabaseError> {
         let mut positions = contents.positions.clone();
         positions.retain(|number, _| !self.contents.positions.contains_key(number));
@@ -167,7 +177,7 @@ impl<const VERSION: u32> Database<VERSION> {
         !Self::BATCH_COMMITS || command.number().is_some_and(|number| number.is_multiple_of(3))
     }
 
-    /// Fails the simulation if `call` has come during a sync on another thread.
+    /// Fails the simulation if a background sync is in progress. `call` names the method that was called.
     fn require_no_sync(&self, call: &str) {
         if Arc::strong_count(&self.sync_token) > 1 && Process::current().is_alive() {
             fail(&format!("`{call}` was called during a background sync"));
@@ -200,8 +210,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             self.contents.view.broken_rule =
                 Some(format!("{command:?} was not applied in its own transaction"));
         }
-        let (mut reply, transaction) =
-            (self.contents.apply(&command), self.transaction.get_or_insert_default());
+        let mut reply = self.contents.apply(&command);
+        let transaction = self.transaction.get_or_insert_default();
         let Some(number) = command.number() else { return Ok(reply) };
         transaction.positions.extend(self.contents.positions.get_key_value(&number));
         if let Command::Store(_, blob) = command {
@@ -257,7 +267,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         let Transaction { positions, blob, .. } = self.transaction.take().unwrap_or_default();
         let all = mem::replace(&mut self.contents.positions, positions);
         let mut contents = self.contents.clone();
-        (self.contents.positions, contents.blob) = (all, Blob::default());
+        self.contents.positions = all;
+        contents.blob = Blob::default();
         let metadata = BTreeMap::from([(key, Bytes::copy_from_slice(metadata))]);
         self.metadata.extend(metadata.clone());
         self.is_synced = false;
@@ -270,17 +281,20 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
         self.require_no_sync("sync");
-        let (files, new) = (os::file_system(), self.path.with_extension("new"));
-        // A crash may have left it behind.
+        let files = os::file_system();
+        let new = self.path.with_extension("new");
+        // A crash may have left the temporary file behind.
         let _unused = files.remove(&new);
         let (mut log, _) = Log::open(&new)?;
         let mut contents = self.committed("sync");
         let blob = Some(mem::take(&mut contents.blob));
         log.append(&Record { contents, blob, metadata: self.metadata.clone() })?;
         log.file.sync_all()?;
-        // The library makes the new name durable.
+        // The library fsyncs the directory, which makes the rename durable.
         files.rename(&new, &self.path)?;
-        (self.log, self.is_synced, self.has_written_file) = (log, true, true);
+        self.log = log;
+        self.is_synced = true;
+        self.has_written_file = true;
         Ok(())
     }
 
@@ -310,7 +324,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         Ok(view.query(&query))
     }
 
-    /// Returns the file. If the ledger has a blob, returns a stream that is large and slow instead.
+    /// Returns the database file as the snapshot, or a large, slow stream if the ledger has a blob.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         self.require_no_sync("snapshot");
         if self.transaction.is_some() || !(self.is_synced || self.metadata.is_empty()) {
@@ -329,7 +343,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         (self.contents, _) = state::decode::<(Contents, Blob)>(&bytes)?;
-        let (positions, blob) = (self.contents.positions.clone(), Some(self.contents.blob.clone()));
+        let positions = self.contents.positions.clone();
+        let blob = Some(self.contents.blob.clone());
         self.transaction = Some(Transaction { positions, blob, rejection: None });
         Ok(())
     }

@@ -16,10 +16,10 @@ pub(super) const LOG_TIME: &str = "log time accuracy";
 const EXACTLY_ONCE: &str = "exactly-once execution";
 const DURABILITY: &str = "durability of acknowledged commands";
 
-/// The log's time is rounded down to this.
+/// Log time is rounded down to a multiple of this duration.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// The log's time of a command, with the true times of its request and its reply.
+/// The log time at which a command was applied, and the real times of its request and reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeSample {
     pub(super) time: Duration,
@@ -32,24 +32,27 @@ pub(super) struct TimeSample {
 pub(super) struct History {
     /// The group's [first command](View::origin), once a linearizable request has shown it.
     pub(super) origin: Option<u64>,
-    /// The greatest position that any client has seen. No linearizable request that begins now may see less.
+    /// The highest position that any client has seen. A linearizable request that starts now must see at
+    /// least this position.
     pub(super) latest: u64,
     /// The digest at each position that was seen.
     digests: BTreeMap<u64, u64>,
     /// The position of each command that was acknowledged, by its number.
     acknowledged: BTreeMap<u64, u64>,
     time_samples: Vec<TimeSample>,
-    /// The commands whose clients were told that they have no effect, and those that were sent to an earlier
-    /// cluster.
+    /// The commands that must never be applied, because they were rejected or sent to an earlier cluster.
     pub(super) rejected: BTreeSet<u64>,
 }
 
 /// Reports any broken rule that the state machine detected.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
-    view.broken_rule.as_ref().map_or(Ok(()), |rule| Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)))
+    match &view.broken_rule {
+        Some(rule) => Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)),
+        None => Ok(()),
+    }
 }
 
-/// Checks that a state of the group with this ID does not descend from an argument that it had to ignore.
+/// Checks that group `id` ignored any initial state that was passed to `start` after the group's creation.
 pub(super) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<(), BrokenGuarantee> {
     ensure(id.is_none() || view.ignored_by != id, "permanence of the initial state", || {
         format!(
@@ -72,9 +75,9 @@ impl History {
         self.on_view(view)
     }
 
-    /// Checks any state that a replica has shown.
+    /// Checks that a possibly stale view has the same digest as earlier views at its position.
     pub(super) fn on_view(&mut self, view: &View) -> Result<(), BrokenGuarantee> {
-        // A replica that is out of date may still belong to an earlier group with the same name.
+        // A stale replica may still belong to an earlier group with the same name.
         if view.origin.is_none() || view.origin != self.origin {
             return Ok(());
         }
@@ -90,8 +93,8 @@ impl History {
         self.acknowledged.insert(number, view.position);
     }
 
-    /// Checks that the log's time has not run ahead between this command and any other. A lease would end
-    /// early.
+    /// Checks that log time has not run faster than real time between this command and any other. Otherwise
+    /// leases would expire early.
     pub(super) fn on_time_sample(&mut self, new: TimeSample) -> Result<(), BrokenGuarantee> {
         for known in &self.time_samples {
             let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
@@ -110,7 +113,7 @@ impl History {
     pub(super) fn truncated(&self, position: u64) -> Self {
         let mut kept = self.clone();
         kept.latest = position;
-        kept.origin = self.origin.filter(|_| position > 0);
+        kept.origin = if position > 0 { self.origin } else { None };
         kept.digests.retain(|at, _| *at <= position);
         kept.acknowledged.retain(|_, at| *at <= position);
         // A survivor's log may contain a command that a later leader had replaced.
@@ -119,7 +122,7 @@ impl History {
         kept
     }
 
-    /// Checks the state of a replica that has applied everything.
+    /// Checks that a fully caught-up replica has every acknowledged command and no rejected one.
     pub(super) fn check_end(&self, contents: &Contents) -> Result<(), BrokenGuarantee> {
         for (number, position) in &self.acknowledged {
             let found = contents.positions.get(number);
@@ -127,11 +130,12 @@ impl History {
                 format!("command {number} was acknowledged at position {position}, but is at {found:?}")
             })?;
         }
-        self.rejected.iter().try_for_each(|number| {
+        for number in &self.rejected {
             ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
                 format!("command {number} was applied although it was rejected or sent to another cluster")
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 

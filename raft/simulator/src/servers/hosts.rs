@@ -30,13 +30,13 @@ use crate::{
     random::Random,
 };
 
-/// The first port of each server. It gets the next one whenever it moves.
+/// The initial port of each server. A server that changes its address takes the next port.
 const FIRST_PORT: u16 = 7000;
 
 /// The restart delay for a server that exited on its own.
 pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
 
-/// All hosts, by their indexes, with their faults and what is known about their cluster.
+/// All server hosts by index, their active faults, and the state of their cluster.
 pub(super) struct Hosts {
     pub(super) context: Context,
     random: Random,
@@ -51,13 +51,13 @@ pub(super) struct Hosts {
     nodes: BTreeSet<NodeId>,
     /// Whether the current cluster has been settled at any time.
     pub(super) was_settled: bool,
-    /// Whether servers or replicas may have come or gone since the cluster was last settled.
+    /// Whether servers or replicas may have been added or removed since the cluster was last settled.
     pub(super) is_reconfiguring: bool,
     /// When a server last lost data, if that happened since the cluster last settled.
     pub(super) lost_data_at: Option<Duration>,
     /// How many initial members have lost their data before the cluster was settled for the first time.
     pub(super) emptied_initial_members: usize,
-    /// The time of the latest action. What a server has published before may be out of date.
+    /// The time of the latest disruptive action. A status published before then may be stale.
     pub(super) last_action: Duration,
 }
 
@@ -75,12 +75,12 @@ pub(super) struct Host {
     pub(super) directory: Directory,
     /// Whether an error has told the operator to run a build that seeds databases like the original one.
     pub(super) needs_original_state: bool,
-    /// The incarnations of all groups when the directory was emptied, if the cluster was settled then.
+    /// The incarnation of each group when the data directory was wiped, if the cluster was settled then.
     older_groups: Option<Vec<u64>>,
-    /// The latest copy of its disk.
+    /// The latest copy of the host's disk.
     pub(super) copy: Option<SimulatedFileSystem>,
     pub(super) running: Option<Running>,
-    /// When the program is started, unless it is running. `None` keeps it down.
+    /// When to start the server if it is not running. `None` keeps it down.
     pub(super) start_at: Option<Duration>,
     /// The downtime after the process exits on its own.
     pub(super) downtime: Option<Duration>,
@@ -90,7 +90,7 @@ pub(super) struct Host {
 /// The disk faults on a host since its process last started. Earlier faults do not justify an exit.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DiskHistory {
-    /// Whether the disk was full, or the process got no file descriptors.
+    /// Whether the disk was full or file descriptors were exhausted.
     pub(super) was_exhausted: bool,
     /// Whether the disk has stalled. Then a server may not be able to sync while it stops.
     pub(super) has_stalled: bool,
@@ -98,7 +98,7 @@ pub(super) struct DiskHistory {
     pub(super) has_bad_block: bool,
     /// Whether the server's files were deleted.
     pub(super) was_deleted: bool,
-    /// The number of operations that the disk had failed before the start.
+    /// The number of I/O errors injected before the process started.
     failures_before: u64,
 }
 
@@ -118,13 +118,14 @@ pub(super) enum Directory {
 pub(super) struct Running {
     pub(super) process: Process,
     pub(super) output: Arc<Mutex<Output>>,
-    /// When it was started.
+    /// When the process was started.
     pub(super) since: Duration,
     /// Whether the main thread has checked the server's identity.
     is_checked: bool,
 }
 
-/// Returns the IP address with this number in one of the networks: 0 for servers, 1 for all other machines.
+/// Returns the IP address `10.0.network.number`. Network 0 holds the servers, and network 1 all other
+/// machines.
 pub(super) fn ip(network: u8, number: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, network, u8::try_from(number).unwrap_or(u8::MAX)).into()
 }
@@ -173,7 +174,7 @@ impl Host {
         self.options.address.clone()
     }
 
-    /// Returns whether the disk has failed an operation of the current program, or has lost its files.
+    /// Returns whether the current process has had an I/O error injected or its files deleted.
     pub(super) fn has_disk_fault(&self) -> bool {
         self.disk_history.was_deleted || self.disk_failures() > self.disk_history.failures_before
     }
@@ -182,9 +183,10 @@ impl Host {
         self.machine.disk().statistics().injected(disk::Fault::IoError)
     }
 
-    /// Returns the latest status of the server, if it is running.
+    /// Returns the latest status of the server, if it is running and its identity has been checked.
     pub(super) fn status(&self) -> Option<Arc<Status>> {
-        self.running.as_ref().filter(|running| running.is_checked)?.output.lock().status.clone()
+        let running = self.running.as_ref().filter(|running| running.is_checked)?;
+        running.output.lock().status.clone()
     }
 }
 
@@ -227,12 +229,12 @@ impl Hosts {
         (0..self.all.len()).filter(|at| self.all[*at].is_wanted).collect()
     }
 
-    /// Returns those of the wanted hosts whose servers should have a vote.
+    /// Returns the wanted hosts whose servers should be voters.
     pub(super) fn voters(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| !self.all[*at].options.is_learner).collect()
     }
 
-    /// Returns the other wanted hosts, whose servers should be read replicas.
+    /// Returns the wanted hosts whose servers should be read replicas.
     pub(super) fn learners(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
@@ -258,9 +260,10 @@ impl Hosts {
         })
     }
 
-    /// Returns the host that an action is aimed at.
+    /// Resolves an action's target to a host index.
     pub(super) fn resolve(&mut self, group: usize, target: Target) -> Step<usize> {
-        let (wanted, leader) = (self.wanted(), self.leader_of(group));
+        let wanted = self.wanted();
+        let leader = self.leader_of(group);
         let found = match target {
             Target::Machine(number) => {
                 wanted.iter().find(|at| **at as u64 + 1 >= number).or(wanted.first()).copied()
@@ -274,7 +277,7 @@ impl Hosts {
         found.ok_or(Abort::Skipped("there is no such server"))
     }
 
-    /// Tells the clients and the programs where the servers are.
+    /// Publishes the server addresses for clients, and each named group's placement for the servers.
     pub(super) fn publish_addresses(&self) {
         let is_listed = |host: &Host| {
             let is_initial_member =
@@ -295,7 +298,7 @@ impl Hosts {
         }
     }
 
-    /// Returns whether the program on a host is to be started now.
+    /// Returns whether the server on a host should be started now.
     pub(super) fn is_due(&self, at: usize) -> bool {
         let host = &self.all[at];
         host.is_wanted
@@ -304,14 +307,15 @@ impl Hosts {
             && !self.is_address_taken(at)
     }
 
-    /// Looks at the program on a host. Returns its exit, if it has ended by itself.
+    /// Polls the server process on a host. Returns the exit reason if it exited on its own.
     pub(super) fn poll(&mut self, at: usize) -> Option<Exit> {
         let running = self.all[at].running.as_ref()?;
         let (status, exit) = {
             let mut output = running.output.lock();
             (output.status.clone(), output.exit.take())
         };
-        let (is_alive, is_checked) = (running.process.is_alive(), running.is_checked);
+        let is_alive = running.process.is_alive();
+        let is_checked = running.is_checked;
         if let Some(status) = status {
             if !is_checked {
                 self.on_started(at, &status);
@@ -327,15 +331,18 @@ impl Hosts {
             self.context.note(format!("{} lost power", names::server(at)));
             self.all[at].machine.disk().stop_failing();
             self.disturb();
+            return None;
         }
-        exit.filter(|_| is_alive)
+        exit
     }
 
-    /// Starts the program on a host. A replacement starts without a vote, and gets it from `replace`.
+    /// Starts the server process on a host. A replacement starts as a learner, and `replace` promotes it.
     pub(super) fn start(&mut self, at: usize, is_replacement: bool) {
         self.all[at].options.has_later_state = self.may_pass_later_state(at) && self.arguments.per_mille(700);
-        let (context, host) = (self.context.clone(), &mut self.all[at]);
-        let (mut options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
+        let context = self.context.clone();
+        let host = &mut self.all[at];
+        let mut options = host.options.clone();
+        let output = Arc::<Mutex<Output>>::default();
         options.is_learner |= is_replacement;
         context.note(format!("{} starts: {options:?}", names::server(at)));
         if options.is_latest {
@@ -356,12 +363,12 @@ impl Hosts {
         let process = host.machine.start_process(&names::server(at));
         Observer::attach(&context, &process, at);
         self.faults.on_start(at, process.clone());
-        let of_program = Arc::clone(&output);
-        process.spawn("main", move || program::run(&context, at, &options, &of_program));
+        let program_output = Arc::clone(&output);
+        process.spawn("main", move || program::run(&context, at, &options, &program_output));
         host.running = Some(Running { process, output, since, is_checked: false });
     }
 
-    /// Returns whether the next process on a host may pass another initial state than the cluster's founders.
+    /// Returns whether a host's next process may pass a different initial state than the initial members did.
     fn may_pass_later_state(&self, at: usize) -> bool {
         let host = &self.all[at];
         let joins = matches!(host.options.bootstrap, Bootstrap::Join(_));
@@ -382,9 +389,10 @@ impl Hosts {
         self.context.lock().groups.iter().map(|group| group.incarnation).collect()
     }
 
-    /// Ends the program of a server at once, and starts it again after `downtime`.
+    /// Kills a server or cuts its power, and schedules a restart after `downtime`.
     pub(super) fn crash(&mut self, at: usize, power: PowerLoss, downtime: Duration) {
-        let (now, host) = (self.context.now(), &mut self.all[at]);
+        let now = self.context.now();
+        let host = &mut self.all[at];
         self.context.on_exit(at);
         if let Some(running) = host.running.take() {
             leadership::on_exit(&self.context, &running.output, &mut self.random);
@@ -398,7 +406,7 @@ impl Hosts {
         host.start_at = Some(now + downtime);
     }
 
-    /// Gives a machine another disk, and starts its server again after `downtime`.
+    /// Powers a machine off, replaces its disk, and schedules a restart after `downtime`.
     pub(super) fn replace_disk(
         &mut self,
         at: usize,
@@ -416,11 +424,13 @@ impl Hosts {
             names::set_server(at, None);
             host.needs_original_state = false;
         }
-        (host.directory, host.is_established) = (directory, false);
+        host.directory = directory;
+        host.is_established = false;
         host.older_groups = None;
         self.is_reconfiguring = true;
     }
 
+    /// Replaces a host's disk with an empty one, and schedules a restart after `downtime`.
     pub(super) fn empty(&mut self, at: usize, downtime: Duration) {
         let disk = SimulatedFileSystem::new(self.random.number());
         self.replace_disk(at, disk, Directory::New, downtime);
@@ -441,7 +451,8 @@ impl Hosts {
         let is_latest = self.all.iter().any(|host| host.is_wanted && host.options.is_latest)
             && (workload::exists() || self.random.per_mille(800));
         let host = &mut self.all[at];
-        (host.is_wanted, host.was_member) = (true, false);
+        host.is_wanted = true;
+        host.was_member = false;
         host.options = ServerOptions {
             address: host.address(),
             bootstrap,
@@ -460,7 +471,8 @@ impl Hosts {
             self.on_new_cluster(at, status);
         }
         self.bootstrap.1.insert(at);
-        let (node, is_unused) = (status.node, self.nodes.insert(status.node));
+        let node = status.node;
+        let is_unused = self.nodes.insert(node);
         let host = &mut self.all[at];
         let (directory, is_correct) = match host.directory {
             Directory::Of(before) => (Directory::Of(node), node == before),
@@ -478,7 +490,9 @@ impl Hosts {
         }
         let before = std::mem::replace(&mut host.directory, directory);
         host.was_member = true;
-        host.running.iter_mut().for_each(|running| running.is_checked = true);
+        if let Some(running) = &mut host.running {
+            running.is_checked = true;
+        }
         if !is_correct {
             let message = format!(
                 "the directory of {} was {before:?}, but its server started as {node}",
@@ -488,7 +502,8 @@ impl Hosts {
         }
     }
 
-    /// Checks a cluster that servers have created. There may be an earlier one, if that never had a majority.
+    /// Records a newly formed cluster. It may replace an earlier cluster only if that one never had a
+    /// majority.
     fn on_new_cluster(&mut self, at: usize, status: &Status) {
         let (initial_members, started) = &self.bootstrap;
         if self.was_settled || started.len() > initial_members / 2 {
@@ -508,7 +523,8 @@ impl Hosts {
     pub(super) fn begin_cluster(&mut self) {
         self.bootstrap = (0, [].into());
         self.nodes.clear();
-        (self.was_settled, self.is_reconfiguring) = (false, true);
+        self.was_settled = false;
+        self.is_reconfiguring = true;
         let mut shared = self.context.lock();
         shared.cluster = None;
         for group in &mut shared.groups {
@@ -518,7 +534,7 @@ impl Hosts {
         }
     }
 
-    /// Records that an action changes the cluster now.
+    /// Records that an action has just disrupted the cluster, which therefore no longer counts as settled.
     pub(super) fn disturb(&mut self) {
         self.last_action = self.context.now();
         self.context.lock().settled_since = None;
@@ -555,20 +571,20 @@ impl Hosts {
         self.publish_addresses();
     }
 
-    /// Returns the groups that must stay available without these servers, including all automatically placed
-    /// groups.
+    /// Returns the groups that must stay available while the `stopped` hosts are down. Automatically placed
+    /// groups are always included.
     pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
         let mut groups = self.context.wanted_groups();
         groups.retain(|group| {
             let is_placed = *group > 0 && !self.context.plan.groups[group - 1].voters.is_empty();
-            !is_placed
-                || self.statuses().all(|status| {
-                    status.group(*group).is_some_and(|overview| {
-                        let down =
-                            stopped.iter().filter(|at| overview.servers.contains(&self.all[**at].address()));
-                        2 * down.count() < overview.servers.len()
-                    })
-                })
+            if !is_placed {
+                return true;
+            }
+            self.statuses().all(|status| {
+                let Some(overview) = status.group(*group) else { return false };
+                let down = stopped.iter().filter(|at| overview.servers.contains(&self.all[**at].address()));
+                2 * down.count() < overview.servers.len()
+            })
         });
         groups
     }
@@ -582,13 +598,12 @@ impl Hosts {
         is_reliable && self.faults.is_empty() && self.all.iter().all(|host| host.downtime.is_none())
     }
 
-    /// Starts the only server of another cluster at the address of a server that is down.
+    /// Starts an unrelated single-server cluster at the address of a server that is down.
     pub(super) fn start_foreign_server(&mut self, at: usize, lasts: Duration) {
-        let (context, address) = (self.context.clone(), self.all[at].address());
-        let (directory, process) = (
-            format!("/foreign-{}", self.context.now().as_micros()),
-            self.all[at].machine.start_process("foreign"),
-        );
+        let context = self.context.clone();
+        let address = self.all[at].address();
+        let directory = format!("/foreign-{}", self.context.now().as_micros());
+        let process = self.all[at].machine.start_process("foreign");
         self.network.add_foreign_server(process.clone(), address.clone(), self.context.now() + lasts);
         process.spawn("main", move || api::run_foreign_server(&context, &directory, &address));
     }
@@ -608,7 +623,7 @@ impl Hosts {
         self.network.stop_foreign_servers();
     }
 
-    /// Begins a fault that lasts for a while.
+    /// Injects a fault that ends after `lasts`.
     pub(super) fn add_fault(&mut self, at: usize, fault: Fault, lasts: Duration) {
         let history = &mut self.all[at].disk_history;
         history.was_exhausted |= matches!(fault, Fault::FullDisk | Fault::NoDescriptors);
@@ -621,7 +636,7 @@ impl Hosts {
         self.add_fault(at, Fault::Isolate(Direction::Both), lasts);
     }
 
-    /// Makes the program stop its server. A server that is still starting is killed.
+    /// Requests a graceful shutdown. A server that is still starting is killed.
     pub(super) fn stop(&mut self, at: usize, downtime: Duration) {
         match &self.all[at].running {
             Some(running) if self.all[at].status().is_some() => {
@@ -633,8 +648,8 @@ impl Hosts {
         }
     }
 
-    /// Restarts a server that is configured to run alone with `join`, so that it admits other servers. Returns
-    /// false, and does nothing, for any other server.
+    /// Restarts a standalone server with the `join` option, so that it admits other servers. Does nothing and
+    /// returns false if the server is not configured to run alone.
     pub(super) fn allow_growth(&mut self, at: usize, joiner: String) -> bool {
         let options = &mut self.all[at].options;
         if options.bootstrap != Bootstrap::Create(vec![options.address.clone()]) {
@@ -646,7 +661,7 @@ impl Hosts {
         true
     }
 
-    /// Starts a server again with another program.
+    /// Installs the latest or the previous release on a host, and restarts its server if it is running.
     pub(super) fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
         self.all[at].options.is_latest = is_latest;
         if self.all[at].running.is_some() {
@@ -655,6 +670,7 @@ impl Hosts {
         self.disturb();
     }
 
+    /// Returns the wanted hosts that should have a replica of the group.
     pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
         let has_replica = |at: &usize| {

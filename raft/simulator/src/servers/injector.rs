@@ -14,7 +14,7 @@ use crate::{
     trace::RecordKind,
 };
 
-/// Longer than any action takes.
+/// The duration of a fault that a scenario ends explicitly. It is longer than any action.
 pub(super) const UNTIL_ENDED: Duration = Duration::from_secs(3600);
 
 /// The properties of a [slow](Fault::SlowLinks) link.
@@ -38,9 +38,9 @@ pub(super) struct Injector {
     context: Context,
     /// The machines for servers, each with the last process that was started there.
     machines: Vec<(Machine, Option<Process>)>,
-    /// The index of each fault's machine, the fault, and its end.
+    /// The active faults, as (machine index, fault, end time).
     active: Vec<(usize, Fault, Duration)>,
-    /// The pairs of machines between which packets are lost, in one direction.
+    /// The (sender, receiver) pairs whose packets are dropped.
     blocked: BTreeSet<(IpAddr, IpAddr)>,
 }
 
@@ -56,11 +56,13 @@ impl Injector {
         let machines = machines.map(|machine| (machine, None)).collect();
         let injector =
             Self { context: context.clone(), machines, active: Vec::new(), blocked: BTreeSet::new() };
-        (0..injector.machines.len()).for_each(|at| injector.update_machine(at));
+        for at in 0..injector.machines.len() {
+            injector.update_machine(at);
+        }
         injector
     }
 
-    /// Records the process that later pauses of a machine affect.
+    /// Records a machine's new process, so that a later [`Fault::Pause`] can pause it.
     pub(super) fn on_start(&mut self, at: usize, process: Process) {
         self.machines[at].1 = Some(process);
     }
@@ -78,7 +80,7 @@ impl Injector {
         self.active.iter().rev().filter(move |(machine, ..)| *machine == at).map(|(_, fault, _)| *fault)
     }
 
-    /// Returns the conditions of the network.
+    /// Returns the network conditions of the latest active degradation, or else those of the plan.
     pub(super) fn conditions(&self) -> NetworkConditions {
         let degraded = self.active.iter().rev().find_map(|(_, fault, _)| match fault {
             Fault::DegradeNetwork(conditions) => Some(*conditions),
@@ -94,7 +96,11 @@ impl Injector {
                 (at == from && way != Direction::Inbound) || (at == to && way != Direction::Outbound)
             }
             Fault::Unreachable => at == from || at == to,
-            Fault::Partition(side) => ((side | 1 << at) >> from & 1) != ((side | 1 << at) >> to & 1),
+            Fault::Partition(others) => {
+                let side = others | (1 << at);
+                let is_on_side = |host: usize| (side >> host) & 1 == 1;
+                is_on_side(from) != is_on_side(to)
+            }
             Fault::Cut(peer) => at == from && peer == to as u64 + 1,
             _ => false,
         })
@@ -109,7 +115,9 @@ impl Injector {
 
     pub(super) fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
         if fault == Fault::ClockJump {
-            return self.machines[at].0.jump_clock(lasts);
+            let (machine, _) = &self.machines[at];
+            machine.jump_clock(lasts);
+            return;
         }
         self.active.push((at, fault, self.context.now() + lasts));
         self.apply(at, fault);
@@ -126,13 +134,24 @@ impl Injector {
 
     /// Applies or undoes the effect of a fault that has begun or ended.
     fn apply(&mut self, at: usize, fault: Fault) {
-        let (is_active, (machine, process)) = (self.has(at, fault), &self.machines[at]);
+        let is_active = self.has(at, fault);
+        let (machine, process) = &self.machines[at];
         match fault {
-            Fault::FullDisk => machine.disk().set_capacity(is_active.then(|| machine.disk().used_bytes())),
+            Fault::FullDisk => {
+                let capacity = if is_active { Some(machine.disk().used_bytes()) } else { None };
+                machine.disk().set_capacity(capacity);
+            }
             Fault::NoDescriptors => machine.disk().withhold_descriptors(is_active),
             Fault::Pause => {
-                let change = if is_active { Process::pause } else { Process::resume };
-                process.iter().filter(|process| process.is_alive()).for_each(change);
+                if let Some(process) = process
+                    && process.is_alive()
+                {
+                    if is_active {
+                        process.pause();
+                    } else {
+                        process.resume();
+                    }
+                }
                 self.context.record_on(at, &RecordKind::Paused(is_active));
             }
             Fault::StallDisk | Fault::SlowDisk(_) | Fault::SlowStateMachine(_) | Fault::ClockRate(_) => {
@@ -143,8 +162,11 @@ impl Injector {
     }
 
     fn update_machine(&self, at: usize) {
-        let (disks, machine) = (&self.context.plan.disks, &self.machines[at].0);
-        let (mut sync, mut apply, mut rate) = (Duration::ZERO, Duration::ZERO, None);
+        let disks = &self.context.plan.disks;
+        let (machine, _) = &self.machines[at];
+        let mut sync = Duration::ZERO;
+        let mut apply = Duration::ZERO;
+        let mut rate = None;
         for fault in self.of(at) {
             match fault {
                 Fault::SlowDisk(time) => sync = sync.max(time),
@@ -160,7 +182,7 @@ impl Injector {
         self.context.lock().apply_times.insert(machine.host(), apply);
     }
 
-    /// Returns the link from a machine to another server, which is `link` unless it is congested.
+    /// Adds a machine's congestion fault, if it has one, to its outgoing `link` to another server.
     fn with_congestion(&self, at: usize, link: Link) -> Link {
         let congestion = self.of(at).find_map(|fault| match fault {
             Fault::Congestion(congestion) => Some(congestion),
@@ -178,14 +200,18 @@ impl Injector {
     }
 
     fn update_links(&mut self) {
-        let (os, usual, mut blocked) = (&self.context.os, link(self.conditions()), BTreeSet::new());
+        let os = &self.context.os;
+        let usual = link(self.conditions());
+        let mut blocked = BTreeSet::new();
         for at in 0..self.machines.len() {
             let own = ip(0, at + 1);
             let servers = (0..self.machines.len()).filter(|other| *other != at);
             let servers = servers.map(|other| (Some(other), ip(0, other + 1)));
             for (other, peer) in servers.chain([1, CLIENTS, PROXY].map(|number| (None, ip(1, number)))) {
                 let is_slow = if let Some(other) = other {
-                    blocked.extend(self.is_cut(at, other).then_some((own, peer)));
+                    if self.is_cut(at, other) {
+                        blocked.insert((own, peer));
+                    }
                     os.set_refusing(own, peer, self.has_firewall(at, other));
                     if self.has_firewall(at, other) {
                         os.reset_connections(own, peer);
@@ -206,8 +232,12 @@ impl Injector {
                 }
             }
         }
-        self.blocked.difference(&blocked).for_each(|(from, to)| os.unblock(*from, *to));
-        blocked.difference(&self.blocked).for_each(|(from, to)| os.block(*from, *to));
+        for (from, to) in self.blocked.difference(&blocked) {
+            os.unblock(*from, *to);
+        }
+        for (from, to) in blocked.difference(&self.blocked) {
+            os.block(*from, *to);
+        }
         self.blocked = blocked;
     }
 }

@@ -22,11 +22,11 @@ use super::{
 };
 use crate::{os, plan::Bug, typed::Release};
 
-/// The version of the state that the latest program supports. The other program supports only version 1.
+/// The state machine version of the latest release. The previous release supports only version 1.
 pub(super) const LATEST: u32 = 3;
 
-/// The state of a program that supports the versions up to `VERSION`. The [database](super::database)
-/// keeps the same contents on disk.
+/// The in-memory state machine of an application that supports versions up to `VERSION`. The
+/// [database](super::database) keeps the same contents on disk.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Ledger<const VERSION: u32> {
     contents: Contents,
@@ -36,7 +36,7 @@ pub(super) struct Ledger<const VERSION: u32> {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Contents {
     pub(super) view: View,
-    /// The data that the group began with. It affects the digest of every reply.
+    /// Identifies the group's initial state. It is mixed into the digest of every reply.
     #[serde(default)]
     seed: u64,
     /// The position of each command, by its number.
@@ -44,9 +44,10 @@ pub(super) struct Contents {
     /// Whether a [nondeterministic](divergence) command made this replica diverge. Replies do not reveal
     /// this.
     pub(super) is_marked: bool,
-    /// The numbers of the [planted](panics) commands that were applied. No reply shows them.
+    /// The numbers of the applied [`Command::Poison`] commands, except timer bugs. Replies do not reveal
+    /// them.
     pub(super) poisons: BTreeSet<u64>,
-    /// The planted bug because of which `advance_time` fails.
+    /// The number of the [`Command::Poison`] that makes `advance_time` fail.
     broken_timer: Option<u64>,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
@@ -78,29 +79,29 @@ pub(super) struct View {
     pub(super) position: u64,
     /// A digest of the commands, and of the version and the time at which each was applied.
     pub(super) digest: u64,
-    /// The log's time at which the last command was applied.
+    /// The log time at which the last command was applied.
     pub(super) time: Duration,
-    /// How many versions have begun after the first.
+    /// The number of version upgrades. The active version is `upgrades + 1`.
     pub(super) upgrades: u32,
     pub(super) has_lease: bool,
     /// Whether this is the state of another cluster.
     pub(super) is_foreign: bool,
-    /// If the state descends from a [later argument](Argument::Later) of `start`, the group that must ignore it.
+    /// Set if the initial state was an [`Argument::Later`]: the group that must not have adopted that state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ignored_by: Option<GroupId>,
-    /// A rule that the library has broken when it called the state.
+    /// Describes how the library violated the state machine contract, if it did.
     pub(super) broken_rule: Option<String>,
     /// The reply of the user's state.
     pub(super) user_reply: Option<Bytes>,
 }
 
-/// The initial state that a program passes to `start`.
+/// The initial state that an application passes to `start`.
 #[derive(Clone, Copy)]
 pub(super) enum Argument {
-    /// The state that all programs agree on.
+    /// The initial state that all servers agree on.
     Original,
     /// A different state, passed when the group with this ID already exists. If that group is removed in the
-    /// meantime, the state legitimately begins its successor.
+    /// meantime, its successor may legitimately start from this state.
     Later(GroupId),
 }
 
@@ -108,23 +109,23 @@ pub(super) enum Argument {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
     Append(u64),
-    /// Does the same as `Append`, but exists only from version 2 on.
+    /// Like `Append`, but requires version 2.
     AppendV2(u64),
-    /// Does the same as `Append`, and begins a lease that lasts for this time.
+    /// Like `Append`, and starts a lease of the given duration.
     Lease(u64, Duration),
-    /// Does the same as `Append`, and replaces the blob in the state.
+    /// Like `Append`, and replaces the blob in the state.
     Store(u64, Blob),
-    /// Does the same as `Append`, and replaces the value with this key.
+    /// Like `Append`, and stores the blob under the key in the second field.
     Put(u64, u64, Blob),
-    /// Does the same as `Append`, but takes room in the log.
+    /// Like `Append`, but padded to enlarge its log entry.
     Padded(u64, Blob),
-    /// Does the same as `Append`, and adds this many bytes to the reply.
+    /// Like `Append`, and adds this many bytes to the reply.
     Fetch(u64, usize),
-    /// Does the same as `Append`, and applies a command that needs this version to the user's state.
+    /// Like `Append`, and applies a command to the user's state. The second field is the version it requires.
     User(u64, u32, Bytes),
     /// Changes nothing.
     Nop,
-    /// Changes nothing, but adds this number of bytes to the reply, and takes this time.
+    /// Changes nothing, but pads the reply with the given number of bytes and sleeps for the given duration.
     Costly(usize, Duration),
     /// Triggers the given bug. Not counted as a command.
     Poison(u64, Bug),
@@ -134,17 +135,17 @@ pub(super) enum Command {
 pub(super) enum Query {
     /// Returns the summary of the state.
     Get,
-    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a
+    /// Like `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a
     /// lock that commits need.
     SlowGet,
-    /// Does the same as `Get`, but blocks only its own thread first. It is read in the background.
+    /// Like `Get`, but runs as a background read and blocks only its own thread first.
     BackgroundGet,
-    /// Does the same as `Get`, and queries the user's state.
+    /// Like `Get`, and queries the user's state. The first field is the version that the query requires.
     GetUser(u32, Bytes),
     /// Like `GetUser`, but returns an empty view while the user's answer equals `seen` for a client of this group
     /// and release. Otherwise every command would wake the watch.
     WatchUser { version: u32, query: Bytes, seen: Bytes, group: usize, release: Release },
-    /// Does the same as `Get`, but adds this number of bytes to the reply, and takes this time.
+    /// Like `Get`, but pads the reply with the given number of bytes and sleeps for the given duration.
     Costly(usize, Duration),
     /// Always returns an empty view. The number identifies a watch of the [`watch_loop`].
     Constant(u64),
@@ -208,7 +209,7 @@ impl<const VERSION: u32> From<Known<VERSION>> for Command {
     }
 }
 
-/// A query that a program for the versions up to `VERSION` can decode.
+/// A query that an application supporting versions up to `VERSION` can decode.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Query", into = "Query")]
 pub(super) struct KnownQuery<const VERSION: u32>(pub(super) Query);
@@ -243,7 +244,7 @@ impl Contents {
         contents
     }
 
-    /// Returns contents of which only the summary is known.
+    /// Returns contents that are empty except for `view`.
     pub(super) fn of_view(view: View) -> Self {
         Self { view, ..Self::default() }
     }
@@ -270,7 +271,8 @@ impl Contents {
         }
         self.is_marked |= divergence::is_planted(number);
         view.origin.get_or_insert(number);
-        (view.position, view.time) = (view.position + 1, self.clock);
+        view.position += 1;
+        view.time = self.clock;
         for word in [self.seed, number, view.upgrades.into(), self.clock.subsec_millis().into()] {
             view.digest = (view.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         }
@@ -278,9 +280,14 @@ impl Contents {
             view.broken_rule = Some(format!("{command:?} was applied twice"));
         }
         match command {
-            Command::Lease(_, lasts) => (view.has_lease, self.lease_end) = (true, self.clock + *lasts),
+            Command::Lease(_, lasts) => {
+                view.has_lease = true;
+                self.lease_end = self.clock + *lasts;
+            }
             Command::Store(_, blob) => self.blob = blob.clone(),
-            Command::Put(_, key, value) => drop(self.values.insert(*key, value.clone())),
+            Command::Put(_, key, value) => {
+                self.values.insert(*key, value.clone());
+            }
             Command::Fetch(_, bytes) => {
                 return View { user_reply: Some(vec![1; *bytes].into()), ..view.clone() };
             }
@@ -293,7 +300,9 @@ impl Contents {
     }
 
     fn compare_user(&self, cause: Cause<'_>) {
-        self.user.iter().for_each(|user| user.compare(self, cause));
+        if let Some(user) = &self.user {
+            user.compare(self, cause);
+        }
     }
 
     pub(super) fn query(&self, query: &Query) -> View {
@@ -322,15 +331,20 @@ impl Contents {
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.user.iter_mut().for_each(|user| user.begin_epoch(epoch));
-        if epoch <= std::mem::replace(&mut self.epoch, epoch) {
+        if let Some(user) = &mut self.user {
+            user.begin_epoch(epoch);
+        }
+        let previous = std::mem::replace(&mut self.epoch, epoch);
+        if epoch <= previous {
             self.view.broken_rule = Some(format!("epoch {epoch} is not greater than the previous epoch"));
         }
     }
 
     pub(super) fn begin_version(&mut self, version: u32, supported: u32) {
         self.view.upgrades += 1;
-        self.user.iter_mut().for_each(|user| user.begin_version(version));
+        if let Some(user) = &mut self.user {
+            user.begin_version(version);
+        }
         self.compare_user(Cause::Version);
         if version != self.view.upgrades + 1 || version > supported {
             self.view.broken_rule = Some(format!(
@@ -342,7 +356,9 @@ impl Contents {
 
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
-        self.broken_timer.into_iter().for_each(failures::fail_in_timer);
+        if let Some(number) = self.broken_timer {
+            failures::fail_in_timer(number);
+        }
         if let Some(user) = &mut self.user {
             user.advance_time(&self.view, self.clock, passed);
         }
@@ -351,8 +367,9 @@ impl Contents {
     }
 
     pub(super) fn time_until_deadline(&self) -> Option<Duration> {
-        let lease = self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock));
-        lease.into_iter().chain(self.user.as_ref().and_then(UserState::time_until_deadline)).min()
+        let lease = if self.view.has_lease { Some(self.lease_end.saturating_sub(self.clock)) } else { None };
+        let user = self.user.as_ref().and_then(UserState::time_until_deadline);
+        lease.into_iter().chain(user).min()
     }
 }
 
@@ -432,11 +449,11 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
             &self.contents;
         let mut digest =
             Digest::of(&(view, seed, positions, is_marked, blob, epoch, clock, lease_end)).ok()?;
-        digest += user
-            .as_ref()
-            .filter(|_| programs::is_comparable(view))
-            .and_then(UserState::digest)
-            .unwrap_or_default();
+        let user_digest = match user {
+            Some(user) if programs::is_comparable(view) => user.digest(),
+            _ => None,
+        };
+        digest += user_digest.unwrap_or_default();
         Some(digest)
     }
 }

@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::os;
 
-/// Longer than clients and servers wait for a peer that is silent.
+/// A delay that exceeds the time for which clients and servers wait for a silent peer.
 pub(super) const SLOW: Duration = Duration::from_secs(4);
 
 /// The chunk size in which an on-disk state machine exports a snapshot. Exceeds the library's read-ahead.
 const EXPORT_BYTES: usize = 3 << 19;
 
 thread_local! {
-    /// How often the slow query has begun, or `None` if it may end. All simulated threads run on this real
-    /// thread.
+    /// The number of slow queries started while they are held, or `None` if they are not held. A thread-local
+    /// works because all simulated threads share one OS thread.
     static SLOW_QUERY_RUNS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
@@ -33,7 +33,7 @@ pub(super) fn hold_queries() {
     SLOW_QUERY_RUNS.set(Some(0));
 }
 
-/// Returns how often a slow query has begun since [`hold_queries`].
+/// Returns the number of slow queries started since [`hold_queries`].
 pub(super) fn query_runs() -> u32 {
     SLOW_QUERY_RUNS.get().unwrap_or_default()
 }
@@ -44,7 +44,9 @@ pub(super) fn release_queries() {
 
 /// Blocks the current thread while slow queries are held.
 pub(super) fn block_query() {
-    SLOW_QUERY_RUNS.set(SLOW_QUERY_RUNS.get().map(|runs| runs + 1));
+    if let Some(runs) = SLOW_QUERY_RUNS.get() {
+        SLOW_QUERY_RUNS.set(Some(runs + 1));
+    }
     while SLOW_QUERY_RUNS.get().is_some() {
         os::sleep(Duration::from_millis(100));
     }

@@ -66,12 +66,12 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The interval at which the main thread looks at the programs and the operations.
+/// The interval at which the main thread polls the server processes and the admin operations.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Why an action has ended early.
+/// The reason why an action ended early.
 enum Abort {
-    /// The cluster could not survive the action now, or the action makes no sense. The simulation continues.
+    /// The action does not apply now, or the cluster could not survive it. The simulation continues.
     Skipped(&'static str),
     /// A guarantee is violated, which ends the simulation. The violation is in [`Shared`].
     Violated,
@@ -81,7 +81,7 @@ enum Abort {
 
 type Step<T = ()> = Result<T, Abort>;
 
-/// Executes a plan, with the user's workloads for the first groups, or without any.
+/// Executes a plan. `workloads` holds the user's workloads in group order, and may be empty.
 pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
     workload::adapt(&mut plan, &workloads);
     let groups = (0..=plan.groups.len())
@@ -96,9 +96,9 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
     let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
     divergence::correct_program();
     names::reset(&plan);
-    let of_cluster = Arc::clone(&shared);
+    let cluster_shared = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
-        let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
+        let context = Context { os, plan: Arc::new(plan), shared: cluster_shared };
         workload::install(Some(context.clone()), workloads);
         let _violated = if context.plan.bare_nodes {
             bare_nodes::run(&context)
@@ -111,7 +111,8 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
     workload::install(None, Vec::new());
     let Shared { mut trace, counts, violation, requests, steps, .. } = std::mem::take(&mut *shared.lock());
     let violation = violation.or_else(|| {
-        Some(describe_failure(&outcome.result.err()?, has_workload).seen(outcome.elapsed, name_of(0), None))
+        let failure = outcome.result.err()?;
+        Some(describe_failure(&failure, has_workload).seen(outcome.elapsed, name_of(0), None))
     });
     trace.fold(outcome.digest);
     if let Some(violation) = &violation {
@@ -137,7 +138,7 @@ fn describe_failure(failure: &os::Failure, has_workload: bool) -> BrokenGuarante
     }
 }
 
-/// Returns whether the programs start a group from the beginning.
+/// Returns whether a group exists from the start of the simulation, instead of being created by an action.
 fn exists_at_first(plan: &Plan, group: usize) -> bool {
     let mut actions = plan.actions.iter().filter(|planned| group > 0 && planned.group == group);
     let first = actions.find_map(|planned| match planned.action {
@@ -147,7 +148,7 @@ fn exists_at_first(plan: &Plan, group: usize) -> bool {
     first != Some(AdminOp::CreateGroup)
 }
 
-/// Executes the action of the plan that has this number, and counts whether it was skipped.
+/// Executes action `number` of the plan, and counts it as executed or skipped. A skip is not an error.
 fn execute_counted(
     context: &Context,
     number: usize,
@@ -179,7 +180,7 @@ fn tell_action(context: &Context, text: String, action: impl FnOnce() -> Step) -
     result
 }
 
-/// Skips an action for this reason, unless the condition holds.
+/// Skips the current action with `reason` unless `condition` holds.
 const fn require(condition: bool, reason: &'static str) -> Step {
     if condition { Ok(()) } else { Err(Abort::Skipped(reason)) }
 }

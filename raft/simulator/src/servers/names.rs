@@ -21,7 +21,8 @@ thread_local! {
 
 /// Resets the names to the plan's initial members and the built-in groups.
 pub(super) fn reset(plan: &Plan) {
-    SERVERS.set((1..=plan.voters).zip(1..).map(|(id, number)| (ip(0, number), NodeId(id))).collect());
+    let initial_members = (1..=plan.voters).zip(1..).map(|(id, number)| (ip(0, number), NodeId(id)));
+    SERVERS.set(initial_members.collect());
     GROUPS.take();
     if plan.bare_nodes {
         set_group(GroupId::DEFAULT, MAIN_NAME);
@@ -31,7 +32,7 @@ pub(super) fn reset(plan: &Plan) {
     }
 }
 
-/// Records the id of the server on the machine with the index `host`, or that it has none yet.
+/// Records the ID of the server on a host. `None` means that it has no ID yet.
 pub(crate) fn set_server(host: usize, id: Option<NodeId>) {
     SERVERS.with_borrow_mut(|servers| match id {
         Some(id) => servers.insert(ip(0, host + 1), id),
@@ -43,8 +44,7 @@ pub(super) fn set_group(id: GroupId, name: &str) {
     GROUPS.with_borrow_mut(|groups| groups.insert(id, name.to_owned()));
 }
 
-/// Returns the name of the server on the machine with the index `host`: its id, or its address until it has
-/// one.
+/// Returns the name of the server on a host: its node ID, or its IP address until it has an ID.
 pub(super) fn server(host: usize) -> String {
     server_at(ip(0, host + 1))
 }
@@ -59,7 +59,7 @@ fn server_at(address: IpAddr) -> String {
         .with_borrow(|servers| servers.get(&address).map_or_else(|| address.to_string(), NodeId::to_string))
 }
 
-/// Returns the name of a group, or its number if no server has shown the name yet.
+/// Returns the name of a group, or its number if no server has reported the name yet.
 pub(crate) fn group(id: GroupId) -> String {
     GROUPS.with_borrow(|groups| groups.get(&id).cloned().unwrap_or_else(|| format!("#{}", id.0)))
 }

@@ -26,7 +26,7 @@ pub(super) struct Network {
     foreign: Vec<(Process, String, Duration)>,
     /// Whether the foreign server targeted by misdirected operations is running.
     has_wrong_server: bool,
-    /// Whether connections break, as often as the plan says.
+    /// Whether connections are reset at the plan's loss rates.
     pub(super) is_unreliable: bool,
     random: Random,
 }
@@ -42,15 +42,15 @@ impl Network {
         Self { hosts, foreign: Vec::new(), has_wrong_server: false, is_unreliable: true, random }
     }
 
-    /// Returns the address of a running server of another cluster, which was never an address of this one.
+    /// Returns the address of another cluster's server, which is started on first use. The cluster under test
+    /// never uses this address.
     pub(super) fn foreign_address(&mut self, context: &Context) -> String {
         let address = format!("{}:7000", ip(1, FOREIGN));
-        if !std::mem::replace(&mut self.has_wrong_server, true) {
-            let (process, context, address) = (
-                context.os.add_machine("foreign", ip(1, FOREIGN)).start_process("foreign"),
-                context.clone(),
-                address.clone(),
-            );
+        if !self.has_wrong_server {
+            self.has_wrong_server = true;
+            let process = context.os.add_machine("foreign", ip(1, FOREIGN)).start_process("foreign");
+            let context = context.clone();
+            let address = address.clone();
             process.spawn("main", move || api::run_foreign_server(&context, api::DIRECTORY, &address));
         }
         address
@@ -69,13 +69,15 @@ impl Network {
         self.foreign.push((process, address, end));
     }
 
-    /// Stops the servers of other clusters whose time is over, and breaks connections.
+    /// Stops expired foreign servers, and resets random connections.
     pub(super) fn tick(&mut self, context: &Context, conditions: NetworkConditions) {
         let now = context.now();
         let ended = self.foreign.extract_if(.., |(process, _, end)| *end <= now || !process.is_alive());
-        ended.for_each(|(process, ..)| process.kill());
+        for (process, ..) in ended {
+            process.kill();
+        }
         let any_server = |random: &mut Random| ip(0, 1 + random.index(self.hosts));
-        // TCP hides lost packets, unless the connection breaks.
+        // TCP retransmits lost packets, so packet loss is modeled as a connection reset.
         if self.is_unreliable && self.random.per_mille(conditions.lost) {
             context.os.reset_connections(any_server(&mut self.random), any_server(&mut self.random));
         }
@@ -86,9 +88,11 @@ impl Network {
         }
     }
 
-    /// Stops all servers of other clusters at addresses of this one. A server without data could join them.
+    /// Stops all foreign servers that occupy this cluster's addresses. A server without data could join them.
     pub(super) fn stop_foreign_servers(&mut self) {
-        self.foreign.drain(..).for_each(|(process, ..)| process.kill());
+        for (process, ..) in self.foreign.drain(..) {
+            process.kill();
+        }
     }
 }
 

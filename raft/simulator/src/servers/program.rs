@@ -39,7 +39,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The [incarnation](super::shared::GroupState::incarnation) of a group, and its handle.
 type StartedGroup = (u64, Arc<dyn Handle>);
 
-/// The node id of a group's replica on this server, and those of its earlier replicas.
+/// The node ID of a group's current replica on this server, and the IDs of its deleted replicas.
 type ReplicaIds = (Option<NodeId>, BTreeSet<NodeId>);
 
 /// A server and its groups. Only threads of the server's process may own it.
@@ -91,7 +91,7 @@ pub(super) struct Status {
     /// The main group's session usage.
     pub(super) sessions: Option<SessionUsage>,
     pub(super) divergences: Vec<Comparison>,
-    /// The failures of replicas that planted bugs have caused, by their groups.
+    /// The replica failures caused by injected bugs, by group.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
     /// The incarnation of each group that the program has started.
     pub(super) started: BTreeMap<usize, u64>,
@@ -102,11 +102,11 @@ pub(super) struct Sample {
     pub(super) contents: Contents,
 }
 
-/// Why a program has ended.
+/// The reason why a server application exited.
 pub(super) enum Exit {
     NotStarted(ServerError),
     GroupNotStarted(ServerError),
-    /// The server has stopped, or one of its replicas.
+    /// The server or one of its replicas has stopped.
     Stopped(StopReason),
 }
 
@@ -128,8 +128,7 @@ impl Program {
         self.groups.lock().get(&group).cloned()
     }
 
-    /// Executes an operation. Returns whether replicas are still moving when
-    /// it is reported as done.
+    /// Executes an admin operation. Returns whether replicas are still moving after it completes.
     pub(super) fn administer(&self, request: &AdminRequest) -> Result<bool, AdminError> {
         api::administer(&self.server.admin(), request)?;
         Ok(self.server.groups().iter().any(|group| group.is_moving))
@@ -139,9 +138,12 @@ impl Program {
         self.groups.lock().clone()
     }
 
-    /// Keeps the handle of a group, and lets the user's workload wait for its leadership.
+    /// Stores a group's handle. The first time, also spawns the group's leader-only threads if the plan has
+    /// them.
     fn add_group(&self, context: &Context, group: usize, started: StartedGroup, output: &Arc<Mutex<Output>>) {
-        let (context, handle, output) = (context.clone(), Arc::clone(&started.1), Arc::clone(output));
+        let context = context.clone();
+        let handle = Arc::clone(&started.1);
+        let output = Arc::clone(output);
         let earlier = self.groups.lock().insert(group, started);
         let keeps_guard =
             if group == 0 { context.plan.keeps_guard } else { context.plan.groups[group - 1].keeps_guard };
@@ -160,7 +162,7 @@ impl Program {
         }
     }
 
-    /// Starts each group that the operators want, and starts it again if it was created again.
+    /// Starts each wanted group whose current incarnation is not running here yet.
     fn start_groups(&self, context: &Context, output: &Arc<Mutex<Output>>) -> Result<(), ServerError> {
         for group in 1..=context.plan.groups.len() {
             let started = self.group(group).map(|(incarnation, _)| incarnation);
@@ -194,7 +196,7 @@ impl Program {
     fn sample(&self, context: &Context, output: &Mutex<Output>) {
         let with_positions = output.lock().wants_positions;
         if context.lock().is_idle && !with_positions {
-            // A group that is read does not quiesce.
+            // Sampling would keep idle groups from quiescing.
             return;
         }
         for (group, (incarnation, handle)) in self.all_groups() {
@@ -216,23 +218,28 @@ impl Program {
         }
     }
 
-    /// Checks that a replica which was deleted does not come back under its node id. It would not know its
+    /// Checks that a deleted replica never reappears with the same node ID. It would have forgotten its
     /// votes.
     fn check_replica_ids(&self, context: &Context) {
         let server = self.server.status().core.id;
         for (group, (_, handle)) in self.all_groups() {
-            let (Some(id), node) = (handle.id(), handle.status().map(|status| status.core.id)) else {
-                continue;
-            };
-            // A replica that this server must still have is only being restarted, for a skip, a rebuild or a
-            // repair.
+            let id = handle.id();
+            let node = handle.status().map(|status| status.core.id);
+            let Some(id) = id else { continue };
+            // A missing replica that is still placed on this server was not deleted. It is restarting for a
+            // skip, a rebuild or a repair.
             let is_placed = |it: &Placement| it.id == id && (it.is_moving || it.replicas.contains(&server));
             if node.is_none() && (id == GroupId::MAIN || self.server.groups().iter().any(is_placed)) {
                 continue;
             }
             let mut replicas = self.replicas.lock();
             let (current, deleted) = replicas.entry(id).or_default();
-            deleted.extend(std::mem::replace(current, node).filter(|before| Some(*before) != node));
+            if let Some(before) = *current
+                && Some(before) != node
+            {
+                deleted.insert(before);
+            }
+            *current = node;
             let is_new = node.is_none_or(|node| !deleted.contains(&node));
             let message = || format!("deleted replica {node:?} reappeared with the same ID");
             context.report(group, ensure(is_new, "one node ID per replica", message));
@@ -263,7 +270,8 @@ impl Program {
                 // An operator restarts the server. The main thread checks that its disk has really failed.
                 return StateError::new(failure.to_string()).into();
             }
-            let (core, members) = (&status.core, &status.core.membership);
+            let core = &status.core;
+            let members = &core.membership;
             let own = self.server.server_status();
             let learners = BTreeSet::from_iter(own.read_replicas);
             let is_changing = members.voters.is_joint() || !members.learners.iter().eq(&learners);
@@ -292,7 +300,8 @@ impl Program {
                 names::set_group(group.id, &group.name);
             }
             check_alarms(context, &status.divergences);
-            // A new server is a learner only for a moment, which the main thread must not miss.
+            // Publish more often during a join, so that the main thread sees the new server's brief learner
+            // phase.
             let is_joining = status.leader == Some(status.node)
                 && status.addresses.len() > status.voters.len() + status.learners.len();
             output.lock().status = Some(Arc::new(status));
@@ -314,17 +323,21 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
     groups.iter().filter_map(|(group, (_, handle))| Some((*group, handle.status()?.failure?))).collect()
 }
 
-/// Runs the program on the machine with the index `host`. The main thread kills its process when it has an
-/// [`Exit`].
+/// Runs the server application on a host. The main thread kills the process once it publishes an [`Exit`].
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
     let server = match api::start_server(context, (host, api::DIRECTORY), options, context.logger()) {
         Ok(server) => server,
-        Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
+        Err(error) => {
+            output.lock().exit = Some(Exit::NotStarted(error));
+            return;
+        }
     };
     let program = Arc::new(Program { server, host, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
     let repeat = |name: &str, interval, step: fn(&Program, &Context, usize, &Arc<Mutex<Output>>)| {
-        let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));
+        let program = Arc::clone(&program);
+        let context = context.clone();
+        let output = Arc::clone(output);
         os::spawn(name, move || {
             loop {
                 step(&program, &context, host, &output);

@@ -43,7 +43,7 @@ pub(crate) struct Shared {
     pub(crate) checker: Checker,
     pub(crate) counts: Counts,
     pub(crate) violation: Option<Violation>,
-    /// The number of requests that clients have begun. It is also the number of the latest command.
+    /// The number of client requests so far. Commands take their unique numbers from this counter.
     pub(super) requests: u64,
     /// How many commands clients have sent without waiting for them.
     pub(super) abandoned_commands: u32,
@@ -51,46 +51,48 @@ pub(crate) struct Shared {
     pub(super) groups: Vec<GroupState>,
     /// The id of the cluster, once a server has started.
     pub(super) cluster: Option<u64>,
-    /// The clusters from which it was restored or recovered. Their clients must follow it.
+    /// The IDs of the clusters from which the current one was restored or recovered. Their clients must
+    /// switch to the current cluster.
     pub(super) predecessors: BTreeSet<u64>,
-    /// The addresses at which clients should find a server now, by the index of its machine.
+    /// The server addresses that clients may currently be given, by host index.
     pub(super) addresses: BTreeMap<usize, String>,
-    /// The hosts from which an operator has ever begun to remove a server.
+    /// The hosts whose server an operator has ever tried to remove.
     pub(super) removals: BTreeSet<usize>,
-    /// Since when the cluster is settled without interruption.
+    /// The time since which the cluster has been continuously settled, or `None` if it is not settled.
     pub(super) settled_since: Option<Duration>,
-    /// Whether clients send nothing except for probes.
+    /// Whether clients must send only probe requests.
     pub(super) is_idle: bool,
     /// The host whose state machine is blocked by a slow query.
     pub(super) blocked: Option<usize>,
-    /// The machines on which the logger of a server never returns.
+    /// The machines on which the server's logger blocks.
     pub(super) blocked_logs: BTreeSet<IpAddr>,
-    /// The machines whose servers have warned of entries that cannot be read.
+    /// The machines whose servers have logged a warning about unreadable entries.
     pub(super) corruption_warnings: BTreeSet<IpAddr>,
-    /// The group in which a command that is not deterministic was planted, until it is repaired.
+    /// The group into which a nondeterministic command was injected, until the divergence is repaired.
     pub(super) diverged: Option<usize>,
-    /// The host whose program does not start the named groups yet.
+    /// The host whose application must not start the named groups yet.
     pub(super) without_groups: Option<usize>,
-    /// How long the state takes for each command, by the address of its machine.
+    /// The artificial delay for applying each command, by machine address.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     /// The time needed to decode a large state, by machine address.
     pub(super) restore_times: BTreeMap<IpAddr, Duration>,
-    /// The first reply of a user's state to each command, by the group and the digest of all commands up to
-    /// it. It comes with the name of its server.
+    /// The first reply of the user's state machine to each command, and the name of the server that gave it.
+    /// Keyed by the group and the digest of all commands up to that one.
     pub(super) first_replies: BTreeMap<(usize, u64), (String, bytes::Bytes)>,
     /// A leader's advice to upgrade a new server, starting at the server's name.
     pub(super) update_advice: Option<String>,
-    /// The machines whose servers were last started with the earlier program.
+    /// The machines whose servers were last started with the previous release of the application.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
-    /// The greatest token with which a guard was held, by the ids of its cluster and its group.
+    /// The highest fencing token of any leadership guard so far, by cluster ID and group ID.
     pub(super) latest_guards: BTreeMap<(u64, Option<GroupId>), quorate::FencingToken>,
     pub(super) first_states: FirstStates,
     /// The points that any replica of a user's state machine has reached, as (group, command digest, log
     /// time).
     pub(super) reached: BTreeSet<(usize, u64, Duration)>,
     pub(super) steps: Steps,
-    /// The clients of a user's workload that are in a task, and whether they may begin another.
+    /// The workload clients that are currently running a task.
     pub(super) running_tasks: BTreeSet<ClientId>,
+    /// Whether workload clients may start new tasks.
     pub(super) may_begin_tasks: bool,
     /// When a client was first ready for a task. The start times of tasks are relative to this.
     pub(super) tasks_since: Option<Duration>,
@@ -99,7 +101,7 @@ pub(crate) struct Shared {
     /// The seed for the extreme arguments of each command, drawn by the task that sent it last.
     pub(super) argument_seeds: BTreeMap<bytes::Bytes, u64>,
     pub(super) probe: Option<Probe>,
-    /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
+    /// What each client that has started the probe is waiting for, or `None` once it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,
 }
 
@@ -110,25 +112,24 @@ pub(super) struct GroupState {
     pub(super) is_wanted: bool,
     /// The servers on which to create the group. If empty, the library chooses.
     pub(super) placement: Vec<String>,
-    /// Increases when the group is created, when its removal begins, and when another cluster begins. The
-    /// reply to a request is only compared with the history if this has not changed since its handle was
-    /// made.
+    /// Incremented when the group is created, when its removal starts, and when a new cluster is formed.
+    /// Replies to a handle from an earlier incarnation are not checked against the history.
     pub(super) incarnation: u64,
-    /// The latest id under which a server knows it.
+    /// The highest ID that any running server reports for the group.
     pub(super) id: Option<GroupId>,
     pub(super) history: History,
     /// The ids of earlier groups with this name, whose removal was reported as done.
     pub(super) removed: BTreeSet<GroupId>,
 }
 
-/// A client of the plan. Those that run in the processes of servers exist once on each machine.
+/// Identifies a client. A local client runs once in each server process, and `host` says in which.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ClientId {
     pub(super) number: usize,
     pub(super) host: Option<usize>,
 }
 
-/// Requests that all clients must complete, because the cluster is able to answer them.
+/// A liveness check: requests that all clients must complete while the cluster is able to serve them.
 #[derive(Clone)]
 pub(super) struct Probe {
     pub(super) number: u64,
@@ -138,9 +139,9 @@ pub(super) struct Probe {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ProbeKind {
-    /// One command. Clients that are given one address connect again first, to the machine with this index.
+    /// One command. Clients configured with a single address first reconnect to the host with this index.
     Connect(usize),
-    /// No request. The servers have told the connected clients their addresses.
+    /// No request. Connected clients are expected to know all server addresses from now on.
     AddressesAnnounced,
     /// One command.
     Call,
@@ -148,7 +149,7 @@ pub(super) enum ProbeKind {
     Read,
     /// A request of each kind.
     Requests,
-    /// The first client takes a lease and waits for its end, while no other client sends anything.
+    /// The first client takes a lease and waits for it to expire, while no other client sends anything.
     Lease,
     /// The first client waits for a change, and must be notified promptly.
     Notification,
@@ -172,7 +173,7 @@ impl Context {
         self.plan.on_disk
     }
 
-    /// Returns the number of a new request.
+    /// Allocates a unique request number.
     pub(super) fn next_number(&self) -> u64 {
         let mut shared = self.lock();
         shared.requests += 1;
@@ -188,15 +189,16 @@ impl Context {
         self.lock().trace.record(now, node, what);
     }
 
-    /// Records something about all nodes on a machine.
+    /// Adds a trace record for each node on a host.
     pub(super) fn record_on(&self, host: usize, what: &RecordKind) {
-        let (now, mut shared) = (self.now(), self.lock());
+        let now = self.now();
+        let mut shared = self.lock();
         for (group, node) in shared.checker.nodes_on(host) {
             shared.trace.record_in(now, group, Some(node), what.clone());
         }
     }
 
-    /// Records that the process on a machine has ended.
+    /// Records that the server process on a host has exited.
     pub(super) fn on_exit(&self, host: usize) {
         self.record_on(host, &RecordKind::Stopped(format!("the process on {} exited", names::server(host))));
         self.lock().checker.on_exit(host);
@@ -206,7 +208,8 @@ impl Context {
         self.record(None, RecordKind::Action(text.into()));
     }
 
-    /// Adds to the story, if one is kept. `tell` gets the time, and must not use the context's lock.
+    /// Calls `tell` with the story and the current time, if a story is being recorded. `tell` runs under the
+    /// context's lock, so it must not take that lock.
     pub(super) fn tell<T>(&self, tell: impl FnOnce(&mut Story, Duration) -> T) -> Option<T> {
         let now = self.now();
         self.lock().trace.story.as_mut().map(|story| tell(story, now))
@@ -223,7 +226,8 @@ impl Context {
     /// Returns a logger that writes the current server's messages to the trace. It accepts the same messages
     /// whether or not the trace is kept, because logging spawns server threads and so affects the run.
     pub(super) fn logger(&self) -> Logger {
-        let (process, context) = (AssertUnwindSafe(Process::current()), AssertUnwindSafe(self.clone()));
+        let process = AssertUnwindSafe(Process::current());
+        let context = AssertUnwindSafe(self.clone());
         Logger::root(TraceDrain { context, process }, o!())
     }
 }
@@ -240,8 +244,8 @@ impl Drain for TraceDrain {
     fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
         // The destructors of a killed process may still log errors.
         if self.process.is_alive() && self.context.lock().trace.keeps_records() {
-            let (now, text) =
-                (self.context.now(), format!("{} logs: {}", names::current_server(), record.msg()));
+            let now = self.context.now();
+            let text = format!("{} logs: {}", names::current_server(), record.msg());
             self.context.lock().trace.annotate(now, RecordKind::Action(text));
         }
         let host = self.process.machine().host();
@@ -274,17 +278,18 @@ impl Context {
         (0..shared.groups.len()).filter(|group| shared.groups[*group].is_wanted).collect()
     }
 
-    /// Records a violation that the main thread has found.
+    /// Records a violation found by the main thread, and returns the [`Abort`] that ends the simulation.
     pub(super) fn violate(&self, group: usize, guarantee: &'static str, message: String) -> Abort {
         self.report(group, Err(BrokenGuarantee::new(guarantee, message)));
         Abort::Violated
     }
 
-    /// Lets the programs start a group.
+    /// Tells the server applications to start a new incarnation of a group.
     pub(super) fn want_group(&self, group: usize) {
         self.count(Count::GroupsCreated);
         let state = &mut self.lock().groups[group];
-        (state.is_wanted, state.incarnation) = (true, state.incarnation + 1);
+        state.is_wanted = true;
+        state.incarnation += 1;
     }
 }
 

@@ -19,8 +19,8 @@ use crate::{
     os::{self, Machine},
 };
 
-/// Starts a server on a machine, applies a command, and cuts the power. Returns the id of the cluster and the
-/// number of commands in its state, unless the power has failed before.
+/// Starts a server, applies a command, and cuts the power. Returns the cluster ID and the number of applied
+/// commands, or `None` if an injected power failure came first.
 fn run_server(
     machine: &Machine,
     directory: &'static str,
@@ -41,7 +41,7 @@ fn run_server(
             server.cluster_id(),
             server.call(Known::try_from(Command::Append(0)).unwrap()).unwrap().position,
         );
-        // The server must not get the chance to stop in an orderly way.
+        // Keep the server running, because dropping it would shut it down gracefully.
         os::spawn("owner", move || server.wait());
         Ok(result)
     });
@@ -51,7 +51,8 @@ fn run_server(
     result
 }
 
-/// Runs a scenario for each operation of a disk, until the scenario says that the power has not failed.
+/// Runs `scenario` with a power failure at disk operation 1, 2, and so on. Stops when the scenario returns
+/// false, which means that it finished before that operation.
 fn at_every_operation(scenario: fn(&Machine, u64) -> bool) {
     let has_failed = |operation: &u64| {
         let outcome =
@@ -87,7 +88,7 @@ fn recovery_is_atomic_across_power_failure() {
         machine.disk().stop_failing();
         match run_server(machine, "/new", true).unwrap() {
             Ok((_, commands)) => assert_eq!(commands, 2),
-            // There is nothing yet, or an unfinished recovery.
+            // The recovery had not started or had not finished.
             Err(ServerError::TimedOut { .. } | ServerError::DirectoryUnfinished(_)) => assert!(!is_done),
             Err(error) => panic!("{error}"),
         }
@@ -107,7 +108,7 @@ fn server_starts_with_bad_blocks_in_small_files() {
             disk.make_unreadable(path, 0).unwrap();
         }
         assert_eq!(run_server(&machine, "/data", false).unwrap().unwrap(), (cluster, 2));
-        // The power failure may have brought the old file of incarnations back.
+        // The power failure may have restored the corrupt `incarnations` file.
         assert!(disk.corrupt_files().iter().all(|path| path == incarnations));
     });
     outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
