@@ -37,10 +37,10 @@ const NOTIFICATION_MAX: Duration = Duration::from_secs(1);
 
 const LEASE: Duration = Duration::from_millis(400);
 
-/// A group quiesces during a lease of this length.
+/// A lease that is long enough for its group to quiesce before it expires.
 const LONG_LEASE: Duration = Duration::from_secs(3);
 
-/// The time after which a lease must have ended, if its group has a leader.
+/// The time after which a lease must have expired, if its group has a leader.
 const LEASE_MAX: Duration = Duration::from_secs(15);
 
 /// A client operation on a group.
@@ -69,9 +69,9 @@ pub(in crate::servers) struct Caller {
     pub(super) handle: Arc<dyn Handle>,
     /// The client to which a remote handle belongs.
     pub(super) client: Option<RemoteClient>,
-    /// The number of addresses that this client was given.
+    /// The number of addresses that the client was configured with.
     pub(super) given: usize,
-    /// The greatest position that a reply has shown to this handle, except for local reads.
+    /// The highest position in any reply to this handle, excluding local reads.
     pub(super) seen: Arc<Mutex<u64>>,
     /// Set by the first reply, which binds the handle to the responding group. Also set by a local read,
     /// because a removed group may still serve it after the caller gives up.
@@ -153,7 +153,7 @@ impl Caller {
         Ok(view)
     }
 
-    /// Takes a lease, and checks that it ends without another command, but not early.
+    /// Takes a lease, and checks that it expires without a further command, and not too early.
     pub(super) fn check_lease(&self) -> Result<View, CallError> {
         let sent = self.context.now();
         self.send(Request::Call(Command::Lease(self.next_number(), LEASE)))?;
@@ -173,7 +173,7 @@ impl Caller {
         }
     }
 
-    /// Takes a lease, and checks that it ends on time without any request. The group must keep its leader
+    /// Takes a lease, and checks that it expires on time in an idle group. The leader must not change
     /// meanwhile.
     pub(in crate::servers) fn check_long_lease(&self) -> Result<View, CallError> {
         self.send(Request::Call(Command::Lease(self.next_number(), LONG_LEASE)))?;
@@ -188,7 +188,8 @@ impl Caller {
     /// Changes the state while another thread watches it. Returns the watcher's result and its delay relative
     /// to the command's reply.
     fn watch(&self) -> Result<(View, Duration), CallError> {
-        let (seen, watcher) = (self.execute(Step::Call)?, self.clone());
+        let seen = self.execute(Step::Call)?;
+        let watcher = self.clone();
         let watching = os::spawn("watch", move || watcher.send(Request::Watch(seen)));
         os::sleep(Duration::from_millis(100));
         self.execute(Step::Call)?;
@@ -202,10 +203,13 @@ impl Caller {
     }
 
     fn cluster_id(&self) -> Option<u64> {
-        self.client.as_ref().map_or_else(|| self.context.lock().cluster, RemoteClient::cluster_id)
+        match &self.client {
+            Some(client) => client.cluster_id(),
+            None => self.context.lock().cluster,
+        }
     }
 
-    /// Sends a request, waits for its result, and checks that.
+    /// Sends a request, then waits for its result and checks it.
     pub(in crate::servers) fn send(&self, request: Request) -> Result<View, CallError> {
         self.wait(self.begin(request)?)
     }
@@ -219,7 +223,8 @@ impl Caller {
 
     /// Sends a request. Fails if it is too new for this application version.
     pub(in crate::servers) fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
-        let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
+        let cluster = self.cluster_id();
+        let seen = *self.seen.lock();
         let before = Before {
             time: self.context.now(),
             instant: Instant::now(),
@@ -276,17 +281,19 @@ impl Caller {
             Request::Call(command) => {
                 shared.counts.count(Count::CommandsRejected);
                 let state = &mut shared.groups[self.group];
-                state
-                    .history
-                    .rejected
-                    .extend(command.number().filter(|_| state.incarnation == self.incarnation));
+                if let Some(number) = command.number()
+                    && state.incarnation == self.incarnation
+                {
+                    state.history.rejected.insert(number);
+                }
             }
             _ => shared.counts.count(Count::ReadsRejected),
         }
     }
 
     fn on_reply(&self, request: &Request, before: &Before, view: &View) -> Result<(), BrokenGuarantee> {
-        let (cluster, now) = (self.cluster_id(), self.context.now());
+        let cluster = self.cluster_id();
+        let now = self.context.now();
         let mut shared = self.context.lock();
         if view.is_foreign {
             // A client that knows no cluster yet stays with the first one that answers.
@@ -361,16 +368,16 @@ impl Caller {
     /// Traces the start or completion of a request. `end` holds whether it is a command and the outcome
     /// keyword that the trace page parses.
     fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
-        let place = || self.id.host.map_or(String::new(), |host| format!("on {}, ", names::server(host)));
-        let end = || {
-            end.map_or(String::new(), |(is_command, outcome)| {
-                format!("{} {outcome}: ", if is_command { "command" } else { "query" })
-            })
-        };
         let keeps_records = self.context.lock().trace.keeps_records();
         let text = if keeps_records {
+            let end = match end {
+                Some((true, outcome)) => format!("command {outcome}: "),
+                Some((false, outcome)) => format!("query {outcome}: "),
+                None => String::new(),
+            };
+            let place = self.id.host.map_or(String::new(), |host| format!("on {}, ", names::server(host)));
             let group = if self.group == 0 { String::new() } else { format!("in {}, ", name_of(self.group)) };
-            format!("{}{}{group}{}", end(), place(), text())
+            format!("{end}{place}{group}{}", text())
         } else {
             String::new()
         };

@@ -50,14 +50,14 @@ impl Caller {
         })
     }
 
-    /// Returns whether the caller's process certainly has a replica of the group, even if that is restarting.
+    /// Returns whether the caller's process is known to have a replica of the group, possibly a restarting
+    /// one.
     fn has_own_replica(&self) -> bool {
         let is_member = |host| !self.context.lock().removals.contains(&host);
         self.group == 0 && self.client.is_none() && self.id.host.is_some_and(is_member)
     }
 
-    /// Returns whether the client certainly has an address at which no server of another cluster has ever
-    /// run.
+    /// Returns whether at least one of the client's addresses is known never to have hosted a foreign server.
     fn has_own_server(&self, before: &Before) -> bool {
         let shared = self.context.lock();
         // Foreign servers start only after the cluster settles. Until then, initial members may belong to

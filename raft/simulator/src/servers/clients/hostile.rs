@@ -15,7 +15,7 @@ use crate::{
     violation::ensure,
 };
 
-/// The longest pause between two attacks, and the time for which the program waits for a server.
+/// The longest pause between two attacks. Also used as the connection's timeout.
 const PAUSE: Duration = Duration::from_secs(4);
 
 /// Attacks random servers during the fault phase, whether they are starting, have a replica of the group, or
@@ -35,7 +35,8 @@ pub(super) fn run(context: &Context) {
 }
 
 fn attack(context: &Context, address: &str, options: &TcpOptions, group: u8) -> io::Result<()> {
-    let (mut connection, requests) = (RawClient::connect(address, options, PAUSE)?, requests(group));
+    let mut connection = RawClient::connect(address, options, PAUSE)?;
+    let requests = requests(group);
     for (id, (_, request)) in (0..).zip(&requests) {
         connection.send(id, request)?;
     }
@@ -45,8 +46,8 @@ fn attack(context: &Context, address: &str, options: &TcpOptions, group: u8) -> 
             let name = (0..).zip(&requests).find(|(number, _)| *number == id).map(|(_, (name, _))| name);
             format!("{address} allowed a client to {}: {verdict:?}", name.unwrap_or(&"send a request"))
         };
-        context
-            .report(0, ensure(!matches!(verdict, Verdict::Served(_)), "role-based access control", message));
+        let is_served = matches!(verdict, Verdict::Served(_));
+        context.report(0, ensure(!is_served, "role-based access control", message));
         context.count(Count::RequestsForbidden);
     }
     Ok(())

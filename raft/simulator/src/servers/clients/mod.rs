@@ -37,7 +37,8 @@ pub(super) use self::{
     one_shot::{Clients, OneShot},
     workload::{finish_tasks, spawn_leader_worker},
 };
-/// The steps of a probe. All other steps are drawn from these too.
+
+/// The steps of a [`ProbeKind::Requests`] probe. Most random steps are also drawn from this list.
 const STEPS: [Step; 8] = [
     Step::Query(Consistency::Local),
     Step::Query(Consistency::Sequential),
@@ -49,13 +50,13 @@ const STEPS: [Step; 8] = [
     Step::Watch,
 ];
 
-/// The interval at which a client that has nothing to do looks for a probe.
+/// The interval at which a waiting client checks for a new probe.
 const POLL: Duration = Duration::from_millis(100);
 
 /// The timeout of the reads of a [polling](ClientBehavior::Polling) client, and the pause between them.
 const HEALTH_CHECK: Duration = Duration::from_millis(100);
 
-/// More commands than a client keeps in flight.
+/// The number of commands in a burst. It exceeds a client's in-flight limit.
 pub(super) const BURST: usize = 1_100;
 
 /// Returns the programs of all clients of a plan, with their numbers.
@@ -95,7 +96,7 @@ pub(super) fn spawn_local(context: &Context, host: usize, server: &Arc<Program>)
     }
 }
 
-/// Reads with the handle that a client has used last.
+/// Periodically sends a local read with a short timeout through the client's most recently used handle.
 fn check_health(context: &Context, latest: &Mutex<Option<Caller>>) {
     loop {
         os::sleep(HEALTH_CHECK);
@@ -104,7 +105,9 @@ fn check_health(context: &Context, latest: &Mutex<Option<Caller>>) {
             shared.is_idle && shared.probe.as_ref().is_none_or(|probe| probe.kind != ProbeKind::Requests)
         };
         let caller = latest.lock().clone();
-        if let Some(caller) = caller.filter(|_| !is_idle) {
+        if let Some(caller) = caller
+            && !is_idle
+        {
             let caller = Caller { timeout: HEALTH_CHECK, ..caller };
             if caller.send(Request::Query(Consistency::Local, Query::Get)).is_ok() {
                 os::sleep(HEALTH_CHECK);
@@ -117,7 +120,7 @@ struct Client {
     context: Context,
     id: ClientId,
     program: ClientProgram,
-    /// For a client of the user's workload: the group of that workload.
+    /// The group whose user workload this client runs, if any.
     own_group: Option<usize>,
     random: Random,
     /// The server in whose process a local client runs.
@@ -139,6 +142,7 @@ struct Client {
 struct Connection {
     client: RemoteClient,
     since: Duration,
+    /// The addresses that the client was configured with.
     given: Vec<String>,
     /// Additional addresses that the client must have learned from the servers.
     learned: BTreeSet<String>,
@@ -147,7 +151,7 @@ struct Connection {
 impl Client {
     fn new(context: &Context, id: ClientId, program: ClientProgram, server: Option<Arc<Program>>) -> Self {
         let random = Random::new(context.plan.seed, &format!("{id:?} at {:?}", context.now()));
-        let (callers, latest, uncollected) = Default::default();
+
         Self {
             context: context.clone(),
             id,
@@ -156,9 +160,9 @@ impl Client {
             random,
             server,
             connection: None,
-            callers,
-            latest,
-            uncollected,
+            callers: BTreeMap::new(),
+            latest: Arc::default(),
+            uncollected: Vec::new(),
             next_step: Duration::ZERO,
             last_probe: 0,
             answers_probes: true,
@@ -179,7 +183,8 @@ impl Client {
 
     fn run(mut self) {
         if self.program.behavior == ClientBehavior::Polling && self.server.is_none() {
-            let (context, latest) = (self.context.clone(), Arc::clone(&self.latest));
+            let context = self.context.clone();
+            let latest = Arc::clone(&self.latest);
             os::spawn("health check", move || check_health(&context, &latest));
         }
         if let Some(group) = self.own_group {
@@ -225,7 +230,7 @@ impl Client {
         true
     }
 
-    /// Begins a pause, unless one is in progress.
+    /// Schedules the next request after a random pause, unless a pause is already in progress.
     fn pause(&mut self) {
         let now = self.context.now();
         if self.next_step <= now {
@@ -258,12 +263,14 @@ impl Client {
         if self.program.behavior == ClientBehavior::Brief {
             self.disconnect();
         }
-        let (group, step) = (self.random.index(self.context.plan.groups.len() + 1), self.draw_step());
+        let group = self.random.index(self.context.plan.groups.len() + 1);
+        let step = self.draw_step();
         let Some(mut caller) = self.caller(group) else { return };
         match self.program.behavior {
             ClientBehavior::Shared => {
                 let mut spawn = || {
-                    let (caller, step) = (caller.clone(), self.draw_step());
+                    let caller = caller.clone();
+                    let step = self.draw_step();
                     os::spawn("client", move || drop(caller.execute(step)))
                 };
                 for thread in [spawn(), spawn(), spawn()] {
@@ -337,8 +344,8 @@ impl Client {
         is_current
     }
 
-    /// A client that was answered must know all servers, if they have not changed since it connected, or have
-    /// announced the change.
+    /// Records that the client must know all server addresses after a probe. That holds if the servers have
+    /// not changed since it connected, or if they announced the change.
     fn learn_addresses(&mut self, were_announced: bool) {
         let shared = self.context.lock();
         if let Some(connection) = &mut self.connection
@@ -374,11 +381,11 @@ impl Client {
                 Some(server) => server.group(group).filter(|(started, _)| *started == incarnation)?.1,
                 None => api::remote_group(client.as_ref()?, group_name(group)),
             };
-            let (context, id, timeout) = (self.context.clone(), self.id, self.context.plan.clients.timeout);
+
             let given = self.connection.as_ref().map_or(0, |connection| connection.given.len());
             let caller = Caller {
-                context,
-                id,
+                context: self.context.clone(),
+                id: self.id,
                 group,
                 incarnation,
                 handle,
@@ -386,7 +393,7 @@ impl Client {
                 given,
                 seen: Arc::default(),
                 may_have_reply: Arc::default(),
-                timeout,
+                timeout: self.context.plan.clients.timeout,
             };
             self.callers.insert(group, caller);
         }
@@ -395,11 +402,11 @@ impl Client {
         caller
     }
 
-    /// Returns whether the guide promises that the remote client finds the cluster without being started
-    /// again.
+    /// Returns whether the remote client is guaranteed to find the cluster without being recreated.
     fn can_find_cluster(&mut self) -> bool {
         let Some(mut connection) = self.connection.take() else { return false };
-        let (cluster, servers) = (connection.client.cluster_id(), self.servers());
+        let cluster = connection.client.cluster_id();
+        let servers = self.servers();
         let shared = self.context.lock();
         let is_ours =
             cluster.is_none_or(|id| shared.cluster == Some(id) || shared.predecessors.contains(&id));
@@ -412,8 +419,8 @@ impl Client {
         is_ours && knows_one
     }
 
-    /// Returns the hosts that this client may be given, and the addresses at which it reaches them. Behind
-    /// the proxy it cannot learn others, so it needs one whose state machine works.
+    /// Returns the hosts that this client may be configured with, and their addresses. A client behind the
+    /// proxy cannot discover other servers, so a host whose state machine is blocked is left out for it.
     fn servers(&self) -> Vec<(usize, String)> {
         let shared = self.context.lock();
         let servers = shared.addresses.clone().into_iter();
@@ -433,10 +440,11 @@ impl Client {
         self.connection = None;
     }
 
-    /// Starts the remote client again. `first` is the index of the machine whose address it gets first.
+    /// Recreates the remote client. Its address list starts with host `first`, or else with a random host.
     fn connect(&mut self, first: Option<usize>) {
         self.disconnect();
-        let (mut servers, cluster) = (self.servers(), self.context.lock().cluster);
+        let mut servers = self.servers();
+        let cluster = self.context.lock().cluster;
         let first = servers.iter().position(|(host, _)| Some(*host) == first);
         let first = first.unwrap_or_else(|| self.random.index(servers.len()));
         servers.rotate_left(first);
@@ -445,7 +453,8 @@ impl Client {
             servers.truncate(1);
         }
         let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
-        let cluster = cluster.filter(|_| self.own_group.is_some() || self.random.per_mille(500));
+        let pins_cluster = cluster.is_some() && (self.own_group.is_some() || self.random.per_mille(500));
+        let cluster = if pins_cluster { cluster } else { None };
         let client = api::connect(&self.context.plan, &addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {
             client,

@@ -32,7 +32,7 @@ pub(in crate::servers) struct Clients {
     probes: u64,
 }
 
-/// A program that has one task, and waits for it without a timeout.
+/// A client process that runs a single task, with no request timeout.
 pub(in crate::servers) struct OneShot {
     pub(in crate::servers) process: Process,
     pub(in crate::servers) task: Task<Result<TimeSample, CallError>>,
@@ -44,7 +44,7 @@ impl OneShot {
         self.task.is_finished()
     }
 
-    /// Returns whether the program, which must have finished, has got its reply.
+    /// Returns whether the task succeeded, and kills the process. The task must have finished.
     pub(in crate::servers) fn has_succeeded(self) -> bool {
         let result = self.task.join();
         self.process.kill();
@@ -58,14 +58,17 @@ impl OneShot {
 
 impl Clients {
     pub(in crate::servers) fn new(context: &Context, hosts: &[Host], operators: Machine) -> Self {
-        let (os, mut random) = (&context.os, Random::new(context.plan.seed, "proxy"));
+        let os = &context.os;
+        let mut random = Random::new(context.plan.seed, "proxy");
         let machines = [("clients", CLIENTS), ("outside", CLIENTS_BEHIND_PROXY)]
             .map(|(name, number)| os.add_machine(name, ip(1, number)));
         if programs(&context.plan).any(|(_, program)| program.route == ClientRoute::Proxy) {
-            let (proxy, refuses) =
-                (os.add_machine("proxy", ip(1, PROXY)).start_process("proxy"), random.per_mille(500));
+            let proxy = os.add_machine("proxy", ip(1, PROXY)).start_process("proxy");
+            let refuses = random.per_mille(500);
             for (at, host) in hosts.iter().enumerate() {
-                let (outside, server, context) = (machines[1].host(), host.machine.host(), context.clone());
+                let outside = machines[1].host();
+                let server = host.machine.host();
+                let context = context.clone();
                 if refuses {
                     os.set_refusing(outside, server, true);
                 } else {
@@ -77,14 +80,15 @@ impl Clients {
         Self { context: context.clone(), machines, operators, probes: 0 }
     }
 
-    /// Starts a program on the operators' machine, with a client that has these addresses.
+    /// Starts a one-shot client on the operators' machine, configured with `addresses`.
     pub(in crate::servers) fn start_one_shot(
         &self,
         group: usize,
         addresses: Vec<String>,
         run: impl FnOnce(&Caller) -> Result<View, CallError> + Send + 'static,
     ) -> OneShot {
-        let (context, process) = (self.context.clone(), self.operators.start_process("one-shot client"));
+        let context = self.context.clone();
+        let process = self.operators.start_process("one-shot client");
         let (cluster, incarnation) = {
             let shared = context.lock();
             (shared.cluster, shared.groups[group].incarnation)
@@ -93,16 +97,18 @@ impl Clients {
         let id =
             ClientId { number: (context.plan.groups.len() + 2) * context.plan.clients.count, host: None };
         let task = process.spawn("client", move || {
-            let (timeout, given, sent) = (Duration::MAX, addresses.len(), context.now());
+            let timeout = Duration::MAX;
+            let given = addresses.len();
+            let sent = context.now();
             let client = api::connect(&context.plan, &addresses, cluster, timeout);
-            let (handle, client) = (api::remote_group(&client, group_name(group)), Some(client));
+            let handle = api::remote_group(&client, group_name(group));
             let caller = Caller {
                 context,
                 id,
                 group,
                 incarnation,
                 handle,
-                client,
+                client: Some(client),
                 given,
                 seen: Arc::default(),
                 may_have_reply: Arc::default(),
@@ -124,7 +130,7 @@ impl Clients {
         }
     }
 
-    /// Starts the remote clients. If they are running, their machines lose the power first.
+    /// Starts the remote clients. If they are already running, powers off their machines first.
     pub(in crate::servers) fn start(&self) {
         let [inside, outside] = &self.machines;
         for machine in [inside, outside].into_iter().filter(|machine| machine.is_on()) {

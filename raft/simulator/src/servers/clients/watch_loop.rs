@@ -15,20 +15,21 @@ use crate::{
     violation::BrokenGuarantee,
 };
 
-/// Short, so that many timeouts expire during a failover or soon after it.
+/// The timeout of each watch. It is short, so that it often expires during or soon after a failover.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The queries are [`POLL`] apart, so this many take a second. That leaves time to retry a watch whose answer
-/// was lost.
+/// The number of consecutive successful queries that shows that the cluster is available. They are [`POLL`]
+/// apart and span a second, which leaves time to retry a watch whose answer was lost.
 const QUERIES_IN_A_ROW: u32 = 10;
 
-/// A watch starts as a query, and is sent again when the client has received the unchanged answer.
+/// The number of evaluations which shows that the client got an answer. A watch starts as a query, and is
+/// resent once the client has received the unchanged answer.
 const EVALUATIONS_MIN: u32 = 2;
 
 thread_local! {
-    /// The id of the watch in progress. All simulated threads run on this real thread.
+    /// The id of the watch in progress. All simulated threads share one OS thread.
     static CURRENT_WATCH: Cell<Option<u64>> = const { Cell::new(None) };
     static EVALUATIONS: Cell<u32> = const { Cell::new(0) };
 }

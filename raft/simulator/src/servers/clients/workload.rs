@@ -34,13 +34,14 @@ const IMPATIENT: u32 = 150;
 /// The per-mille share of tasks that come from the previous release, if there is one.
 const EARLIER_TASKS: u32 = 500;
 
-/// The tasks in progress may go on for this long after the faults have ended, and send this many commands
-/// beyond the limit of the plan.
+/// How long running tasks may continue after the faults have ended.
 const LAST_TASKS_TIME: Duration = Duration::from_secs(10);
+
+/// How many commands running tasks may send beyond the plan's request limit.
 const LAST_TASKS_COMMANDS: u64 = 200;
 
-/// Returns the group whose workload has the client with this number. The clients of the main group come first,
-/// and then those of each named one. Returns `None` without a workload.
+/// Returns the group whose workload client `number` runs, or `None` without a workload. Clients are numbered
+/// group by group, starting with the main group.
 pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
     if !workload::exists() {
         return None;
@@ -59,7 +60,7 @@ pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) ->
     }
 }
 
-/// Describes a request if it is one of the user's code.
+/// Describes a request from the user's code. Returns `None` for any other request.
 fn describe_own(group: usize, request: &Request) -> Option<String> {
     let workload = workload::get(group)?;
     let (verb, consistency, query) = match request {
@@ -181,7 +182,7 @@ impl ClientThread for Thread {
 
     fn sleep(&self, time: Duration) {
         let mut client = self.client.borrow_mut();
-        // Some time must pass, or a loop that waits for another client would run for ever.
+        // Some time must pass, or a loop that waits for another client would run forever.
         client.next_step = self.now().saturating_add(time.max(Duration::from_micros(100)));
         client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
     }
@@ -309,7 +310,7 @@ impl Client {
         result
     }
 
-    /// Returns the handle of a group. A server may not have started the group yet.
+    /// Returns a group's handle. A local client first waits until its server has started the group.
     fn wait_for_caller(&mut self, group: usize) -> Caller {
         loop {
             match self.caller(group) {
