@@ -32,13 +32,13 @@ pub(in crate::servers) fn read_log_with(
     LogContents::read(&copy, &Path::new(DIRECTORY).join("log")).map_err(|error| error.to_string())
 }
 
-/// Returns what a server has promised in each group: its term, its vote, and that it has all entries up to
-/// the last one.
+/// Returns the state that Raft requires a server to remember for each group: its hard state and its last
+/// entry ID.
 pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
     log.groups.iter().map(|(id, group)| (*id, group.report.hard_state, group.report.last)).collect()
 }
 
-/// Something that a replica cannot read.
+/// A corrupt item in a server's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::servers) enum Item {
     Entry(GroupId, EntryId),
@@ -53,7 +53,7 @@ pub(in crate::servers) struct Copies {
     pub(in crate::servers) logs: BTreeMap<usize, LogContents>,
     /// The hosts of the voters. Empty if they may be changing.
     pub(in crate::servers) voters: Vec<usize>,
-    /// The hosts that a member has removed from the cluster already. Nobody may ask them for a copy any more.
+    /// The hosts that some member already considers removed. They cannot be relied on as repair sources.
     pub(in crate::servers) removed: BTreeSet<usize>,
 }
 
@@ -62,12 +62,17 @@ impl Copies {
     pub(in crate::servers) fn corrupt(&self) -> BTreeSet<(usize, Item)> {
         let mut corrupt = BTreeSet::new();
         for (at, log) in &self.logs {
-            corrupt.extend(log.has_lost_copies.then_some((*at, Item::Copy)));
+            if log.has_lost_copies {
+                corrupt.insert((*at, Item::Copy));
+            }
             for (id, group) in &log.groups {
                 let entries = group.entries.iter().filter(|entry| entry.place.is_none());
                 corrupt.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
-                let snapshot = group.report.snapshot.filter(|_| group.report.is_snapshot_corrupt);
-                corrupt.extend(snapshot.map(|last| (*at, Item::Snapshot(*id, last))));
+                if let Some(last) = group.report.snapshot
+                    && group.report.is_snapshot_corrupt
+                {
+                    corrupt.insert((*at, Item::Snapshot(*id, last)));
+                }
             }
         }
         corrupt
@@ -106,14 +111,17 @@ impl Copies {
         let snapshot =
             intact.filter_map(|(_, replica)| Some(replica.report.snapshot?.index)).max().unwrap_or_default();
         let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
-        id.index <= snapshot
-            || match item {
-                // Corrupt entries in between are tracked as separate items.
-                Item::Snapshot(..) => copies.any(|(replica, _)| replica.report.first <= snapshot.next()),
-                Item::Entry(..) | Item::Copy => {
-                    copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)
-                }
+        if id.index <= snapshot {
+            return true;
+        }
+        match item {
+            // An older snapshot and the entries after it can rebuild this snapshot. Corrupt entries among
+            // them are tracked as separate items.
+            Item::Snapshot(..) => copies.any(|(replica, _)| replica.report.first <= snapshot.next()),
+            Item::Entry(..) | Item::Copy => {
+                copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)
             }
+        }
     }
 
     /// Returns whether a majority of the voters does not have an entry.

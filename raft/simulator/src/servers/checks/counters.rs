@@ -12,7 +12,7 @@ use crate::{
 /// The metrics scrape interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The counters that one process has shown.
+/// The counters that one server process has exported.
 #[derive(Default)]
 pub(in crate::servers) struct Counters {
     due: Duration,
@@ -21,7 +21,7 @@ pub(in crate::servers) struct Counters {
 }
 
 impl Counters {
-    /// Compares the server's metrics with the earlier ones, if that is due.
+    /// Scrapes the server's metrics once per [`INTERVAL`], and compares them with the previous values.
     pub(in crate::servers) fn check(&mut self, context: &Context, server: &dyn AnyServer) {
         if context.now() < self.due {
             return;

@@ -29,25 +29,28 @@ impl Growth {
         }
         self.due = self.context.now() + Duration::from_secs(1);
         for (at, host) in hosts.iter().enumerate() {
-            let (disk, prefix) = (host.machine.disk(), format!("{DIRECTORY}/log/segment-"));
+            let disk = host.machine.disk();
+            let prefix = format!("{DIRECTORY}/log/segment-");
             let mut segments = disk.files();
             segments.retain(|path| path.to_string_lossy().starts_with(&prefix));
             let before = self.too_large.remove(&at).filter(|(oldest, _)| segments.first() == Some(oldest));
-            let Some(log) = (segments.len() > 5).then(|| read_log(&disk).ok()).flatten() else { continue };
+            if segments.len() <= 5 {
+                continue;
+            }
+            let Ok(log) = read_log(&disk) else { continue };
             let places =
                 log.groups.values().flat_map(|group| &group.entries).filter_map(|entry| entry.place.as_ref());
             let needed: u64 = places.map(|(_, bytes)| bytes.end - bytes.start).sum();
-            // Entries before a snapshot may stay where they are for a follower that catches up.
+            // The oldest segment may be retained for a lagging follower, although a snapshot covers its
+            // entries.
             let is_kept = log.groups.values().any(|group| {
                 group.report.snapshot.is_some_and(|last| group.report.first <= last.index)
                     && group.entries.first().is_some_and(|entry| {
                         entry.place.as_ref().is_some_and(|(path, _)| *path == segments[0])
                     })
             });
-            if is_kept
-                || segments.len() as u64 * self.context.plan.nodes.segment_bytes
-                    < needed * BYTES_PER_NEEDED_BYTE
-            {
+            let log_bytes = segments.len() as u64 * self.context.plan.nodes.segment_bytes;
+            if is_kept || log_bytes < needed * BYTES_PER_NEEDED_BYTE {
                 continue;
             }
             let (oldest, count) = before.unwrap_or((segments[0].clone(), segments.len()));

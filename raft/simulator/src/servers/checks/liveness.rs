@@ -23,7 +23,7 @@ use crate::{
 /// The guarantee that clients are served while a majority of their group is reachable.
 pub(in crate::servers) const PROGRESS: &str = "progress of clients";
 
-/// Ends all faults, and checks the cluster for the last time.
+/// Ends all faults, and runs the final checks.
 pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     cluster.context.note("the liveness phase begins");
     cluster.heal()?;
@@ -53,7 +53,7 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     check_workloads(cluster)
 }
 
-/// Waits until each group is led by a voter with its highest priority. Nothing may fail meanwhile.
+/// Waits until each group is led by one of its highest-priority voters. Nothing may fail meanwhile.
 pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -> Step {
     // Leadership may move via a medium-priority server, and each transfer may incur the maximum backoff.
     const BACKOFFS: Duration = Duration::from_secs(2 * 360);
@@ -68,14 +68,17 @@ pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -
             let priority = |at| api::priority(&context.plan, at);
             let highest = hosts.wanted().into_iter().filter(votes).map(priority).max()?;
             let actual = hosts.leader_of(group).map_or(0, priority);
-            (actual < highest)
-                .then(|| format!("the leader of group {group} has priority {actual}, expected {highest}"))
+            if actual >= highest {
+                return None;
+            }
+            Some(format!("the leader of group {group} has priority {actual}, expected {highest}"))
         })
     };
     cluster.run_until(BACKOFFS, |cluster| trouble(cluster).is_none())?;
     cluster.expect(trouble)
 }
 
+/// Describes how a named group in a server's `status` differs from what the operators want, if it does.
 pub(in crate::servers) fn why_group_unsettled(
     hosts: &Hosts,
     group: usize,
@@ -83,7 +86,7 @@ pub(in crate::servers) fn why_group_unsettled(
 ) -> Option<String> {
     let state = &hosts.context.lock().groups[group];
     let Some(overview) = status.group(group) else {
-        return state.is_wanted.then(|| format!("no group {}", name_of(group)));
+        return if state.is_wanted { Some(format!("no group {}", name_of(group))) } else { None };
     };
     let is_placed = !hosts.context.plan.groups[group - 1].voters.is_empty();
     let replicas_min = if is_placed { 1 } else { status.voters.len().min(3) };
@@ -98,7 +101,10 @@ pub(in crate::servers) fn why_group_unsettled(
         && overview.servers.len() >= replicas_min
         && overview.servers.iter().all(is_voter)
         && learners == overview.learners.iter().collect();
-    (!is_settled).then(|| format!("{overview:?} (started groups: {:?})", status.started))
+    if is_settled {
+        return None;
+    }
+    Some(format!("{overview:?} (started groups: {:?})", status.started))
 }
 
 /// Returns how long it may take to drain abandoned commands. With the smallest limits, a server executes one
@@ -123,7 +129,12 @@ pub(in crate::servers) fn unserved(cluster: &ServerCluster) -> Option<String> {
         let hosts = if program.route == ClientRoute::Local { &hosts[..] } else { &[None] };
         hosts.iter().find_map(|host| {
             let result = shared.probe_results.get(&ClientId { number, host: *host });
-            let waits_for = result.map_or(Some("an earlier request"), Option::as_deref)?;
+            let waits_for = match result {
+                Some(Some(request)) => request.as_str(),
+                // The client has finished the probe.
+                Some(None) => return None,
+                None => "an earlier request",
+            };
             let place = host.map_or(String::new(), |at| format!(" on {}", names::server(at)));
             Some(format!("client {number}{place} ({program:?}) is still waiting for {waits_for}"))
         })
@@ -158,13 +169,14 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
             }
             None => !has_replica && sample.is_none(),
         };
+        if is_right {
+            return None;
+        }
         let view = sample.map(|sample| &sample.contents.view);
-        (!is_right).then(|| {
-            format!(
-                "{} has {view:?} in group {name} on {servers:?}; clients saw position {latest}, and \
-                 another replica has {first:?}",
-                names::server(at)
-            )
-        })
+        Some(format!(
+            "{} has {view:?} in group {name} on {servers:?}; clients saw position {latest}, and \
+             another replica has {first:?}",
+            names::server(at)
+        ))
     })
 }

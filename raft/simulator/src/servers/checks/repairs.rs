@@ -27,8 +27,8 @@ pub(in crate::servers) const REPAIR: &str = "repair of corrupt data";
 /// The interval between disk scans while corruption exists.
 pub(in crate::servers) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If all servers have run for this long without any fault, none of them may still wait for a repair before
-/// it starts.
+/// The time within which repairs that block a server's startup must finish, if all servers run without
+/// faults.
 const REPAIR_MAX: Duration = Duration::from_secs(15);
 
 /// Tracks injected corruption and its repair.
@@ -38,13 +38,13 @@ pub(in crate::servers) struct Repairs {
     check_at: Option<Duration>,
     /// The corrupt items found by the last scan.
     corrupt: BTreeSet<(usize, Item)>,
-    /// The last time at which a server was down, or may have been unable to reach another one or to give it a
-    /// copy.
+    /// The last time at which a repair may have been impossible, because a server was down, unreachable or
+    /// unable to provide a copy.
     incomplete_at: Duration,
     /// Like `incomplete_at`, but ignores servers without usable data, which restart continually until they
     /// can join.
     copies_incomplete_at: Duration,
-    /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
+    /// The hosts whose removal has taken effect on some server, although the operation has not completed.
     removed: BTreeSet<usize>,
     /// The hosts that had corruption and must be checked for a successful restart.
     hit: BTreeSet<usize>,
@@ -54,17 +54,15 @@ pub(in crate::servers) struct Repairs {
 
 impl Repairs {
     pub(in crate::servers) fn new(context: &Context) -> Self {
-        let (check_at, corrupt, removed, hit, is_loss_intended) = Default::default();
-        let (context, [incomplete_at, copies_incomplete_at]) = (context.clone(), [Duration::ZERO; 2]);
         Self {
-            context,
-            check_at,
-            corrupt,
-            incomplete_at,
-            copies_incomplete_at,
-            removed,
-            hit,
-            is_loss_intended,
+            context: context.clone(),
+            check_at: None,
+            corrupt: BTreeSet::new(),
+            incomplete_at: Duration::ZERO,
+            copies_incomplete_at: Duration::ZERO,
+            removed: BTreeSet::new(),
+            hit: BTreeSet::new(),
+            is_loss_intended: false,
         }
     }
 
@@ -102,8 +100,8 @@ impl Repairs {
         if has_faults || withholds_state || hosts.iter().any(is_down) {
             self.incomplete_at = self.context.now();
         }
-        if has_faults || hosts.iter().any(|host| is_down(host) && matches!(host.directory, Directory::Of(_)))
-        {
+        let is_down_with_data = |host: &Host| is_down(host) && matches!(host.directory, Directory::Of(_));
+        if has_faults || hosts.iter().any(is_down_with_data) {
             self.copies_incomplete_at = self.context.now();
         }
         let is_removed = |at: &usize| {
@@ -123,7 +121,8 @@ impl Repairs {
     /// Scans the disks for corruption, and reverts any that destroyed the last copy of an item.
     pub(in crate::servers) fn check_copies(&mut self, hosts: &mut Hosts) {
         let copies = self.copies(hosts);
-        let (corrupt, lost) = (copies.corrupt(), copies.lost());
+        let corrupt = copies.corrupt();
+        let lost = copies.lost();
         for (at, item) in self.corrupt.difference(&corrupt) {
             self.context.note(format!("{} no longer has corruption in {item:?}", names::server(*at)));
         }
@@ -135,7 +134,7 @@ impl Repairs {
                 Item::Copy => {}
             }
         }
-        self.check_at = (!corrupt.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
+        self.check_at = if corrupt.is_empty() { None } else { Some(self.context.now() + CHECK_INTERVAL) };
         self.corrupt = corrupt;
         // A torn write loses entries without any injected corruption, and servers must tolerate that. They
         // cannot if corruption destroyed the placeholder that marks the write as torn.
@@ -162,7 +161,7 @@ impl Repairs {
     }
 
     /// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be
-    /// replaced without this server. The guide says that only an operator's recovery helps then.
+    /// replaced without this server. According to the guide, this requires manual recovery.
     pub(in crate::servers) fn waits_for_lost_voter(&self, hosts: &Hosts, exit: &Exit) -> bool {
         let is_lost = |host: &Host| {
             host.is_wanted
@@ -181,7 +180,8 @@ impl Repairs {
 /// Reverts the corruption on a server that is about to start, if its log can no longer identify the lost
 /// data.
 pub(in crate::servers) fn check_log_before_start(hosts: &mut Hosts, at: usize) {
-    let (host, disk) = (&hosts[at], hosts[at].machine.disk());
+    let host = &hosts[at];
+    let disk = host.machine.disk();
     if !matches!(host.directory, Directory::Corrupt(_))
         && !disk.corrupt_files().is_empty()
         && let Ok(intact) = read_log(&uncorrupted(&disk))
@@ -211,17 +211,18 @@ pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
     // corruption, and the kernel writes the page back.
     for (at, _) in cluster.repairs.corrupt.iter().filter(|(_, item)| *item == Item::Copy) {
         let disk = cluster.hosts[*at].machine.disk();
-        disk.corrupt_files().iter().for_each(|path| _ = disk.write_back(path));
+        for path in &disk.corrupt_files() {
+            let _ignored = disk.write_back(path);
+        }
     }
     cluster.repairs.check_copies(&mut cluster.hosts);
-    cluster.expect(|cluster| {
-        let corrupt = cluster.repairs.corrupt.first();
-        let corrupt = corrupt.map(|(at, item)| format!("{} has not repaired {item:?}", names::server(*at)));
-        corrupt.or_else(|| cluster.why_unsettled())
+    cluster.expect(|cluster| match cluster.repairs.corrupt.first() {
+        Some((at, item)) => Some(format!("{} has not repaired {item:?}", names::server(*at))),
+        None => cluster.why_unsettled(),
     })
 }
 
-/// Skips an action that takes a server's data away, unless all other copies are intact.
+/// Skips an action that destroys a server's data, unless all other copies are intact.
 pub(in crate::servers) fn require_no_corruption(cluster: &mut ServerCluster) -> Step {
     cluster.repairs.check_copies(&mut cluster.hosts);
     let is_repaired = cluster.run_until(5 * CHECK_INTERVAL, |cluster| cluster.repairs.corrupt.is_empty())?;
@@ -242,7 +243,8 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     }
     for &at in &hosts {
         let is_member = matches!(cluster.hosts[at].directory, Directory::Of(_));
-        if let Some(error) = read_log(&cluster.hosts[at].machine.disk()).err().filter(|_| is_member) {
+        let log = read_log(&cluster.hosts[at].machine.disk());
+        if is_member && let Err(error) = log {
             return Err(cluster.context.violate(
                 0,
                 REPAIR,
@@ -254,17 +256,15 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     }
     cluster.hosts.disturb();
     cluster.heal()?;
-    // A corrupt record in `applying` is ignored.
+    // Servers ignore a corrupt record in the `applying` file, so it need not be repaired.
     let is_left = |path: &PathBuf| is_small_file(path) && !path.ends_with("applying");
-    let left =
-        hosts.iter().find_map(|at| Some((at, corrupt(&cluster.hosts[*at]).into_iter().find(is_left)?)));
-    left.map_or(Ok(()), |(at, path)| {
-        Err(cluster.context.violate(
-            0,
-            REPAIR,
-            format!("{} on {} is still corrupt", path.display(), names::server(*at)),
-        ))
-    })
+    for &at in &hosts {
+        if let Some(path) = corrupt(&cluster.hosts[at]).into_iter().find(is_left) {
+            let message = format!("{} on {} is still corrupt", path.display(), names::server(at));
+            return Err(cluster.context.violate(0, REPAIR, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a copy of a disk with the injected corruption reverted.
