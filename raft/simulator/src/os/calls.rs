@@ -20,7 +20,7 @@ use super::{
 /// The wall clock at the start of a simulation: 2030-01-01.
 const START_UNIX_MILLIS: u64 = 1_893_456_000_000;
 /// How long a livelocked thread sleeps after the run has failed. Blocking lets the scheduler unwind it.
-const YIELD: Duration = Duration::from_micros(30);
+const LIVELOCK_SLEEP: Duration = Duration::from_micros(30);
 /// A thread that reads the clock this many times without blocking is livelocked, because simulated time
 /// cannot advance.
 const CLOCK_READS_MAX: u32 = 5_000_000;
@@ -44,7 +44,7 @@ impl Env for Calls {
             kernel::with(|kernel| {
                 kernel.fail(Failure::Livelock { thread: kernel.thread_name(kernel.threads.current) });
             });
-            self.sleep(YIELD);
+            self.sleep(LIVELOCK_SLEEP);
         }
         Duration::from_nanos(now)
     }

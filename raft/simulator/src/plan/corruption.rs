@@ -42,8 +42,9 @@ pub enum Corruption {
         /// Selects the kind and location of the corruption.
         choice: u64,
     },
-    /// Heals all faults, lets a bare majority acknowledge a command, and kills those servers after an idle
-    /// period. The entry is corrupted on all of them but one, which stays down. The others must wait for it.
+    /// Heals all faults, commits a command on a bare majority, and kills those servers after an idle period.
+    /// One of them stays down with an intact copy of the entry. The others restart with corrupt copies, and
+    /// must not complete any command until that server returns.
     LastWrite {
         /// The server that keeps its copy.
         target: Target,

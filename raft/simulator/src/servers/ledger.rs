@@ -100,8 +100,9 @@ pub(super) struct View {
 pub(super) enum Argument {
     /// The initial state that all servers agree on.
     Original,
-    /// A different state, passed when the group with this ID already exists. If that group is removed in the
-    /// meantime, its successor may legitimately start from this state.
+    /// A different initial state, passed when the group with this ID already exists. That group must ignore it.
+    /// If the group is removed before `start` takes effect, a new group with the same name may start from this
+    /// state.
     Later(GroupId),
 }
 

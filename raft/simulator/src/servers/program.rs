@@ -323,7 +323,8 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
     groups.iter().filter_map(|(group, (_, handle))| Some((*group, handle.status()?.failure?))).collect()
 }
 
-/// Runs the server application on a host. The main thread kills the process once it publishes an [`Exit`].
+/// Runs the server application on a host. When the application stores an [`Exit`] in `output`, the simulator's
+/// main thread kills the process.
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
     let server = match api::start_server(context, (host, api::DIRECTORY), options, context.logger()) {
         Ok(server) => server,

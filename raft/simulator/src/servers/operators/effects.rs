@@ -20,7 +20,8 @@ const VISIBLE_AFTER: Duration = STATUS_INTERVAL.saturating_mul(5);
 /// term, so it learns of its demotion only after an election.
 const DISRUPTION: Duration = Duration::from_secs(3);
 
-/// An operation that completed undisturbed, and whose effect must become visible by a deadline.
+/// An admin operation that completed while no fault or other action disrupted the cluster. Its effect must
+/// appear in the server statuses by `deadline`.
 pub(in crate::servers) struct Expectation {
     goal: Goal,
     group: usize,
