@@ -27,8 +27,8 @@ pub(crate) enum GroupRequest {
 pub(crate) enum Read {
     /// Returns the answer to a query.
     Query(Bytes),
-    /// Like `Query`, but waits up to [`WATCH_TIMEOUT`](super::WATCH_TIMEOUT) for the reply to differ from `seen`. Does not
-    /// wait if batched with other reads.
+    /// Like `Query`, but waits up to [`WATCH_TIMEOUT`](super::WATCH_TIMEOUT) for the reply to differ
+    /// from `seen`. Does not wait if batched with other reads.
     Watch { query: Bytes, seen: Bytes },
     /// Returns the whole state.
     State,

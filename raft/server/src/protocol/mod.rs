@@ -1,8 +1,8 @@
 //! The requests that clients and other servers send to a server, and its responses: see
 //! `docs/wire-format.md`.
 //!
-//! This module contains only data types, the [permissions] table and the [timing]. Values are [encoded](codec) with
-//! postcard, so add new variants at the end.
+//! This module contains only data types, the [permissions] table and the [timing]. Values are
+//! [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
 mod batch;

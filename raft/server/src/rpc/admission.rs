@@ -18,7 +18,7 @@
 //!
 //! Busy connections reuse memory as soon as they free it, so the total may never drop below half the limit.
 //! Connections that hold no more than their guarantee therefore take turns, in FIFO order, to read one
-//! request regardless of the total.
+//! large request regardless of the total. A turn lasts until that request completes, which keeps the total bounded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -156,8 +156,8 @@ pub(crate) struct Permit {
     pub(super) window: Arc<Window>,
     /// Whether the lane had nothing in flight when this request started.
     pub(super) is_first: bool,
-    /// Whether this request, or one ahead of it, was queued for [`STALL_TIMEOUT`]. Expired reads are rejected, because
-    /// the caller may have given up. The whole lane expires together, so that the client retries the
+    /// Whether this request, or one ahead of it, was queued for [`STALL_TIMEOUT`]. Expired reads are rejected,
+    /// because the caller may have given up. The whole lane expires together, so that the client retries the
     /// remaining reads in order.
     pub(super) is_expired: bool,
     pub(super) request: Arc<Charge>,
@@ -198,7 +198,8 @@ impl AdmissionControl {
             *turn = None;
             return Some(account.charge(bytes));
         }
-        if account.uses_total() {
+        // A small request needs no turn, because it fits once the connection's earlier requests complete.
+        if account.uses_total() || bytes <= GUARANTEED_BYTES {
             *turn = None;
             return None;
         }
@@ -528,5 +529,17 @@ mod tests {
         assert!(admit(0).is_none());
         drop(admit(2).unwrap());
         assert!(admit(0).is_some());
+    }
+
+    /// A watch would hold the turn for seconds.
+    #[test]
+    fn small_request_does_not_take_a_turn() {
+        let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
+        let _others = control.account().charge(2 << 20);
+        let watcher = control.account();
+        let _watches = watcher.charge(GUARANTEED_BYTES);
+        let mut turn = None;
+        assert!(control.admit(&watcher, 2 << 10, &mut turn).is_none());
+        assert!(control.admit(&control.account(), 100 << 10, &mut None).is_some());
     }
 }

@@ -61,10 +61,13 @@ impl Queue {
     /// Returns a future that completes once the thread has sent all responses that are currently ready.
     pub(super) fn flush(&self) -> oneshot::Receiver<()> {
         let (sender, flushed) = oneshot::channel();
-        // A thread that has exited has nothing to send. Dropping the sender completes the future.
-        if self.accepted.lock().is_some() {
+        // A thread that has exited has nothing to send. Dropping the sender completes the future. Hold the
+        // lock, so that the thread cannot exit between the check and the assignment.
+        let accepted = self.accepted.lock();
+        if accepted.is_some() {
             *self.flush.lock() = Some(sender);
         }
+        drop(accepted);
         self.wakeups.wake_thread();
         flushed
     }

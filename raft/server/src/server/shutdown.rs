@@ -67,8 +67,8 @@ impl Threads {
         drop(self.dashboard.take());
         self.watchdog.stop(BRIEF_STOP_TIMEOUT);
 
-        // 2. Tell the controllers to stop, so that they begin no new work. They may be blocked on the disk,
-        // so only step 7 waits for them.
+        // 2. Tell the reconciler to stop, so that its controllers begin no new work. It may be blocked on the
+        // disk, so only step 7 waits for it.
         self.reconciler = None;
 
         // 3. Transfer leadership to preferred servers. This needs running replicas and peer connections.
