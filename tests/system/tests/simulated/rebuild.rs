@@ -130,19 +130,15 @@ fn rebuilding_a_follower_of_three_voters_pauses_no_command() {
 #[test]
 fn source_that_cannot_catch_up_is_reported_and_commands_resume() {
     simulate(|| {
-        let two = [ON_MACHINES[0], ON_MACHINES[1]];
-        let starts =
-            [1, 2].map(|number| start_on_machine::<Words>(&machine(number), move |it| it.cluster(two)));
-        let [voter, learner] = starts.map(|start| start.join().unwrap().unwrap());
-        admin(&two).demote(two[1]).wait(TIMEOUT).unwrap();
-        learner.process.machine().stall_disk(true);
-        // Without acknowledgements, the leader soon stops sending entries.
-        for _ in 0..2_000 {
-            voter.run(|server| server.call(add("a"))).unwrap();
-        }
-        let error = rebuild(&ON_MACHINES, 0).wait(6 * TIMEOUT).unwrap_err();
-        assert_contains(&error, "n2 has not caught up");
-        voter.run(|server| server.with_timeout(SECOND).call(add("a"))).unwrap();
-        learner.process.machine().stall_disk(false);
+        let [follower, leader, learner] = cluster_on_machines::<Words>(|builder| builder);
+        let admin = admin(&ON_MACHINES);
+        admin.demote(ON_MACHINES[2]).wait(TIMEOUT).unwrap();
+        admin.group("main").transfer(ON_MACHINES[1]).wait(TIMEOUT).unwrap();
+        os().block(leader.process.machine().host(), learner.process.machine().host());
+        follower.run(|server| server.call(add("a"))).unwrap();
+
+        let mut rebuild = admin.group("main").replica(ON_MACHINES[0]).rebuild_from(ON_MACHINES[2]);
+        assert_contains(&rebuild.wait(6 * TIMEOUT).unwrap_err(), "n3 has not caught up");
+        follower.run(|server| server.with_timeout(SECOND).call(add("a"))).unwrap();
     });
 }

@@ -59,7 +59,10 @@ fn upgraded_client_waits_for_server_upgrade() {
         assert!(call.wait(SECOND).is_err() && query.wait(SECOND).is_err());
         old.stop().unwrap();
         let _new = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
-        assert_eq!((call.wait(TIMEOUT), query.wait(TIMEOUT)), (Ok(2), Ok(2)));
+        assert_eq!(call.wait(TIMEOUT), Ok(2));
+        // The query is concurrent with the command, so it may come before or after it.
+        assert!(matches!(query.wait(TIMEOUT), Ok(1 | 2)));
+        assert_eq!(client.query(New::Erase), Ok(2));
     });
 }
 
