@@ -243,7 +243,8 @@ fn step_down(replica: &Replica, successor: NodeId) -> Result<LogIndex, RebuildEr
     let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {
         let core = node.status().core;
         if core.leader? != core.id {
-            return Some(Ok(core.hard_state.commit));
+            // The status may be a tick old, and the replica may have applied later entries since.
+            return Some(Ok(core.hard_state.commit.max(node.last_applied())));
         }
         // The next iteration checks whether the transfer succeeded.
         block_on(timeout(rest, node.transfer_leader(successor)));
