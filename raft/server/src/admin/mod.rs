@@ -435,8 +435,9 @@ impl ReplicaAdmin {
     ///
     /// **This replica's old state is lost.** Once the operation completes, the new state is durable. The
     /// replica is stopped during the rebuild, so the operation is rejected if a group with three or more
-    /// voters would lose its majority, or if the replica is the only voter. If the copy fails, the replica
-    /// restarts from its own data.
+    /// voters would lose its majority, or if the replica is the only voter. As an exception, a group that was
+    /// created with one replica can be rebuilt while it is idle. If the copy fails, the replica restarts from
+    /// its own data.
     pub fn rebuild_from(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [server, from]| AdminCommand::Rebuild {
             group,

@@ -529,9 +529,9 @@ fn replica_with_a_long_backlog_is_reported_as_unchecked() {
     });
 }
 
-/// Promoting the read replica would delete its copy of the group, so the rejection must not advise that.
+/// Promoting the read replica would delete its copy of the group, so the rebuild must work without that.
 #[test]
-fn single_replica_group_gets_the_state_of_its_read_replica_by_replacement() {
+fn single_replica_group_is_rebuilt_from_its_read_replica_while_idle() {
     simulate(|| {
         let [first, second] = &addresses();
         let voter = growable(first).start(Jobs::default()).unwrap();
@@ -542,12 +542,15 @@ fn single_replica_group_gets_the_state_of_its_read_replica_by_replacement() {
         let expected = correct.read(Jobs::clone).unwrap();
         assert_ne!(diverged.read(Jobs::clone).unwrap(), expected);
 
-        let admin = learner.admin();
-        assert_contains(
-            &rejection(admin.group("jobs").replica(first).rebuild_from(second)),
-            "quorate replace",
-        );
-        admin.replace(first, second).wait(TIMEOUT).unwrap();
-        assert_eq!(correct.read(Jobs::clone).unwrap(), expected);
+        let rebuild = || learner.admin().group("jobs").replica(first).rebuild_from(second);
+        let during_commands = rebuild();
+        for _ in 0..20 {
+            diverged.call(Change::Add(0)).unwrap();
+            sleep(100 * MILLISECOND);
+        }
+        assert_contains(&rejection(during_commands), "stop the group's clients");
+
+        rebuild().wait(TIMEOUT).unwrap();
+        assert_eq!(diverged.read(Jobs::clone).unwrap(), expected);
     });
 }

@@ -8,7 +8,8 @@
 //! applied.** This matters because the copy must not be older than the state it replaces. The precondition
 //! holds automatically if the other voters form a majority. In a group with two voters, the replica first
 //! steps down and waits until the source reaches the replica's commit index. A sole voter cannot step down, so
-//! it cannot be rebuilt.
+//! the operator must promote the source first. That is impossible if the group was created with one replica,
+//! so such a group is rebuilt while it is idle.
 //!
 //! Replaying the entries that caused the divergence could cause it again, so the source also takes a
 //! snapshot, and both replicas discard those entries.
@@ -21,11 +22,11 @@ use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected, rpc},
     cluster::{
-        CATCH_UP_TIMEOUT, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services,
-        Verifier, retry,
+        CATCH_UP_TIMEOUT, CHECK_INTERVAL, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers,
+        RESPONSE_TIMEOUT, Services, Verifier, retry,
     },
     consensus::{LogIndex, NodeId},
-    env::Instant,
+    env::{Instant, thread},
     group::GroupId,
     health::Conditions,
     log::{internals::LogRepair as _, internals::ReaderRepair as _},
@@ -49,12 +50,8 @@ enum RebuildError {
     NoMajority,
     #[error("it is the group's only voter; promote the read replica first")]
     SoleVoter,
-    /// Promoting the source would delete its replica, which holds the correct state.
-    #[error(
-        "it is the only voter of a group that was created with one replica; replace its server with the read \
-         replica (`quorate replace`)"
-    )]
-    SingleReplica,
+    #[error("it is the group's only voter, and commands keep arriving; stop the group's clients and retry")]
+    NotIdle,
     #[error("the group has no leader or cannot transfer leadership; check its other voter")]
     CannotStepDown,
     #[error("{0} has not caught up with this replica; retry when it has")]
@@ -64,12 +61,12 @@ enum RebuildError {
 impl RebuildError {
     const fn cause(&self) -> RejectionCause {
         match self {
-            Self::NotRunning(_) | Self::NoMajority | Self::CannotStepDown | Self::SourceBehind(_) => {
-                RejectionCause::Unhealthy
-            }
-            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::SoleVoter | Self::SingleReplica => {
-                RejectionCause::NotPossible
-            }
+            Self::NotRunning(_)
+            | Self::NoMajority
+            | Self::CannotStepDown
+            | Self::SourceBehind(_)
+            | Self::NotIdle => RejectionCause::Unhealthy,
+            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::SoleVoter => RejectionCause::NotPossible,
         }
     }
 }
@@ -192,12 +189,25 @@ impl Rebuilder {
             return Err(RebuildError::NoMajority);
         }
         let Some(successor) = membership.voters.nodes().find(|voter| *voter != replica.id()) else {
-            let metadata = self.metadata.snapshot();
-            let is_single = metadata.groups.group(replica.group).is_some_and(Placement::is_single_replica);
-            return Err(if is_single { RebuildError::SingleReplica } else { RebuildError::SoleVoter });
+            return self.prepare_sole_voter(replica, from);
         };
         let commit = step_down(replica, successor)?;
         self.wait_for_source(replica, from, commit)
+    }
+
+    fn prepare_sole_voter(&self, replica: &Replica, from: ServerId) -> Result<(), RebuildError> {
+        // A single-replica group needs no further voter, so a promotion would delete the source's replica.
+        let metadata = self.metadata.snapshot();
+        if !metadata.groups.group(replica.group).is_some_and(Placement::is_single_replica) {
+            return Err(RebuildError::SoleVoter);
+        }
+        let applied = replica.node.last_applied();
+        thread::sleep(CHECK_INTERVAL);
+        self.wait_for_source(replica, from, applied)?;
+        if replica.node.last_applied() > applied {
+            return Err(RebuildError::NotIdle);
+        }
+        Ok(())
     }
 
     /// Waits until the server `from` knows that the log is committed up to `commit`.

@@ -10,10 +10,11 @@ use std::{
 
 use quorate::admin::Comparison;
 
+use super::outage::complete_operations;
 use crate::{
     counts::Count,
     os::Process,
-    plan::{PowerLoss, Target, Via},
+    plan::{AdminOp, PowerLoss, Target, Via},
     servers::{
         Abort, Step,
         api::Request,
@@ -21,7 +22,7 @@ use crate::{
         hosts::RESTART_AFTER,
         ledger::Command,
         names,
-        operators::{AdminTask, Goal},
+        operators::AdminTask,
         require,
         shared::{Context, name_of},
         workload,
@@ -35,6 +36,9 @@ const REBUILD: &str = "effect of a rebuild";
 
 /// The maximum number of attempts for a rebuild or a comparison in a healthy cluster.
 const ATTEMPTS: usize = 3;
+
+/// After the clients stop, a group keeps appending entries for this long, to expire leases and compare replicas.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 thread_local! {
     /// The number of the nondeterministic command, and the machine on which its effect differs. All simulated
@@ -166,7 +170,7 @@ fn repair(
         // Cut the power as soon as the rebuild completes. The application still has its bug, so the replica
         // diverges again if it restarts from its old log or snapshot. Skip this if another diverged replica
         // exists, because that one could become the leader and send its snapshot.
-        if wrong.len() == 1 && cluster.hosts[at].is_wanted {
+        if wrong.len() == 1 {
             cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
             cluster.hosts.disturb();
         }
@@ -192,12 +196,14 @@ fn rebuild(cluster: &mut ServerCluster, group: usize, at: usize, from: usize) ->
             return Ok(());
         };
         let message = error.to_string();
-        if message.contains("`quorate replace`") {
-            return make_voter(cluster, from, Goal::Replace { old: at, new: from });
-        }
         if message.contains("promote the read replica") && cluster.hosts[from].options.is_learner {
-            make_voter(cluster, from, Goal::Promote(from))?;
-            continue;
+            let promotion = AdminOp::Promote(Target::Machine(from as u64 + 1));
+            complete_operations(cluster, 0, &[promotion], Via::Admin)?;
+        } else if message.contains("stop the group's clients") && !cluster.context.lock().is_idle {
+            return cluster.while_idle(|cluster| {
+                cluster.run_for(SETTLE_TIME)?;
+                rebuild(cluster, group, at, from)
+            });
         }
         failures += 1;
         if failures == ATTEMPTS {
@@ -208,14 +214,6 @@ fn rebuild(cluster: &mut ServerCluster, group: usize, at: usize, from: usize) ->
             ));
         }
     }
-}
-
-/// Completes an operation that turns the read replica on host `at` into a voter.
-fn make_voter(cluster: &mut ServerCluster, at: usize, goal: Goal) -> Step {
-    cluster.hosts[at].options.is_learner = false;
-    cluster.hosts.disturb();
-    cluster.operators.begin_job(&mut cluster.hosts, 0, goal, Via::Admin, Duration::ZERO, false);
-    cluster.expect(ServerCluster::why_unsettled)
 }
 
 /// Starts rebuilding a healthy replica. The plan's faults continue, so the rebuild may fail.

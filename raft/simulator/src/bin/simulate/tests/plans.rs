@@ -56,9 +56,8 @@ stored! {
     /// In a two-voter group, a rebuild stopped the leader before the follower learned the latest commit
     /// index. Each retry stopped it again before the next election.
     rebuild_waits_for_a_commit_without_a_quorum,
-    /// The only voter of a single-replica group diverges. Promoting the read replica would delete the correct
-    /// state, so the rejected rebuild must advise a replacement.
-    diverged_sole_voter_is_replaced,
+    /// The only voter stopped for its rebuild right after its election, before its learner knew of a commit.
+    rebuilt_sole_voter_leaves_its_learner_behind,
     /// A recovery kept an on-disk state machine that had applied a lost entry. A new server replayed the log
     /// without that entry and diverged.
     recovered_state_has_a_lost_entry,
