@@ -83,8 +83,7 @@ pub(super) fn check_health(
         cluster.run_for(INTERVAL)?;
     }
     if promised > 0 {
-        // Killing a read replica or the impaired server would not test the fault tolerance, so choose only
-        // voters, and the impaired one last.
+        // Only the loss of a healthy voter tests the fault tolerance, so the impaired server comes last.
         let first = cluster.hosts.resolve(group, victim)?;
         let mut victims = cluster.hosts.voters();
         victims.sort_by_key(|at| (impairment.is_some() && *at == impaired, *at != first));
