@@ -14,7 +14,9 @@ use std::{
 
 use serde::Serialize;
 
-use super::{ClusterStatus, Condition, ConditionKind as Kind, MAIN_GROUP, Quorum, ServerStatus, Severity};
+use super::{
+    ClusterStatus, Comparison, Condition, ConditionKind as Kind, MAIN_GROUP, Quorum, ServerStatus, Severity,
+};
 use crate::{
     NodeId,
     group::{METADATA_NAME, describe_group},
@@ -220,6 +222,11 @@ impl<'a> VoterHealth<'a> {
             }
         }
         self
+    }
+
+    /// Returns the divergences that any server reports.
+    pub(crate) fn divergences(&self) -> impl Iterator<Item = &'a Comparison> + use<'a> {
+        self.servers.values().flat_map(|server| &server.divergences)
     }
 
     /// Returns why `server` is unhealthy in `group`. A report from any one server is sufficient.

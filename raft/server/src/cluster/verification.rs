@@ -15,7 +15,7 @@ use crate::{
     admin::Comparison,
     env::sync::Mutex,
     group::{GroupId, server_of},
-    metadata::ServerId,
+    metadata::{Placement, ServerId},
     metrics::Encoder,
     protocol::{ErrorResponse, ReplicaDigest},
     replica::{Digests, Replicas},
@@ -193,9 +193,16 @@ impl Verifier {
         self.results.lock().equal_at.get(&group).copied().unwrap_or(0)
     }
 
-    /// Returns up to `DIVERGENCES_MAX` of the divergences known to this server.
+    /// Returns up to `DIVERGENCES_MAX` of the divergences known to this server. Those of single-replica groups
+    /// come first, because they must be seen to block a promotion.
     pub(super) fn divergences(&self) -> Vec<Comparison> {
-        self.results.lock().divergences.values().take(DIVERGENCES_MAX).cloned().collect()
+        let metadata = self.metadata.snapshot();
+        let results = self.results.lock();
+        let mut divergences = Vec::from_iter(&results.divergences);
+        divergences.sort_by_key(|(group, _)| {
+            !metadata.groups.group(**group).is_some_and(Placement::is_single_replica)
+        });
+        divergences.into_iter().take(DIVERGENCES_MAX).map(|(_, divergence)| divergence.clone()).collect()
     }
 
     pub(super) fn collect_comparisons(&self, out: &mut Encoder<'_>) {

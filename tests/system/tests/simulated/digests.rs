@@ -529,20 +529,31 @@ fn replica_with_a_long_backlog_is_reported_as_unchecked() {
     });
 }
 
+/// Starts a voter and a read replica, and creates a single-replica group on the voter. Returns the servers,
+/// and the two copies of that group, which differ.
+fn diverged_single_replica_group(earlier_groups: usize) -> ([Server<Jobs>; 2], [LocalGroup<Jobs>; 2]) {
+    let [first, second] = &addresses();
+    let voter = growable(first).start(Jobs::default()).unwrap();
+    let learner = server(second).join(first).learner().start(Jobs::default()).unwrap();
+    let servers = [voter, learner];
+    for number in 0..earlier_groups {
+        groups(&servers, &format!("earlier-{number}"), &Jobs::default())[0].call(Change::AddRandom).unwrap();
+    }
+    let start = |server: &Server<Jobs>| server.group("jobs").on([first]).start(Jobs::default()).unwrap();
+    let copies = servers.each_ref().map(start);
+    copies[0].call(Change::AddRandom).unwrap();
+    assert_ne!(copies[0].read(Jobs::clone).unwrap(), copies[1].read(Jobs::clone).unwrap());
+    (servers, copies)
+}
+
 /// Promoting the read replica would delete its copy of the group, so the rebuild must work without that.
 #[test]
 fn single_replica_group_is_rebuilt_from_its_read_replica_while_idle() {
     simulate(|| {
-        let [first, second] = &addresses();
-        let voter = growable(first).start(Jobs::default()).unwrap();
-        let learner = server(second).join(first).learner().start(Jobs::default()).unwrap();
-        let start = |server: &Server<Jobs>| server.group("jobs").on([first]).start(Jobs::default()).unwrap();
-        let [diverged, correct] = [&voter, &learner].map(start);
-        diverged.call(Change::AddRandom).unwrap();
+        let ([voter, learner], [diverged, correct]) = diverged_single_replica_group(0);
         let expected = correct.read(Jobs::clone).unwrap();
-        assert_ne!(diverged.read(Jobs::clone).unwrap(), expected);
 
-        let rebuild = || learner.admin().group("jobs").replica(first).rebuild_from(second);
+        let rebuild = || learner.admin().group("jobs").replica(voter.id()).rebuild_from(learner.id());
         let during_commands = rebuild();
         for _ in 0..20 {
             diverged.call(Change::Add(0)).unwrap();
@@ -551,6 +562,30 @@ fn single_replica_group_is_rebuilt_from_its_read_replica_while_idle() {
         assert_contains(&rejection(during_commands), "stop the group's clients");
 
         rebuild().wait(TIMEOUT).unwrap();
+        assert_eq!(diverged.read(Jobs::clone).unwrap(), expected);
+    });
+}
+
+/// The other diverged groups need the promotion for their rebuild, and are more than a status lists.
+#[test]
+fn promotion_is_rejected_while_it_would_delete_a_copy_that_differs() {
+    simulate(|| {
+        let ([voter, learner], [diverged, correct]) = diverged_single_replica_group(25);
+        let expected = correct.read(Jobs::clone).unwrap();
+        let admin = voter.admin();
+        admin.verify().unwrap();
+        sleep(SECOND);
+        assert_contains(
+            &rejection(admin.group("earlier-0").replica(voter.id()).rebuild_from(learner.id())),
+            "promote",
+        );
+
+        for operation in [admin.promote(learner.id()), admin.replace(voter.id(), learner.id())] {
+            assert_contains(&rejection(operation), "would delete its copy of the group jobs");
+        }
+
+        admin.group("jobs").replica(voter.id()).rebuild_from(learner.id()).wait(TIMEOUT).unwrap();
+        admin.promote(learner.id()).wait(TIMEOUT).unwrap();
         assert_eq!(diverged.read(Jobs::clone).unwrap(), expected);
     });
 }

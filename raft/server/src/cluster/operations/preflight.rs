@@ -1,10 +1,11 @@
-//! Preflight checks, which ensure that an operation relies only on servers that are reported as healthy.
+//! Preflight checks, which use the servers' statuses to reject an operation that would cause an outage or lose
+//! data.
 
 use std::collections::BTreeSet;
 
 use super::Operations;
 use crate::{
-    admin::{AdminError, BlockedOn, RejectionCause, Unhealthy, VoterHealth},
+    admin::{AdminError, BlockedOn, Comparison, RejectionCause, Unhealthy, VoterHealth},
     cluster::PROBE_TIMEOUT,
     group::{MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
@@ -83,6 +84,29 @@ pub(super) fn check_removal(
             // start.
             check_healthy(health, server, METADATA_NAME, &consequence)?;
             check_healthy(health, server, name, &consequence)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if promoting `node` would delete a copy that differs from the only voter of a single-replica group.
+/// That copy may be the only correct one.
+pub(super) fn check_promotion(
+    health: &VoterHealth<'_>,
+    node: ServerId,
+    ClusterMetadata { groups, .. }: &ClusterMetadata,
+) -> Result<(), AdminError> {
+    for Comparison { group, states, .. } in health.divergences() {
+        let placement = groups.find(group).and_then(|group| groups.group(group));
+        let Some(placement) = placement.filter(|placement| placement.is_single_replica()) else { continue };
+        let Some(equal) = states.iter().find(|servers| servers.contains(&node.node_id())) else { continue };
+        if !equal.iter().any(|server| placement.has_voter_on(ServerId::of(*server))) {
+            // Waiting may help, because the report outlasts a rebuild until the next comparison completes.
+            return Err(AdminError::InProgress(format!(
+                "promoting {node} would delete its copy of {}, which differs from the voter's; first run \
+                 `quorate rebuild` for the incorrect one",
+                describe_group(group)
+            )));
         }
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Operations, move_blocker,
-    preflight::{check_healthy, check_removal, check_replacement},
+    preflight::{check_healthy, check_promotion, check_removal, check_replacement},
 };
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, Unhealthy, VoterHealth, rejected},
@@ -160,10 +160,11 @@ impl Operations {
     pub(super) fn promote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {
-            // A server that is only catching up passes this check, because the promotion waits for it to
-            // catch up, including in the named groups.
             let consequence = format!("cannot promote unhealthy server {node}");
             self.preflight(blocked_on, |health| {
+                check_promotion(health, node, &self.metadata.snapshot())?;
+                // A server that is only catching up passes, because the promotion waits for it to catch up,
+                // including in the named groups.
                 [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| {
                     match health.problem(node.node_id(), group) {
                         Some(Unhealthy::Condition(condition)) if condition.kind == Kind::CatchingUp => Ok(()),
