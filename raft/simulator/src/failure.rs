@@ -36,8 +36,9 @@ pub struct Failure {
     pub original: Plan,
     /// The smallest plan found that causes the violation.
     pub plan: Plan,
-    /// The assumptions of the library's guarantees that the shrunk plan breaks. If there are any, the workload
-    /// may be correct. Only a [`Simulation`](crate::Simulation) fills this in.
+    /// The assumptions behind the library's guarantees that the shrunk plan breaks. If this list is not
+    /// empty, the workload may be correct despite the violation. Set only by
+    /// [`Simulation`](crate::Simulation).
     pub broken_assumptions: Vec<&'static str>,
     /// How many smaller plans were tried.
     pub runs: u64,
@@ -135,8 +136,8 @@ impl Failure {
     }
 }
 
-/// Returns the `cargo test` flags that select the running test binary. Without them, Cargo may skip its package
-/// or example.
+/// Returns the `cargo test` flags that select the running test binary. Without these flags, Cargo may skip
+/// the package or example that contains the test.
 fn target_flags() -> Option<String> {
     let package = env::var("CARGO_PKG_NAME").ok()?;
     let program = env::current_exe().ok()?;
@@ -152,8 +153,8 @@ fn test_name() -> Option<String> {
     thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
 
-/// Returns the directory for the files of a failure, for example `target/failures/17`. In a test it is for
-/// example `target/failures/tests.transfers/17`, because other tests may fail at the same time.
+/// Returns the output directory for a failure, such as `target/failures/17`. In a test, the path includes the
+/// test name (`target/failures/tests.transfers/17`), because other tests may fail at the same time.
 fn directory_of(seed: u64) -> PathBuf {
     let directory = build_directory().join("failures");
     let directory = match test_name() {
@@ -163,7 +164,7 @@ fn directory_of(seed: u64) -> PathBuf {
     directory.join(seed.to_string())
 }
 
-/// Returns Cargo's build directory: the one that contains this program, or else the default.
+/// Returns the Cargo build directory that contains this executable, falling back to `target`.
 fn build_directory() -> PathBuf {
     if let Ok(program) = env::current_exe()
         && let Some(directory) = program.ancestors().find(|directory| directory.join("CACHEDIR.TAG").exists())
@@ -187,7 +188,7 @@ impl fmt::Display for Failure {
                 "  your code may be correct, because this run breaks an assumption of the guarantees: {assumption}"
             )?;
         }
-        // Omit the history if the recorded run did not reproduce the violation, because it would mislead.
+        // Omit the event history if the traced run did not reproduce the violation: it would be misleading.
         if let Some(story) = self.report.trace.story()
             && story.has_ended()
         {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::plan::{Action, Fault, NetworkConditions, Plan};
 
-/// The largest clock drift that the guide's lease margin allows for, in parts per million.
+/// The maximum clock drift, in parts per million, that the lease safety margin in the user guide tolerates.
 const DRIFT_MAX: i32 = 500;
 
-/// The fault categories to inject into a cluster. By default, all categories are enabled, but only with faults
-/// under which the guarantees in `docs/guide/guarantees.md` hold:
+/// The fault categories to inject into a cluster. By default, all categories are enabled, but are limited to
+/// faults under which the guarantees in `docs/guide/guarantees.md` hold:
 ///
 /// ```
 /// # use quorate_simulator::Faults;
@@ -18,7 +18,8 @@ const DRIFT_MAX: i32 = 500;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Faults {
-    /// Slow links, partitions, broken connections, and servers from other clusters at known addresses.
+    /// Slow links, partitions, broken connections, and servers from other clusters taking over known
+    /// addresses.
     pub network: bool,
     /// Process kills, power failures, pauses, file descriptor exhaustion, slow state machines, and upgrades.
     pub processes: bool,
@@ -28,8 +29,9 @@ pub struct Faults {
     pub clocks: bool,
     /// Membership changes and leadership transfers at inconvenient times.
     pub operators: bool,
-    /// Adds the faults that break an assumption of the guarantees to the enabled categories. Correct code may
-    /// fail under them, and the report then names the assumption. Default: `false`.
+    /// Whether the enabled categories also include faults that break an assumption behind the guarantees.
+    /// Correct code may fail under such faults, and the report then names the broken assumption. Default:
+    /// `false`.
     ///
     /// - `clocks`: jumps, stopped clocks, and drift of up to 40%.
     /// - `disks`: a data directory is replaced with an older copy.
@@ -64,7 +66,7 @@ impl Faults {
         }
     }
 
-    /// Removes the faults that are not allowed from a plan.
+    /// Removes all disabled faults from `plan`.
     pub(super) fn restrict(self, plan: &mut Plan) {
         plan.actions.retain(|planned| self.has(&planned.action));
         if !self.broken_assumptions {
@@ -157,7 +159,8 @@ pub(super) fn broken_assumptions(plan: &Plan) -> Vec<&'static str> {
     let mut broken = BTreeSet::new();
     for planned in &plan.actions {
         broken.extend(broken_assumption(&planned.action));
-        // Restores have their own opt-in, `Simulation::restores`. Other data loss never reaches a workload.
+        // Backup restores are enabled separately, by `Simulation::restores`. A user's workload is never
+        // exposed to any other kind of data loss.
         if plan.clients.expect_restores && matches!(planned.action, Action::RestoreBackup { .. }) {
             broken.insert("no operator accepts data loss by restoring a backup");
         }
@@ -165,7 +168,7 @@ pub(super) fn broken_assumptions(plan: &Plan) -> Vec<&'static str> {
     broken.into_iter().collect()
 }
 
-/// Returns the assumption that an action breaks, if it needs [`Faults::broken_assumptions`].
+/// Returns the assumption that `action` breaks, if any. Such actions require [`Faults::broken_assumptions`].
 #[expect(clippy::wildcard_enum_match_arm, reason = "the guarantees allow any other fault")]
 const fn broken_assumption(action: &Action) -> Option<&'static str> {
     match action {

@@ -14,8 +14,8 @@ thread_local! {
     static LISTENS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `run` and catches any panic. Returns its result or panic message, followed by the message and location
-/// of the first panic, even one that was caught inside `run`.
+/// Calls `run` and catches any panic. Returns a pair: the result of `run` (or its panic message), and the
+/// message and location of the first panic, even if `run` caught that panic itself.
 pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<String>) {
     static HOOK: Once = Once::new();
     // The hook is process-wide, so it forwards panics outside of `listen` to the previous hook.
@@ -34,7 +34,7 @@ pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<S
     (result, HEARD.take())
 }
 
-/// Takes the message and the location of the first panic since the last call, while [`listen`] is running.
+/// Takes the message and location of the first panic that [`listen`] has recorded since the last call.
 pub(super) fn take() -> Option<String> {
     HEARD.take()
 }

@@ -108,11 +108,11 @@ impl Simulation {
         self
     }
 
-    /// Also tries some of a [typed](crate::typed) workload's commands with extreme arguments: numbers at the
+    /// Also tests some of a [typed](crate::typed) workload's commands with extreme arguments: numbers at the
     /// limits of their types, and empty or unusual strings and lists. A panic is a violation, because such a
     /// command would halt all replicas. The mutated commands are applied to a copy of the state machine, so
-    /// they do not affect the workload. Usually only one field is mutated, so that the command's IDs stay
-    /// valid.
+    /// they do not affect the workload. Usually only one field is mutated, so that any IDs in the command
+    /// stay valid.
     pub fn extreme_arguments(mut self) -> Self {
         self.extreme_arguments = true;
         self
@@ -256,7 +256,7 @@ impl Simulation {
     }
 }
 
-/// Shrinks a failed plan and stores it with its trace.
+/// Shrinks a failing plan, and writes the result and its trace to disk.
 fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> Box<Failure> {
     let _job = Job::wait();
     let progress = Progress::new();
@@ -367,7 +367,7 @@ mod tests {
         fn query(&self, (): ()) {}
     }
 
-    /// A workload that adds numbers. The function checks each replica's sum.
+    /// A workload that adds random numbers to a `Sum`. The wrapped function checks each replica's sum.
     struct Adding(fn(u64) -> Result<(), String>);
 
     impl TypedWorkload for Adding {
@@ -428,7 +428,7 @@ mod tests {
         assert_eq!(checked.seeds, 5);
         assert!(checked.requests > 0 && checked.simulated >= Duration::from_secs(5), "{checked}");
 
-        // Every applied command violates this.
+        // With a bound of 0, any applied command violates the invariant.
         let failure = Simulation::try_check(7..=9, short, bounded::<0>).expect_err("the sum grows");
         assert_eq!(failure.original.seed, 7);
     }
@@ -551,9 +551,9 @@ mod tests {
         assert!(plan.actions.iter().all(|planned| planned.at < plan.fault_phase));
     }
 
-    /// Cargo unifies features. If this library enables a feature of `serde_json`, it is enabled for its
-    /// users' own types too. With `arbitrary_precision`, a number in an internally tagged enum cannot be read
-    /// as `f64`.
+    /// Guards against enabling the `arbitrary_precision` feature of `serde_json`. Cargo unifies features, so
+    /// it would also affect users' own types: a number in an internally tagged enum could no longer be
+    /// deserialized as `f64`.
     #[test]
     fn floats_in_internally_tagged_enums_deserialize() {
         #[derive(serde::Deserialize, PartialEq, Debug)]

@@ -1,4 +1,4 @@
-//! Violations of guarantees.
+//! Types that describe a violated guarantee.
 
 use std::{fmt, time::Duration};
 
@@ -20,11 +20,11 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// The guarantee that is violated by a panic, in the library or in your state machine.
+    /// The guarantee that is violated if the library or your state machine panics.
     pub const NO_PANIC: &str = "absence of panics";
     /// The guarantee that is violated if a workload or its state machine is not deterministic.
     pub const DETERMINISM: &str = "determinism";
-    /// After the last fault, the cluster must work again within a time limit.
+    /// After the last fault, the cluster must recover within a time limit.
     pub(crate) const RECOVERY: &str = "recovery after all faults";
     /// Replicas that have applied the same commands must have the same state and give the same replies.
     pub(crate) const EQUAL_STATES: &str = "equality of states";

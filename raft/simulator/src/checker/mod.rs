@@ -36,14 +36,14 @@ const COMMITMENT: &str = "commitment";
 const STATE_MACHINE_SAFETY: &str = "state machine safety";
 /// Figure 2 and §5.3: terms and commit indexes only increase, and a leader only appends to its log.
 const MONOTONIC: &str = "monotonicity of terms and indexes";
-/// A node starts with everything that its disk had reported as durable.
+/// A restarted node recovers all data that its disk had reported as durable.
 const RECOVERY: &str = "recovery of durable data";
 /// §6: all nodes go through the same configurations.
 const CONFIGURATIONS: &str = "configuration safety";
 
 type Checked = Result<(), BrokenGuarantee>;
 
-/// The state of a node after a call.
+/// A node's state after a call into its Raft core.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct View {
     id: NodeId,
@@ -55,7 +55,7 @@ struct View {
 /// A node's durable state and its writes in progress.
 struct Disk {
     durable: View,
-    /// The writes that were not reported as durable yet, each with the number of its `Ready`.
+    /// Writes not yet reported as durable, each paired with the sequence number of its `Ready`.
     pending: VecDeque<(u64, View)>,
 }
 
@@ -64,11 +64,11 @@ struct Disk {
 struct Group {
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(Term, NodeId), NodeId>,
-    /// The last entry in each term's leader's log when it was elected. Terms from before a restore are
-    /// missing.
+    /// For each term, the leader's last log entry at the time of its election. Terms from before a restore
+    /// are missing.
     parents: BTreeMap<Term, EntryId>,
     checksums: BTreeMap<EntryId, u32>,
-    /// The last entry of each term that each node has had on its disk.
+    /// For each node and term, the highest index of an entry from that term that the node has ever persisted.
     stored: BTreeMap<(NodeId, Term), LogIndex>,
     /// The last entry that was committed in each term.
     commits: BTreeMap<Term, EntryId>,
@@ -89,7 +89,7 @@ impl Group {
         if last.index == index { Some(last) } else { None }
     }
 
-    /// Returns false if the log that ends with `last` certainly lacks `id`.
+    /// Returns `false` only if the log that ends with `last` is known not to contain `id`.
     fn may_hold(&self, last: EntryId, id: EntryId) -> bool {
         id.index <= last.index && self.id_at(last, id.index).is_none_or(|found| found == id)
     }
@@ -132,7 +132,7 @@ impl Group {
         *stored = node.last.index.max(*stored);
     }
 
-    /// Records a pending write: once the `Ready` with this number is durable, so is the state `node`.
+    /// Records a pending write. The state in `node` becomes durable when the `Ready` with this `number` does.
     fn on_write(&mut self, host: usize, number: u64, node: View) {
         if let Some(disk) = self.disks.get_mut(&(host, node.id)) {
             disk.pending.push_back((number, node));
@@ -202,7 +202,7 @@ impl Group {
         })
     }
 
-    /// Checks a node that advances the group's highest commit index.
+    /// Checks that `node` is allowed to advance the group's highest commit index.
     fn on_commit(&mut self, leads: bool, node: View, members: &Membership) -> Checked {
         let id = EntryId { term: node.hard_state.term, index: node.hard_state.commit };
         ensure(leads && self.id_at(node.last, id.index) == Some(id), COMMITMENT, || {
@@ -221,7 +221,7 @@ impl Group {
         Ok(())
     }
 
-    /// Checks an entry that is written or applied, in a log that ends with `last`.
+    /// Checks log matching for an entry being written or applied by a node whose log ends with `last`.
     fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
         let checksum = crc32fast::hash(entry.data());
         let first_checksum = *self.checksums.entry(entry.id).or_insert(checksum);
@@ -232,8 +232,8 @@ impl Group {
         })
     }
 
-    /// After entries `first` to `last` are written to a log that ended at `before`, checks that the retained
-    /// prefix matches the log of the leader that created `last`.
+    /// Checks that the log prefix retained by a write matches the log of the leader that created `last`. The
+    /// write covers entries `first` to `last`, and the log previously ended at `before`.
     fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
         let kept = self.id_at(before, LogIndex(first.0 - 1));
         ensure(kept.is_none_or(|kept| self.may_hold(last, kept)), LOG_MATCHING, || {

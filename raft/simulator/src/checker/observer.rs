@@ -70,7 +70,7 @@ impl Checker {
         self.nodes.retain(|(at, _), _| *at != host);
     }
 
-    /// Returns the machine of the latest leader of a group, and its term.
+    /// Returns the machine and term of the group's running leader with the highest term.
     pub(crate) fn leader(&self, group: GroupId) -> Option<(usize, Term)> {
         let leaders = self.nodes.iter().filter(|((_, id), node)| *id == group && node.is_leader);
         leaders.map(|((host, _), node)| (*host, node.hard_state.term)).max_by_key(|(_, term)| *term)
@@ -98,9 +98,10 @@ impl Checker {
         })
     }
 
-    /// Returns how many committed entries of the main group a machine lacks, or `None` if its node is down.
+    /// Returns how many of the main group's committed entries are missing from a machine's log, or `None` if
+    /// its node is down.
     pub(crate) fn lag(&self, host: usize) -> Option<u64> {
-        // A bare node has only one group.
+        // With `Plan::bare_nodes`, there is no main group, so use the only group.
         let main = if self.groups.contains_key(&GroupId::MAIN) { GroupId::MAIN } else { GroupId::DEFAULT };
         let last = self.nodes.get(&(host, main))?.last.index;
         Some(self.groups.get(&main)?.commit.0.saturating_sub(last.0))
@@ -113,7 +114,7 @@ pub(crate) struct Observer {
     process: Process,
     host: usize,
     group: GroupId,
-    /// The node's known leader, role and term.
+    /// The leader known to this node, and the node's own role and term.
     leadership: Option<(Option<NodeId>, StateRole, Term)>,
     /// The last log entry as of the latest `Ready`.
     written: EntryId,
@@ -124,7 +125,7 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    /// Observes all nodes that a process on the machine `host` starts.
+    /// Attaches an observer to every node that `process` starts on the machine `host`.
     pub(crate) fn attach(context: &Context, process: &Process, host: usize) {
         let context = context.clone();
         process.observe_nodes(move |group, node| {
@@ -192,8 +193,8 @@ impl Observer {
         let checker = &mut shared.checker;
         let group = checker.groups.entry(self.group).or_default();
         if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
-            // A node restored from a stale directory has forgotten later votes, and may campaign before it
-            // learns that.
+            // A node restored from a stale data directory has forgotten the votes it cast since the copy was
+            // made, and may campaign before it discovers that its data is stale.
             group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
         }
         if checker.corrupt.contains(&host) {

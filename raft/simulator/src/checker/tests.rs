@@ -25,7 +25,7 @@ fn elect(group: &mut Group, candidate: View, voter: u64) -> Result<View, BrokenG
     group.on_change(candidate, leader, &members()).map(|()| leader)
 }
 
-/// Returns a group whose first entry is committed by n1 and n2, and its leader.
+/// Returns a group and its leader. The group's first entry is durable on n1 and n2, and is committed.
 fn with_commit() -> (Group, View) {
     let mut group = Group::default();
     let leader = elect(&mut group, view(1, 1, (0, 0)), 2).unwrap();
@@ -52,7 +52,7 @@ fn each_invariant_can_be_violated() {
         (COMMITMENT, |group, leader| {
             group.on_change(leader, committing(View { last: EntryId::new(1, 2), ..leader }, 2), &members())
         }),
-        // Figure 8: an entry of an earlier term is committed by counting its copies.
+        // Figure 8: the leader wrongly commits an entry from an earlier term by counting replicas.
         (COMMITMENT, |group, _| {
             let leader = elect(group, view(2, 2, (1, 2)), 3)?;
             for id in [2, 3] {

@@ -23,10 +23,10 @@ pub(super) struct Content {
     cached: Pages,
     /// The contents that survive a crash.
     durable: Pages,
-    /// All versions of each page since the last sync, oldest first. A hole is `None`. The kernel may have
-    /// written any of them to the disk.
+    /// Each page's versions since the last fsync, oldest first, up to `VERSIONS_MAX`. A hole is `None`. The
+    /// kernel may have written any of these versions to disk.
     dirty: BTreeMap<u64, Vec<Option<Page>>>,
-    /// All sizes since the last sync, oldest first.
+    /// Every size that the file has had since the last fsync, oldest first.
     sizes: Vec<u64>,
     /// The original value of each corrupted byte that has not been overwritten since, keyed by offset.
     originals: BTreeMap<u64, u8>,
@@ -210,8 +210,8 @@ impl Content {
                 .all(|piece| piece.range.len() == PAGE_BYTES || !self.unreadable.contains(&piece.page))
     }
 
-    /// Stops tracking corruption in the part of a page that a write changes. A repair rewrites the rest of
-    /// the page unchanged.
+    /// Stops tracking corruption only in the byte range that a write actually changes. A repair rewrites the
+    /// whole page, but leaves the other bytes as they were, so they may still be corrupt.
     fn overwrite_corruption(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
         let start = offset + piece.range.start as u64;
         let mut before = vec![0; bytes.len()];

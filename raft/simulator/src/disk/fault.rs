@@ -106,13 +106,13 @@ pub(super) struct Rule {
     pub(super) fault: Fault,
 }
 
-/// The condition of a [`Rule`].
+/// The condition that triggers a [`Rule`].
 #[derive(Clone, Copy, Debug)]
 pub(super) enum When {
-    /// The operation with this number, counted from 1.
+    /// Triggers on the operation with this sequence number. The first operation is number 1.
     At(u64),
-    /// Each operation of this kind, with a probability of one in the given number.
+    /// Triggers on each operation of this kind with probability 1/n, where n is the second field.
     OneIn(Operation, u32),
-    /// Only the next operation of a kind.
+    /// Triggers once, on the next operation of this kind.
     Next(Operation),
 }

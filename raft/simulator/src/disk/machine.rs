@@ -25,10 +25,10 @@ pub(super) struct Machine {
     pub(super) random: Pcg64Mcg,
     pub(super) files: BTreeMap<FileId, Content>,
     pub(super) directories: BTreeMap<PathBuf, Names>,
-    /// The moves that are not durable yet, oldest first.
+    /// Cross-directory renames and renames of directories that are not durable yet, oldest first.
     pub(super) moves: Vec<Move>,
     pub(super) locks: BTreeSet<PathBuf>,
-    /// The number of open handles of each file. A file without a name exists as long as it is open.
+    /// The number of open handles to each file. An unlinked file exists as long as it is open.
     pub(super) handles: BTreeMap<FileId, u64>,
     next_file: u64,
     /// Generation counter, incremented when the processes die. Invalidates files opened in earlier
@@ -212,7 +212,7 @@ impl Machine {
         self.drop_nameless();
     }
 
-    /// Cuts the power if it is still on, and switches it on again.
+    /// Simulates a power failure, unless the machine is already down, and then restarts the machine.
     pub(super) fn restart(&mut self, unsynced: Unsynced) {
         self.is_down = false;
         for names in self.directories.values_mut() {

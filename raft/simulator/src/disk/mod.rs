@@ -313,7 +313,7 @@ impl SimulatedFileSystem {
         Ok(())
     }
 
-    /// Returns all visible files, sorted by path. This does not count as an operation.
+    /// Returns all visible files, sorted by directory and then by name. This does not count as an operation.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         let machine = self.machine.lock();

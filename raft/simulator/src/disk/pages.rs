@@ -91,7 +91,7 @@ impl Pages {
     pub(super) fn set_size(&mut self, size: u64) -> Vec<u64> {
         let mut changed = Vec::new();
         if size < self.size {
-            // If the file grows again later, the bytes after the old end must be zeros.
+            // Zero the truncated part of the last page, so that it reads as zeros if the file grows again.
             let used = usize::try_from(size % PAGE).unwrap_or_default();
             if used > 0
                 && let Some(page) = self.pages.get_mut(&(size / PAGE))

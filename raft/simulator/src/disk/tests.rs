@@ -1,4 +1,4 @@
-//! Tests what the simulated file system keeps, and what it loses.
+//! Tests which data survives crashes and faults in the simulated file system.
 
 use std::collections::BTreeSet;
 
@@ -58,8 +58,8 @@ fn unsynced_pages_and_size_survive_a_crash_independently() {
         let first_bytes: Vec<u8> = after.chunks(PAGE_BYTES).map(|page| page[0]).collect();
         outcomes.insert(first_bytes);
     }
-    // Each of the two old pages is old or new. The third page is missing, or only the size of the file
-    // survived, or all of it.
+    // Each of the first two pages has its old or new contents (4 outcomes). The third page is missing, is all
+    // zeros because only the file size survived, or has its new contents (3 outcomes).
     assert_eq!(outcomes.len(), 4 * 3, "{outcomes:?}");
 }
 

@@ -28,8 +28,8 @@ const CLOCK_READS_MAX: u32 = 5_000_000;
 /// The entry points of the simulated operating system. Its state is in [`Kernel`].
 pub(super) struct Calls;
 
-/// Blocks the running thread until `key` is woken or `timeout` elapses on its machine's clock. Returns false
-/// on timeout.
+/// Blocks the running thread until `key` is signaled or `timeout` elapses on the machine's clock. Returns
+/// false on timeout.
 fn block_for(key: Option<Key>, timeout: Option<Duration>) -> bool {
     block(key, kernel::with(|kernel| kernel.deadline(timeout)))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(super) struct Clock {
     /// Drift in parts per million. -1,000,000 stops the clock.
     rate: i32,
-    /// The true time when the rate was last set.
+    /// The true (drift-free) simulated time at which `rate` was last set.
     since: Duration,
     /// The clock's reading at `since`, plus any later jumps.
     shown: Duration,
@@ -31,7 +31,8 @@ impl Clock {
         self.shown + Duration::from_nanos(u64::try_from(counted).unwrap_or(u64::MAX))
     }
 
-    /// Returns the true time that the clock needs to advance by `duration`, or `None` if it is stopped.
+    /// Returns how much true time must pass for this clock to advance by `duration`, or `None` if the clock
+    /// is stopped.
     pub(super) fn until_counted(&self, duration: Duration) -> Option<Duration> {
         let rate = MILLION + i128::from(self.rate);
         if rate <= 0 {

@@ -1,19 +1,19 @@
 //! Terminates the threads of killed processes to free their stacks and everything they own.
 //!
-//! Test threads unwind, dropping their servers and clients. Library threads then stop as they do in
-//! production. Unwinding them would leak memory, because they have to break reference cycles, so they are
-//! only unwound if they fail to stop.
+//! Test threads unwind, dropping their servers and clients. Library threads then shut down as they do in
+//! production. They are unwound only if they fail to stop, because unwinding skips the shutdown code that
+//! breaks reference cycles, and so leaks memory.
 //!
-//! A killed process's threads run before all others and wait on a private timeline, so other processes see it
-//! exit instantly.
+//! A killed process's threads run before all others, and their timeouts elapse on a private timeline without
+//! advancing the simulation's time. To other processes, the exit therefore appears instantaneous.
 
 use super::{
     kernel::{Kernel, Nanos},
     threads::{Key, MAIN, Owner, Slot},
 };
 
-/// How far a killed process's private timeline may advance before its timers stop firing. A server that still
-/// runs by then must be owned by another process, and cannot stop until that owner drops it.
+/// How far a killed process's private timeline may advance before its timers stop firing. A server that is
+/// still running at that point must be owned by another process, and cannot stop until that owner drops it.
 const TIME_MAX: Nanos = 3_000_000_000;
 /// The number of scheduling turns that a killed process gets before its library threads are unwound too.
 const TURNS_TO_STOP: u32 = 20_000;
@@ -64,7 +64,8 @@ impl Kernel {
         }
     }
 
-    /// Returns the next runnable thread of any killed process, firing their timers until there is one.
+    /// Returns the next runnable thread of a killed process. Fires the timers of killed processes until a
+    /// thread becomes runnable.
     pub(super) fn next_killed(&mut self) -> Option<Slot> {
         loop {
             let Some(slot) = self.threads.killed_ready.pop_front() else {

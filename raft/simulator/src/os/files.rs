@@ -71,8 +71,8 @@ impl ProcessFiles {
         result
     }
 
-    /// Waits for the fsync latency and for any disk stall to end, then runs `operation`. The wait comes first
-    /// so that a power failure during the fsync can still lose the data.
+    /// Sleeps for the fsync latency, waits out any disk stall, and then runs `operation`. The wait comes
+    /// first so that a power failure during the fsync can still lose the data.
     fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let is_stalled = |kernel: &mut Kernel| {
             kernel.machines[self.machine].is_disk_stalled && !kernel.processes[self.process].is_killed

@@ -1,5 +1,5 @@
-//! Handles for creating machines, processes and threads, and for injecting faults. Only the methods that join
-//! a thread block. A handle is valid only inside its own simulation.
+//! Handles for creating machines, processes and threads, and for injecting faults. All methods are
+//! non-blocking, except those that join a thread. A handle is valid only inside its own simulation.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ pub struct Os(pub(super) ());
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Machine(usize);
 
-/// A process. It lives until it is killed, even without threads.
+/// A simulated process. It stays alive until it is killed, even if it has no threads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Process(usize);
 
@@ -34,7 +34,7 @@ pub struct Task<T> {
 }
 
 impl Os {
-    /// Returns the true time since the start of the simulation.
+    /// Returns the true (drift-free) simulated time since the start of the simulation.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(kernel::with(|kernel| kernel.now))
@@ -51,7 +51,7 @@ impl Os {
         }
     }
 
-    /// Adds a running machine with an empty disk. Its name resolves to `host`.
+    /// Adds a running machine with an empty disk. `name` resolves to `host` in the simulated DNS.
     ///
     /// # Panics
     /// Panics if a running machine already has this address. The address of a powered-off machine can be
@@ -148,12 +148,12 @@ impl Machine {
         self.with(|machine| machine.disk.clone())
     }
 
-    /// Replaces the disk. No process may be running.
+    /// Replaces the disk. Must not be called while a process is running on this machine.
     pub fn replace_disk(&self, disk: SimulatedFileSystem) {
         self.with(|machine| machine.disk = disk);
     }
 
-    /// Sets the number of CPUs that processes see, from which servers size their thread pools. The default is 2.
+    /// Sets the CPU count reported to processes. Servers use it to size their thread pools. The default is 2.
     pub fn set_cpus(&self, count: usize) {
         self.with(|machine| machine.processors = count);
     }
@@ -188,8 +188,8 @@ impl Machine {
         self.with(|machine| machine.is_disk_stalled = is_stalled);
     }
 
-    /// Sets the wall clock's offset in milliseconds. Positive values put it ahead, and negative values
-    /// behind.
+    /// Sets the wall clock's offset in milliseconds. Positive values set the clock ahead, and negative values
+    /// set it back.
     pub fn set_wall_clock_offset(&self, millis: i64) {
         self.with(|machine| machine.wall_clock_offset_ms = millis);
     }
@@ -206,7 +206,8 @@ impl Machine {
         kernel::with(|kernel| kernel.power_off(self.0, unsynced));
     }
 
-    /// Powers the machine on. It then refuses new connections, and resets old ones when data arrives on them.
+    /// Powers the machine on. It refuses new connections until a process listens, and resets connections from
+    /// before the power failure when data arrives on them.
     ///
     /// # Panics
     /// Panics if another running machine has this address.
@@ -274,7 +275,7 @@ impl Process {
         });
     }
 
-    /// Returns whether the process has not been killed, and the simulation has not ended.
+    /// Returns `true` until the process is killed or the simulation ends.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         kernel::try_with(|kernel| kernel.processes[self.0].is_killed) == Some(false)
@@ -290,7 +291,7 @@ impl Process {
         kernel::with(|kernel| kernel.processes[self.0].is_at_thread_limit = is_withheld);
     }
 
-    /// Registers `observer` to be called for each node that the process starts.
+    /// Registers `observer` to be called for each Raft node that the process starts.
     pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
         kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));
     }

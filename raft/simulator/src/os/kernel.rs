@@ -85,7 +85,7 @@ pub(super) struct ProcessState {
     pub(super) is_paused: bool,
     pub(super) allows_panics: bool,
     pub(super) is_at_thread_limit: bool,
-    /// The current heap size. The peak is sampled whenever one of the process's threads blocks.
+    /// The current heap size. `peak_heap_bytes` is updated whenever one of the process's threads blocks.
     pub(super) heap_bytes: i64,
     pub(super) peak_heap_bytes: i64,
     /// The threads that could run if the process were not paused.
@@ -96,7 +96,7 @@ pub(super) struct ProcessState {
     pub(super) observer: Option<Observer>,
 }
 
-/// A callback invoked for each node that a process starts.
+/// A callback invoked for each Raft node that a process starts.
 pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::consensus::RawNode)>;
 
 /// Installs a new kernel on this OS thread. The caller becomes the simulation's main thread.

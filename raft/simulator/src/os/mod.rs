@@ -25,8 +25,8 @@
 //! - Use this module's clock, threads, channels and sockets instead of the ones in `std`. Do not depend on
 //!   `HashMap` iteration order.
 //! - Do not block while holding a lock, unless the lock is from [`sync`].
-//! - Use a server or client only within the process that created it, and do not return it from [`run`]. Each
-//!   call acts on behalf of the calling thread's process.
+//! - Use a server or client only within the process that created it, and do not return it from [`run`]. The
+//!   simulator attributes each system call to the calling thread's process.
 
 mod calls;
 mod clock;

@@ -40,9 +40,9 @@ impl Drop for Killed {
     }
 }
 
-/// Blocks the running thread until `key` is woken or `deadline` passes. Returns false on timeout.
+/// Blocks the running thread until `key` is signaled or `deadline` passes. Returns false on timeout.
 pub(super) fn block(key: Option<Key>, deadline: Option<Nanos>) -> bool {
-    // This thread may have released a lock.
+    // This thread may have released a lock since it last blocked, so let the lock waiters retry.
     kernel::with(Kernel::wake_lock_waiters);
     suspend(key, deadline)
 }
@@ -70,7 +70,8 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
         let thread = kernel.threads.running();
         (thread.id, must_unwind, thread.has_timed_out)
     });
-    // A destructor must not panic during unwinding, so let it continue without network or disk access.
+    // If the thread is already unwinding, it is in a destructor, which must not panic again. Let it continue
+    // without network or disk access.
     if must_unwind && !is_unwinding {
         kernel::with(|kernel| kernel.threads.unwinding.push(id));
         resume_unwind(Box::new(Killed(id)));
@@ -151,13 +152,13 @@ fn switch_to_main() {
     generator::yield_with(());
 }
 
-/// The body of a slot's coroutine. Runs each thread assigned to the slot, and returns when resumed without
-/// one.
+/// The body of a slot's coroutine. Runs each thread assigned to the slot, and returns when it is resumed
+/// while the slot is empty.
 fn run_threads() {
     while let Some(body) = kernel::with(|kernel| kernel.threads.running().body.take()) {
         if kernel::with(|kernel| kernel.must_unwind(kernel.threads.current)) {
-            // The process was killed before the thread started, so only drop the closure. Its destructors may
-            // block. Mark the thread as a library thread so that it is not unwound when they do.
+            // The process was killed before the thread started, so only drop the closure. Dropping it may
+            // block, so mark the thread as a library thread, which is not unwound when it blocks.
             kernel::with(|kernel| kernel.threads.running().owner = Owner::Library);
             catch(|| drop(body));
         } else {

@@ -23,7 +23,7 @@ const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// Per-mille probability that a write arrives in two parts, as it can on a real network.
 const SPLIT_WRITES_PER_MILLE: u32 = 50;
 
-/// Retries `attempt` whenever `key` is woken, until it returns a result or times out.
+/// Retries `attempt` whenever `key` is signaled, until it returns a result or times out.
 fn retry<T>(
     key: Key,
     timeout: Option<Duration>,
@@ -197,8 +197,8 @@ impl Kernel {
         (own, if to.is_loopback() || to.is_unspecified() { own } else { to })
     }
 
-    /// Returns the listener on `host` that is bound to `address`. An unspecified IP address matches any
-    /// other.
+    /// Returns the listener on `host` that is bound to `address`. A wildcard IP address such as `0.0.0.0`
+    /// matches every IP address.
     fn listener_at(&self, host: IpAddr, address: SocketAddr) -> Option<Descriptor> {
         let matches = |listener: &Listener| {
             let (own, ip) = (listener.address.ip(), address.ip());

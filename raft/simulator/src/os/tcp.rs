@@ -26,10 +26,11 @@ pub struct Link {
     pub max_latency: Duration,
     /// The bandwidth, shared by all connections through a single queue. The default is 1 GB/s.
     pub bytes_per_second: u64,
-    /// How many bytes can be written to a connection before the other end reads them. The default is 256 KiB.
+    /// The maximum number of unread bytes on a connection. Writes block once this limit is reached. The
+    /// default is 256 KiB.
     pub buffer_bytes: usize,
-    /// Links with the same number and bandwidth share one queue, as if they crossed the same router. The
-    /// default is `None`.
+    /// The ID of a shared bottleneck. Links with the same ID and bandwidth share one queue, as if they
+    /// crossed the same router. The default is `None`.
     pub bottleneck: Option<u8>,
     /// If nonzero, cross traffic shares the link and fills a router buffer that takes this long to drain. The
     /// cross traffic gets half of the bandwidth. As with TCP, its queue grows until the buffer is full and is
@@ -90,7 +91,8 @@ pub(super) struct Tcp {
     free_at: BTreeMap<(Queue, u64), Nanos>,
     pub(super) blocked: BTreeSet<Route>,
     pub(super) refusing: BTreeSet<Route>,
-    /// Both ends of each connection, until both are closed. Their descriptors differ in the lowest bit.
+    /// The two sockets of each connection, kept until both are closed. Their descriptors differ only in the
+    /// lowest bit.
     pub(super) sockets: BTreeMap<Descriptor, Socket>,
     pub(super) listeners: BTreeMap<Descriptor, Listener>,
     pub(super) pollers: BTreeMap<Descriptor, Poller>,
@@ -106,7 +108,7 @@ pub(super) struct Listener {
 #[derive(Default)]
 pub(super) struct Poller {
     pub(super) process: usize,
-    /// The sockets that have changed since the last poll.
+    /// The sockets that have had a readiness event since the last poll.
     pub(super) changed: Vec<Descriptor>,
     pub(super) is_woken: bool,
 }

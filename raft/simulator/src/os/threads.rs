@@ -23,7 +23,8 @@ pub(super) const MAIN: Slot = 0;
 /// The simulated time charged each time a thread runs. Without it, a loop that polls the clock could run
 /// forever.
 const TURN: Nanos = 1000;
-/// The run fails with a livelock if some thread stays runnable for more than this many consecutive turns.
+/// The run fails with a livelock if the ready queue stays non-empty for more than this many consecutive
+/// scheduling turns.
 const BUSY_TURNS_MAX: u32 = 1_000_000;
 /// The number of low bits in a thread ID that hold the slot. The other bits are a sequence number.
 const SLOT_BITS: u32 = 24;
@@ -33,7 +34,8 @@ const SLOT_BITS: u32 = 24;
 pub(super) enum Key {
     /// A condition variable or a channel.
     Address(usize),
-    /// Any lock. The thread retries its lock whenever another thread has run.
+    /// A lock. All locks share this key, so the thread retries the acquisition whenever another thread has
+    /// run.
     Lock,
     Unpark(u64),
     Exit(u64),
@@ -68,7 +70,7 @@ pub(super) struct Thread {
 struct Blocked {
     key: Option<Key>,
     deadline: Option<Nanos>,
-    /// The timer for the deadline, unless the process is killed.
+    /// The timer for `deadline`. Killed processes use `killed_timers` instead.
     timer: Option<EventId>,
     sequence: u64,
 }

@@ -10,8 +10,8 @@ use super::{Congestion, Corruption, Fault, Pipeline, serde_micros};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// The machine with this number, or the next one that has a server. Machines are numbered from 1: first
-    /// the initial members, then the spares.
+    /// The machine with this number or, if it hosts no server, the next machine that does. Machines are
+    /// numbered from 1: first the initial members, then the spares.
     Machine(u64),
     /// The current leader's machine, or any machine if there is no leader.
     Leader,
@@ -66,7 +66,8 @@ pub enum Action {
         op: AdminOp,
         /// The interface that the operator uses.
         via: Via,
-        /// The delay before the process running the first attempt is killed. Zero disables the kill.
+        /// How long the first attempt runs before the operator's process is killed. If zero, the process is
+        /// not killed.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
@@ -75,7 +76,7 @@ pub enum Action {
     Outage {
         /// The first server that stops.
         target: Target,
-        /// Whether a second server stops too, if the cluster has at least five.
+        /// Whether a second server also stops. Applies only to clusters with at least five voters.
         two: bool,
         /// Operations to run first. The outage starts as soon as the last one reports completion.
         before: Vec<AdminOp>,
@@ -93,9 +94,9 @@ pub enum Action {
         /// The interface that the operator uses.
         via: Via,
     },
-    /// Heals all faults, then fails a prospective voter while it is slowly catching up. It must not become a
-    /// voter before it has applied its groups' logs. Until then, the other servers must stay available and be
-    /// able to remove it.
+    /// Heals all faults, then takes down a prospective voter while it is slowly catching up. The server must
+    /// not become a voter until it has applied the entries committed before its catch-up began. Meanwhile,
+    /// the other servers must stay available and be able to remove it.
     LoseJoiner {
         /// Whether the prospective voter is a read replica that is being promoted.
         is_promoted: bool,
@@ -145,16 +146,16 @@ pub enum Action {
     /// Heals all faults, then pipelines many requests, often right before a leader fault. Once a leader is
     /// available, the requests must complete within their expected processing time.
     Pipeline(Pipeline),
-    /// Heals all faults, then overloads the group with slow requests that have large replies. The clients
-    /// that send them are greedy, never read, or disappear. There must be no election, and a well-behaved
-    /// client must be served promptly.
+    /// Heals all faults, then overloads the group with slow requests that have large replies. The senders
+    /// flood the server, never read their replies, or disappear. The load must not trigger an election, and a
+    /// well-behaved client must be served promptly.
     Overload {
         /// The server to overload.
         target: Target,
     },
-    /// Heals all faults and checks that the cluster status is healthy, then checks that it reports the
-    /// impairment. If the status still claims that the cluster can tolerate failures, that many voters are
-    /// killed, and all groups must stay available.
+    /// Heals all faults and checks that the cluster status is healthy, then injects `impairment` and checks
+    /// that the status reports it. Finally, kills as many voters as the status says the cluster can lose. All
+    /// groups must stay available.
     CheckHealth {
         /// The impairment to inject, if any.
         impairment: Option<Impairment>,
@@ -163,15 +164,15 @@ pub enum Action {
         /// The server that is killed first.
         victim: Target,
     },
-    /// Heals all faults, then grows the state with a large command. The command and a backup must succeed
-    /// over slow links, and a new server must receive the state.
+    /// Heals all faults, then enlarges the state machine with a large command. The command and a backup must
+    /// both succeed over slow links, and a new server must receive the enlarged state.
     LargeCommand,
     /// Heals all faults, then has one client open many sessions, which must be closed when it exits. Another
     /// client, whose connection broke before its reply arrived, must still get that reply unless its session
     /// was evicted.
     GreedyClient,
-    /// Heals all faults, then keeps all clients idle. A lease must expire on time, and log time must keep up
-    /// with true time.
+    /// Heals all faults, then keeps all clients idle. A lease must expire on time, and log time (the clock
+    /// derived from log entry timestamps) must keep up with true time.
     Quiet {
         /// The length of the idle period.
         #[serde(with = "serde_micros")]
@@ -180,7 +181,8 @@ pub enum Action {
         then: LeaderLoss,
     },
     /// Heals all faults, then kills all servers while extra clients send commands back to back. These clients
-    /// give up before the servers return, and must never be told that an applied command had no effect.
+    /// give up before the servers restart. They must never be told that a command had no effect if it was in
+    /// fact applied.
     KillAllUnderLoad {
         /// How long the servers are down.
         #[serde(with = "serde_micros")]
@@ -198,8 +200,8 @@ pub enum Action {
         /// A random number that selects a surviving disk and how to corrupt a file on it.
         #[serde(rename = "damage")]
         corruption: Option<u64>,
-        /// Whether the leader is first isolated with uncommitted commands until a new leader is elected. The
-        /// old leader's disk survives.
+        /// Whether, before the disaster, the leader is partitioned away with uncommitted commands in its log
+        /// until a new leader is elected. The old leader's disk survives.
         #[serde(default)]
         after_election: bool,
     },
@@ -207,8 +209,9 @@ pub enum Action {
     RestoreBackup {
         /// The machine of the new cluster's first server.
         target: Target,
-        /// Whether the backup is taken just before the restore. If so, many clients open sessions after the
-        /// backup and outlive the old cluster, and the same number connect to the new one.
+        /// Whether the backup is taken just before the restore. If so, clients open sessions both between the
+        /// backup and the restore, and after the restore. The new cluster must not confuse the two sets of
+        /// sessions.
         is_fresh: bool,
     },
     /// Heals all faults, then sends a command that makes one replica diverge. The servers must detect the
@@ -219,7 +222,8 @@ pub enum Action {
         /// Whether an operator compares the replicas immediately. Otherwise, the servers must detect the
         /// divergence on their own.
         verifies: bool,
-        /// How long after the first rebuild starts the server loses power. Zero disables the power failure.
+        /// The delay from the start of the first rebuild until the server loses power. Zero disables the
+        /// power failure.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
@@ -228,16 +232,18 @@ pub enum Action {
         /// The server that hosts the replica.
         target: Target,
     },
-    /// Sends a command that crashes the state machine, and has an operator skip it while other faults
-    /// continue. If a server has already applied it, the operator restarts the others with a fixed binary
-    /// instead.
+    /// Sends a command that crashes the state machine, and has an operator skip that command while other
+    /// faults continue. If a server has already applied the command, the operator restarts the others with a
+    /// fixed binary instead.
     Panic {
         /// How the state machine fails.
         bug: Bug,
-        /// A server that gets the fixed binary early and loses power during the skip.
+        /// A server that gets the fixed binary early and loses power while the operator is skipping the
+        /// command.
         corrected: Option<Target>,
-        /// How long after the skip starts the `corrected` server loses power. If zero, it has the fixed
-        /// binary from the start, and then stays down until after a skip attempt times out.
+        /// The delay from the start of the skip operation until the `corrected` server loses power. If zero,
+        /// that server runs the fixed binary from the start, and stays down until a skip attempt has timed
+        /// out.
         #[serde(with = "serde_micros")]
         after: Duration,
     },
@@ -282,13 +288,13 @@ pub enum LeaderLoss {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminOp {
-    /// Starts a server on a spare machine, with `join`.
+    /// Starts a server on a spare machine and has it `join` the cluster.
     Join,
     /// Like [`Join`](Self::Join), but calls `promote` to wait until the server has joined.
     Add,
-    /// Like [`Join`](Self::Join), for a read replica.
+    /// Like [`Join`](Self::Join), but the server joins as a read replica.
     JoinLearner,
-    /// Promotes the target, or another read replica if the target is not one.
+    /// Promotes a read replica to voter. If the target is not a read replica, another one is chosen.
     Promote(Target),
     /// Demotes a voter.
     Demote(Target),
@@ -298,12 +304,12 @@ pub enum AdminOp {
     Replace(Target),
     /// Transfers the group's leadership.
     Transfer(Target),
-    /// Starts the group on all servers. If this is the group's first operation, the group does not exist
-    /// until then.
+    /// Starts the group on all servers. If the plan creates a group before it ever removes it, the group does
+    /// not exist at the start of the run.
     CreateGroup,
     /// Removes the group.
     RemoveGroup,
-    /// Moves the group's replica from this server to one that has none.
+    /// Moves the group's replica from the target to a server that does not host the group.
     MoveReplica(Target),
     /// Spreads group leaders evenly across servers. Unless the operation is interrupted, all faults are
     /// healed first and the result is checked.
@@ -312,8 +318,8 @@ pub enum AdminOp {
     Inspect,
     /// Takes a backup of the cluster.
     Backup,
-    /// Runs an operation that refers to a server from another cluster, which must fail. The number selects
-    /// the operation.
+    /// Runs an operation that refers to a server from another cluster. The operation must fail. The `u8`
+    /// selects which operation to run.
     Misdirected(u8),
 }
 
@@ -327,7 +333,7 @@ pub enum Via {
     Admin,
 }
 
-/// A simulated client's behavior and route.
+/// How a simulated client behaves and how it connects to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientProgram {
@@ -346,7 +352,7 @@ pub enum ClientBehavior {
     Steady,
     /// Several threads use the client concurrently.
     Shared,
-    /// A second thread reads five times per second, like a health check, without waiting for late replies.
+    /// A second thread sends five reads per second, like a health check, without waiting for late replies.
     Polling,
     /// Reconnects for each request.
     Brief,
@@ -367,7 +373,8 @@ pub enum ClientRoute {
     AllAddresses,
     /// The client is given the address of one server.
     OneAddress,
-    /// The client is given a proxy port for one or all servers, and cannot reach their advertised addresses.
+    /// The client reaches one or all servers through a proxy, and cannot connect to their advertised
+    /// addresses.
     Proxy,
     /// The client runs inside each server process and uses the server's local handles.
     Local,

@@ -76,10 +76,10 @@ pub struct ClientSettings {
 pub struct Task {
     /// The index of the client that runs the task.
     pub client: usize,
-    /// The earliest start, measured from when the clients may start their first tasks.
+    /// The task's earliest start time, relative to the moment when clients are first allowed to run tasks.
     #[serde(with = "serde_micros")]
     pub at: Duration,
-    /// The seed for the task's requests, and for their timeouts and pauses.
+    /// The seed that determines the task's requests, timeouts and think times.
     pub seed: u64,
 }
 

@@ -30,12 +30,13 @@ pub enum Corruption {
     AllCopies {
         /// Selects the kind and location of the corruption.
         choice: u64,
-        /// Whether the servers keep running, in which case they must replace the entry with snapshots.
-        /// Otherwise, the group must report what is missing and wait until a copy is readable again.
+        /// Whether the servers keep running, in which case they must recover by using snapshots that cover
+        /// the corrupt entry. Otherwise, the group must report the missing entry and wait until a copy is
+        /// readable again.
         are_running: bool,
     },
-    /// Heals all faults, then corrupts both copies of the last records in a running server's log. The server
-    /// must rewrite them.
+    /// Heals all faults, then corrupts both on-disk copies of the last records in a running server's log. The
+    /// server must rewrite these records.
     BothZones {
         /// The affected server.
         target: Target,
@@ -46,11 +47,12 @@ pub enum Corruption {
     /// One of them stays down with an intact copy of the entry. The others restart with corrupt copies, and
     /// must not complete any command until that server returns.
     LastWrite {
-        /// The server that keeps its copy.
+        /// The server whose copy of the entry stays intact.
         target: Target,
         /// Selects the kind and location of the corruption.
         choice: u64,
-        /// How long the majority is idle. A log confirms its last write within half a second.
+        /// How long the majority is idle. Within half a second, an idle log appends a record that confirms
+        /// its last write, after which corruption in that write cannot be mistaken for a torn write.
         #[serde(with = "serde_micros")]
         idle: Duration,
     },

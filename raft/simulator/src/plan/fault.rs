@@ -119,7 +119,7 @@ pub enum Fault {
     /// The given machine is omitted from this server's initial member list, unless the server has already
     /// run.
     OmitInitialMember(u64),
-    /// The server gets the binary for either the latest or the first state machine version.
+    /// The server is restarted with a binary for either the latest or the first state machine version.
     Install {
         /// Whether to install the latest binary.
         latest: bool,

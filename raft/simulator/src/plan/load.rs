@@ -30,7 +30,8 @@ pub enum SlowPart {
     Sync,
     /// Applying a command.
     Apply,
-    /// Applying one command a few seconds into the run. Later commands are also slightly delayed.
+    /// Applying a single command, which stalls a few seconds into the run. Later commands are slightly
+    /// delayed too.
     Stall,
     /// Decoding a snapshot, to restore or to verify it.
     Restore,

@@ -49,7 +49,7 @@ pub struct Plan {
     pub voters: u64,
     /// The number of spare machines on which servers can be started later.
     pub spares: u64,
-    /// The number of CPUs of each server's machine. Above four, a server runs several main loops.
+    /// The number of CPUs on each server's machine. With more than four, a server runs several main loops.
     #[serde(default = "default_processors")]
     pub processors: usize,
     /// The settings of all nodes.
@@ -65,7 +65,7 @@ pub struct Plan {
     /// The length of the phase in which faults are injected.
     #[serde(with = "serde_micros")]
     pub fault_phase: Duration,
-    /// How long the cluster has to recover after the fault phase.
+    /// The time allowed for the cluster to recover after the fault phase.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
     /// Whether each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server),
@@ -84,7 +84,8 @@ pub struct Plan {
     /// sends requests that its role forbids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secrets: bool,
-    /// Whether an additional client watches the main group in a loop, which must survive failovers.
+    /// Whether an additional client watches the main group in a loop. The loop must keep working across
+    /// failovers.
     #[serde(default)]
     pub watch_loop: bool,
     /// Each client's behavior and route, by index. Any remaining clients use [`ClientBehavior::Steady`].
@@ -121,7 +122,7 @@ impl Plan {
         }
     }
 
-    /// Adds a backup in the second quarter of the fault phase, and its restore in the third.
+    /// Schedules a backup in the second quarter of the fault phase, and a restore from it in the third.
     pub(crate) fn add_restore(&mut self) {
         let mut random = Random::new(self.seed, "restore");
         let quarter = self.fault_phase / 4;
@@ -145,7 +146,7 @@ impl Plan {
 pub struct GroupSettings {
     /// The machines on which the group is created, by number. If empty, the servers choose the placement.
     pub voters: Vec<u64>,
-    /// Whether a thread waits for leadership on each of its nodes. Such a group never quiesces.
+    /// Whether each of the group's nodes has a thread that waits for leadership. Such a group never quiesces.
     #[serde(default)]
     pub keeps_guard: bool,
     /// Whether the workload requires this group, so that shrinking never removes it.
@@ -153,7 +154,7 @@ pub struct GroupSettings {
     pub is_needed: bool,
 }
 
-/// Parses a plan from JSON, such as the `plan.json` of a violation.
+/// Parses a plan from JSON, such as the `plan.json` saved for a failed run.
 impl FromStr for Plan {
     type Err = serde_json::Error;
 

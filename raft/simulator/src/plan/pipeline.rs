@@ -22,8 +22,8 @@ pub struct Pipeline {
     pub latency: Duration,
     /// The fault to inject into the leader right after the requests are sent.
     pub fault: Option<Fault>,
-    /// An earlier read from the same client that hangs on the leader. Replaces `fault`, and requires three
-    /// voters.
+    /// A read that the same client sends before the pipeline, and that hangs on the leader. Overrides
+    /// `fault`, and requires three voters.
     pub hung_read: Option<HungRead>,
 }
 

@@ -18,7 +18,7 @@ pub enum Profile {
     Membership,
     /// Remote clients follow the leader over unreliable connections.
     Clients,
-    /// Any number of disks are lost at once, and a new cluster is recovered from the rest.
+    /// Any number of disks are lost at once, and a new cluster is recovered from the surviving disks.
     Disasters,
     /// Groups are created, removed and moved while servers come and go.
     Sharded,
@@ -28,8 +28,8 @@ pub enum Profile {
     Corruption,
     /// Bare nodes, with a transport that drops, duplicates and reorders messages.
     Nodes,
-    /// Large commands and states, slow links, one slow server and graceful restarts, with no other faults.
-    /// Uses the default settings, with all byte limits scaled down by a common factor.
+    /// Large commands, large state machines, slow links, one slow server and graceful restarts, with no other
+    /// faults. Uses the default settings, with all byte limits scaled down by a common factor.
     Heavy,
 }
 

@@ -7,15 +7,16 @@ use quorate::{NodeId, consensus::ConfigError, log::DiskOptions, node::OptionsErr
 
 /// Upper bound for every duration in a plan, so that sums cannot overflow a [`Duration`].
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
-/// The minimum time between two ticks, and between two requests of a client. With less, a simulation would
-/// hardly make progress.
+/// The minimum interval between ticks, and between a client's requests. With shorter intervals, simulated
+/// time would barely advance.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// The valid clock drift in parts per million, from a stopped clock to one that runs at eleven times the
+/// The valid clock drift in parts per million, from a stopped clock to one that runs at eleven times normal
 /// speed.
 const RATES: RangeInclusive<i32> = -1_000_000..=10_000_000;
 /// The valid log segment sizes. The maximum is small because simulated disks are in memory.
 const SEGMENT_BYTES: RangeInclusive<u64> = DiskOptions::SEGMENT_BYTES_MIN..=(64 << 20);
-/// Limits both voters and spares, so that every machine fits in the [`Fault::Partition`] bitmask.
+/// The maximum number of voters, and also of spares, chosen so that every machine fits in the
+/// [`Fault::Partition`] bitmask.
 const NODES_MAX: u64 = 32;
 /// The valid bandwidth in bytes per second. Below the minimum, heartbeats would never arrive.
 const BANDWIDTH: RangeInclusive<u64> = 1_000..=u64::MAX;

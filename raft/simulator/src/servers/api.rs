@@ -24,7 +24,8 @@ use crate::{plan::Plan, random::Random};
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";
 
-/// How long a starting server waits for its peers. After a timeout, the operator reviews its options.
+/// How long a starting server waits for its peers. After a timeout, the simulated operator decides how to
+/// proceed.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time after which the cluster aborts a join that makes no progress.
@@ -34,8 +35,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 const VERIFY_INTERVALS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
-/// Scrub intervals, of which the seed picks one. With the longer one, a node often hits corruption before the
-/// scrubber does.
+/// Intervals between disk scrubs. The seed picks one. With the longer interval, a node often reads corrupt
+/// data before the scrubber finds it.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
 /// Returns the maximum number of client commands that a server has in flight per group.
@@ -43,7 +44,7 @@ pub(super) fn client_window(plan: &Plan) -> usize {
     [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
 }
 
-/// Returns a host's leader priority. Priorities vary in a third of the plans without a heavy load.
+/// Returns a host's leader priority. Priorities vary in a third of the plans, but never under heavy load.
 pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     let mut random = Random::new(plan.seed, "leader priorities");
     if plan.load.is_some() || !random.per_mille(333) {
@@ -52,14 +53,14 @@ pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     std::iter::repeat_with(|| [0, 0, 1, 2][random.index(4)]).nth(host).unwrap_or_default()
 }
 
-/// Returns small limits on the session count and cached reply bytes for half of the seeds. Returns `None`
-/// with a user workload, whose checks do not expect evictions.
+/// For half of the seeds, returns small limits on the session count and cached reply bytes. Always returns
+/// `None` with a user workload, whose checks do not expect session evictions.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
     let has_small_limits = !workload::exists() && Random::new(plan.seed, "sessions").per_mille(500);
     if has_small_limits { Some((25, 128 << 10)) } else { None }
 }
 
-/// The seed picks one of these client memory budgets. The last is the default.
+/// Memory budgets for a server's clients, in bytes. The seed picks one. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
 
 fn client_bytes(plan: &Plan) -> usize {
@@ -123,9 +124,9 @@ pub(super) enum Request {
     Query(Consistency, Query),
     /// Reads with a closure.
     Read,
-    /// Waits with a closure until the state has this many commands.
+    /// Waits until at least this many commands have been applied, using a closure as the condition.
     WaitUntil(u64),
-    /// Waits until the state differs from this one.
+    /// Waits until the state machine's view differs from the given one.
     Watch(View),
     /// Like `Watch`, but uses [`Query::SlowGet`].
     SlowWatch(View),
@@ -161,7 +162,7 @@ pub(super) enum AdminRequest {
     Backup(String),
 }
 
-/// A local or remote handle of a group.
+/// A local or remote handle to a group.
 pub(super) trait Handle: Send + Sync {
     /// Sends a request without waiting. Fails if the request is too new for this application version.
     fn begin(&self, request: Request) -> Result<Pending<View>, CallError>;
@@ -258,7 +259,8 @@ fn database<const VERSION: u32>(
     let context = context.clone();
     let incarnation = context.lock().groups[group].incarnation;
     OnDisk::new(move |directory| {
-        // After a removal, `start` may create the group again, and all its voters must then seed equal databases.
+        // If the group was removed, `start` may recreate it, and all its voters must then seed their
+        // databases with identical contents.
         let may_create = {
             let state = &context.lock().groups[group];
             group > 0 && (!state.is_wanted || state.incarnation != incarnation || !state.removed.is_empty())
@@ -305,7 +307,8 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
         let builder = builder(context, (0, directory)).logger(quorate::logging::discard());
         builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX)
     };
-    // A new server refuses to create a cluster at an address that another cluster dials, so create it offline.
+    // Create the cluster offline: a new server refuses to create one at an address that another cluster
+    // dials.
     drop(builder().start(Ledger::<LATEST>::foreign()));
     if let Ok(server) = builder().listen(address).start(Ledger::<LATEST>::foreign()) {
         let names = (1..=context.plan.groups.len()).filter_map(group_name);
@@ -370,7 +373,7 @@ pub(super) fn connect(
     }
 }
 
-/// Returns the handle of the group with this name, or of the main group.
+/// Returns a handle to the named group, or to the main group if `name` is `None`.
 pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<dyn Handle> {
     let group = name.map_or_else(|| Group::clone(client), |name| client.group(name));
     Arc::new(TypedHandle { group, local: None })
@@ -430,7 +433,8 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         let state = (self.state)(&self.context, group, argument);
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
             if plan.load.is_some() {
-                // Keep the default ratio between the thresholds of named groups and the main group.
+                // Keep the default ratio between the compaction thresholds of named groups and the main
+                // group.
                 config.node.compact_after_bytes = plan.nodes.compact_after_bytes / 8;
             }
         });
@@ -472,7 +476,8 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     fn status(&self) -> NodeStatus {
         #[expect(clippy::expect_used, reason = "the library promises it")]
         let mut status = self.server.status().expect("a server has a replica of the main group");
-        // A replica that is being restarted has stopped, but its server has not.
+        // Report the server's stop reason: a restarting replica counts as stopped while its server still
+        // runs.
         let has_replica_stopped = status.stopped.is_some();
         status.stopped = self.server.stop_reason();
         if has_replica_stopped {
@@ -536,7 +541,8 @@ impl<S: AnyLedger> Handle for TypedHandle<S> {
             }
             Request::Read => group.read_async(view),
             Request::WaitUntil(least) => {
-                // A remote handle has no `wait_until`. The position is committed, so a linearizable read sees it.
+                // A remote handle has no `wait_until`. The position is already committed, so a linearizable
+                // read sees it.
                 let Some(local) = &self.local else { return Ok(group.read_async(view)) };
                 let local = if in_background { local.with_background_reads() } else { local.clone() };
                 local.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))

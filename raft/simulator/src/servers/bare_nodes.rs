@@ -39,7 +39,7 @@ use crate::{
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
-/// The maximum delay of a reordered message, which spans several election timeouts.
+/// The maximum delay of a reordered message. The delay can span several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
 /// The [ledger](super::ledger) as a byte-level state machine. See [`command`] for the encoding.
@@ -188,7 +188,7 @@ impl StorageWriter for FallibleStorage {
     }
 }
 
-/// A machine, and what the other threads know about its node.
+/// A simulated machine, and the state that its node shares with other threads.
 struct Host {
     machine: Machine,
     process: Option<Process>,
@@ -449,7 +449,8 @@ impl Program {
         }
     }
 
-    /// Proposes single commands without waiting in between, so that they may share a batch.
+    /// Proposes several commands individually, without waiting for replies in between, so that they may share
+    /// a batch.
     fn append_singles(&self, handle: &Handle<Ledger>) {
         let [first, second, third] = [(); 3].map(|()| self.context.next_number());
         let tickets = [first, second].map(|number| (number, handle.propose(command(number, 0, third))));
@@ -466,7 +467,7 @@ impl Program {
         }
     }
 
-    /// Sends a request and checks its reply. `number` is the command's number, or `None` for a linearizable
+    /// Sends a request and checks its reply. `number` identifies the command, or is `None` for a linearizable
     /// query.
     fn request(&self, number: Option<u64>, send: impl FnOnce() -> Ticket<Contents>) -> Option<Contents> {
         let least = self.context.lock().groups[0].history.latest + u64::from(number.is_some());
@@ -560,7 +561,7 @@ fn run_until(context: &Context, shared: &Arc<Mutex<World>>, end: Duration) -> St
 
 impl World {
     /// Starts a host's node when it is due. If the node has exited, checks that an injected fault explains
-    /// it.
+    /// the exit.
     fn supervise(&mut self, program: Program) {
         let context = program.context.clone();
         let at = program.at;

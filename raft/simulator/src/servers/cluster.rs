@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{counts::Count, os, random::Random, violation::Violation};
 
-/// The time in which all clients must complete a probe, if they have no earlier commands in progress.
+/// The time limit for all clients to complete a probe, assuming no earlier commands are still in flight.
 const PROBE_MAX: Duration = Duration::from_secs(60);
 
 /// How long an action waits for the cluster to settle before it is skipped.
@@ -203,7 +203,8 @@ impl ServerCluster {
         await_repairs(self)
     }
 
-    /// Waits until `trouble` returns `None`. It is a violation if that takes longer than the liveness phase.
+    /// Waits until `trouble` returns `None`. Reports a violation if that takes longer than the liveness
+    /// phase.
     pub(super) fn expect(&mut self, trouble: impl Fn(&Self) -> Option<String>) -> Step {
         let limit = self.context.plan.liveness_phase;
         self.run_until(limit, |cluster| trouble(cluster).is_none())?;
@@ -222,7 +223,7 @@ impl ServerCluster {
         require(is_settled, "the cluster has not settled")
     }
 
-    /// Describes the first difference between the cluster and what its operators want, if there is one.
+    /// Describes the first difference between the cluster's actual and desired state, if there is one.
     pub(super) fn why_unsettled(&self) -> Option<String> {
         if let Some(unfinished) = self.operators.unfinished().or_else(|| self.failures.unhandled(&self.hosts))
         {

@@ -6,8 +6,8 @@
 //! replaces the file with a single record of the full state. Most other syncs run on a background thread,
 //! which fsyncs the file after a delay.
 //!
-//! Version 1 of the application commits in batches, except for some commands. The latest version commits each
-//! command separately. Both reject some commits.
+//! Version 1 of the application commits most commands in batches. The latest version commits each command
+//! separately. Both versions reject some commits.
 
 use std::{
     collections::BTreeMap,
@@ -63,14 +63,14 @@ pub(super) struct Database<const VERSION: u32> {
 struct Transaction {
     positions: BTreeMap<u64, u64>,
     blob: Option<Blob>,
-    /// The reply with which the next commit is rejected.
+    /// If set, the next commit is rejected with this reply.
     rejection: Option<View>,
 }
 
-/// One commit. The large parts of the contents are stored only when they change.
+/// The write-ahead log record for one commit. Large fields of `Contents` are stored only when they change.
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// The contents, with only the new positions, and without the blob.
+    /// The ledger contents, excluding the blob and the `positions` entries stored in earlier records.
     contents: Contents,
     blob: Option<Blob>,
     metadata: BTreeMap<u32, Bytes>,
@@ -184,7 +184,8 @@ impl<const VERSION: u32> Database<VERSION> {
         }
     }
 
-    /// Returns a copy of the contents, with a broken rule recorded if `call` occurred in an open transaction.
+    /// Returns a copy of the contents. If a transaction is open, sets `broken_rule` in the copy to report
+    /// that the method `call` was called during a transaction.
     fn committed(&self, call: &str) -> Contents {
         let mut contents = self.contents.clone();
         if self.transaction.is_some() {
@@ -218,8 +219,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             transaction.blob = Some(blob);
         }
         if has_own_commit && number.is_multiple_of(5) {
-            // The history needs every command to take effect, so only the reply is replaced, and the changes
-            // stay for the next commit. The library cannot tell the difference.
+            // The history checker expects every command to take effect, so only the reply is replaced, and
+            // the changes stay for the next commit. The library cannot tell the difference.
             transaction.rejection = Some(reply.clone());
             reply.broken_rule =
                 Some("a client received the original reply although the commit was rejected".to_owned());
@@ -232,7 +233,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     }
 
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
-        // All replicas may have broken the same rule, so an equal digest would hide it.
+        // All replicas may record the same contract violation, and their matching digests would hide it.
         match &view.view.broken_rule {
             Some(rule) => Err(rule.clone().into()),
             None => Ok(Some(Digest::of(view)?)),

@@ -30,21 +30,21 @@ pub(super) struct TimeSample {
 /// The client-observed history of one group.
 #[derive(Clone, Default)]
 pub(super) struct History {
-    /// The group's [first command](View::origin), once a linearizable request has shown it.
+    /// The group's [first command](View::origin), once a linearizable request has returned it.
     pub(super) origin: Option<u64>,
     /// The highest position that any client has seen. A linearizable request that starts now must see at
     /// least this position.
     pub(super) latest: u64,
     /// The digest at each position that was seen.
     digests: BTreeMap<u64, u64>,
-    /// The position of each command that was acknowledged, by its number.
+    /// The position of each acknowledged command, keyed by command number.
     acknowledged: BTreeMap<u64, u64>,
     time_samples: Vec<TimeSample>,
     /// The commands that must never be applied, because they were rejected or sent to an earlier cluster.
     pub(super) rejected: BTreeSet<u64>,
 }
 
-/// Reports any broken rule that the state machine detected.
+/// Returns an error if the state machine detected a violation of its contract.
 pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
     match &view.broken_rule {
         Some(rule) => Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)),
@@ -63,7 +63,7 @@ pub(super) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<()
 }
 
 impl History {
-    /// Checks the reply to a linearizable request, which must contain at least `least` commands.
+    /// Checks the reply to a linearizable request, which must reflect at least `least` commands.
     pub(super) fn on_linearizable(&mut self, view: &View, least: u64) -> Result<(), BrokenGuarantee> {
         ensure(view.position >= least, LINEARIZABILITY, || {
             format!("the reply reflects {} commands, expected at least {least}", view.position)
@@ -108,15 +108,15 @@ impl History {
         Ok(())
     }
 
-    /// Returns the history of a new cluster that must contain the first `position` commands, and may lack the
-    /// others.
+    /// Returns the history of a new cluster that must contain the first `position` commands, but may have
+    /// lost later ones.
     pub(super) fn truncated(&self, position: u64) -> Self {
         let mut kept = self.clone();
         kept.latest = position;
         kept.origin = if position > 0 { self.origin } else { None };
         kept.digests.retain(|at, _| *at <= position);
         kept.acknowledged.retain(|_, at| *at <= position);
-        // A survivor's log may contain a command that a later leader had replaced.
+        // A surviving server's log may contain a command that a later leader had replaced.
         kept.rejected.clear();
         kept.time_samples.clear();
         kept

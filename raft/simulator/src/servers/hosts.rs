@@ -40,7 +40,7 @@ pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
 pub(super) struct Hosts {
     pub(super) context: Context,
     random: Random,
-    /// Decides which initial state each process passes to `start`.
+    /// The random generator that picks the initial state each process passes to `start`.
     arguments: Random,
     all: Vec<Host>,
     pub(super) faults: Injector,
@@ -68,12 +68,13 @@ pub(super) struct Host {
     pub(super) options: ServerOptions,
     /// Whether the operators want a server here.
     pub(super) is_wanted: bool,
-    /// Whether a server has started here since the host became wanted, possibly with a previous directory.
+    /// Whether a server has started here since `is_wanted` was set, possibly with an earlier data directory.
     pub(super) was_member: bool,
     /// Whether the server with the current directory has been a voter, or has joined as a read replica.
     pub(super) is_established: bool,
     pub(super) directory: Directory,
-    /// Whether an error has told the operator to run a build that seeds databases like the original one.
+    /// Whether the server must seed its database with the original initial state. Set after the server fails
+    /// because its new database differs.
     pub(super) needs_original_state: bool,
     /// The incarnation of each group when the data directory was wiped, if the cluster was settled then.
     older_groups: Option<Vec<u64>>,
@@ -82,7 +83,7 @@ pub(super) struct Host {
     pub(super) running: Option<Running>,
     /// When to start the server if it is not running. `None` keeps it down.
     pub(super) start_at: Option<Duration>,
-    /// The downtime after the process exits on its own.
+    /// How long the server stays down after its process exits on its own.
     pub(super) downtime: Option<Duration>,
     pub(super) disk_history: DiskHistory,
 }
@@ -92,9 +93,9 @@ pub(super) struct Host {
 pub(super) struct DiskHistory {
     /// Whether the disk was full or file descriptors were exhausted.
     pub(super) was_exhausted: bool,
-    /// Whether the disk has stalled. Then a server may not be able to sync while it stops.
+    /// Whether the disk has stalled. If so, the server may be unable to fsync during shutdown.
     pub(super) has_stalled: bool,
-    /// Whether a page has become unreadable. A write to a part of that page fails.
+    /// Whether a page has become unreadable. Partial writes to that page fail.
     pub(super) has_bad_block: bool,
     /// Whether the server's files were deleted.
     pub(super) was_deleted: bool,
@@ -229,12 +230,12 @@ impl Hosts {
         (0..self.all.len()).filter(|at| self.all[*at].is_wanted).collect()
     }
 
-    /// Returns the wanted hosts whose servers should be voters.
+    /// Returns the hosts on which the operators want a voter.
     pub(super) fn voters(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| !self.all[*at].options.is_learner).collect()
     }
 
-    /// Returns the wanted hosts whose servers should be read replicas.
+    /// Returns the hosts on which the operators want a read replica.
     pub(super) fn learners(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
@@ -373,8 +374,9 @@ impl Hosts {
         let host = &self.all[at];
         let joins = matches!(host.options.bootstrap, Bootstrap::Join(_));
         if self.context.is_on_disk() {
-            // An initial voter that replays its log into a different database stops with an error. That also
-            // happens with `join`, but rarely enough to leave time for other faults.
+            // An initial voter exits with an error if it replays its log into a differently seeded database.
+            // This can also happen with `join`, but rarely enough that the run still has time to test other
+            // faults.
             return joins && !host.needs_original_state;
         }
         joins || self.was_settled || matches!(host.directory, Directory::Of(_))
@@ -546,7 +548,7 @@ impl Hosts {
         self.all.iter().take(count).map(Host::address).collect()
     }
 
-    /// Returns the addresses of the members, or those of the initial members if there are none yet.
+    /// Returns the addresses of the current members. Falls back to the initial members if there are none yet.
     pub(super) fn contact_addresses(&self) -> Vec<String> {
         let mut members = self.members_except(usize::MAX);
         members.retain(|address| !self.network.has_foreign_server(address));
@@ -670,7 +672,7 @@ impl Hosts {
         self.disturb();
     }
 
-    /// Returns the wanted hosts that should have a replica of the group.
+    /// Returns the hosts that should run a server with a replica of the group.
     pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
         let has_replica = |at: &usize| {

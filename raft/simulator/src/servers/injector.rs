@@ -30,13 +30,13 @@ const SLOW: Link = Link {
 /// The bandwidth of a [congested](Fault::Congestion) link, in bytes per second.
 const CONGESTED_BANDWIDTH: u64 = 100_000_000 / 8;
 
-/// The socket buffers of a congested link are large enough not to limit a transfer.
+/// The socket buffer size of a congested link. It is large enough not to limit throughput.
 const CONGESTED_BUFFER_BYTES: usize = 4 << 20;
 
 /// Tracks active faults. If identical faults overlap, the machine recovers when the last one ends.
 pub(super) struct Injector {
     context: Context,
-    /// The machines for servers, each with the last process that was started there.
+    /// The server machines, each with its most recently started process.
     machines: Vec<(Machine, Option<Process>)>,
     /// The active faults, as (machine index, fault, end time).
     active: Vec<(usize, Fault, Duration)>,
@@ -75,12 +75,13 @@ impl Injector {
         self.of(at).any(|active| active == fault)
     }
 
-    /// Returns the faults of a machine, the latest first.
+    /// Returns a machine's active faults, most recent first.
     fn of(&self, at: usize) -> impl Iterator<Item = Fault> {
         self.active.iter().rev().filter(move |(machine, ..)| *machine == at).map(|(_, fault, _)| *fault)
     }
 
-    /// Returns the network conditions of the latest active degradation, or else those of the plan.
+    /// Returns the conditions set by the most recent active `DegradeNetwork` fault. Falls back to the plan's
+    /// network conditions.
     pub(super) fn conditions(&self) -> NetworkConditions {
         let degraded = self.active.iter().rev().find_map(|(_, fault, _)| match fault {
             Fault::DegradeNetwork(conditions) => Some(*conditions),
@@ -123,7 +124,7 @@ impl Injector {
         self.apply(at, fault);
     }
 
-    /// Ends the faults that are due at this time or earlier.
+    /// Ends all faults that expire at or before `time`.
     pub(super) fn end_until(&mut self, time: Duration) {
         while let Some(position) = self.active.iter().position(|(.., end)| *end <= time) {
             let (at, fault, _) = self.active.remove(position);

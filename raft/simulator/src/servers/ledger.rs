@@ -39,15 +39,15 @@ pub(super) struct Contents {
     /// Identifies the group's initial state. It is mixed into the digest of every reply.
     #[serde(default)]
     seed: u64,
-    /// The position of each command, by its number.
+    /// The position of each applied command, keyed by command number.
     pub(super) positions: BTreeMap<u64, u64>,
     /// Whether a [nondeterministic](divergence) command made this replica diverge. Replies do not reveal
     /// this.
     pub(super) is_marked: bool,
-    /// The numbers of the applied [`Command::Poison`] commands, except timer bugs. Replies do not reveal
-    /// them.
+    /// The IDs of the applied [`Command::Poison`] commands, excluding those that trigger a timer bug. Replies
+    /// do not include this set.
     pub(super) poisons: BTreeSet<u64>,
-    /// The number of the [`Command::Poison`] that makes `advance_time` fail.
+    /// The ID of the [`Command::Poison`] that makes `advance_time` fail.
     broken_timer: Option<u64>,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
@@ -57,7 +57,7 @@ pub(super) struct Contents {
     pub(super) blob: Blob,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "decode_slowly")]
     values: BTreeMap<u64, Blob>,
-    /// Only stored by in-memory state machines.
+    /// The current epoch. Only in-memory state machines store it.
     pub(super) epoch: u64,
     pub(super) clock: Duration,
     lease_end: Duration,
@@ -73,7 +73,7 @@ fn decode_slowly<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<u64, Bl
 /// The reply to every command: a summary of the state after it.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct View {
-    /// The number of the first command. It distinguishes a group from an earlier one with the same name.
+    /// The ID of the first applied command. It distinguishes a group from an earlier one with the same name.
     pub(super) origin: Option<u64>,
     /// How many commands were applied.
     pub(super) position: u64,
@@ -86,12 +86,12 @@ pub(super) struct View {
     pub(super) has_lease: bool,
     /// Whether this is the state of another cluster.
     pub(super) is_foreign: bool,
-    /// Set if the initial state was an [`Argument::Later`]: the group that must not have adopted that state.
+    /// If the initial state was an [`Argument::Later`], the ID of the group that was required to ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ignored_by: Option<GroupId>,
     /// Describes how the library violated the state machine contract, if it did.
     pub(super) broken_rule: Option<String>,
-    /// The reply of the user's state.
+    /// The reply from the user's state machine.
     pub(super) user_reply: Option<Bytes>,
 }
 
@@ -100,13 +100,13 @@ pub(super) struct View {
 pub(super) enum Argument {
     /// The initial state that all servers agree on.
     Original,
-    /// A different initial state, passed when the group with this ID already exists. That group must ignore it.
-    /// If the group is removed before `start` takes effect, a new group with the same name may start from this
-    /// state.
+    /// A different initial state, passed when the group with this ID already exists. That group must ignore
+    /// it. If the group is removed before `start` takes effect, a new group with the same name may start from
+    /// this state.
     Later(GroupId),
 }
 
-/// The commands. Each one that changes the state has a unique number.
+/// A ledger command. Each command that changes the state carries a unique command number as its ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
     Append(u64),
@@ -136,15 +136,16 @@ pub(super) enum Command {
 pub(super) enum Query {
     /// Returns the summary of the state.
     Get,
-    /// Like `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a
-    /// lock that commits need.
+    /// Like `Get`, but [blocks](load::block_query) the state machine first. In an on-disk state machine, the
+    /// query holds a lock that blocks commits.
     SlowGet,
-    /// Like `Get`, but runs as a background read and blocks only its own thread first.
+    /// Like `Get`, but runs as a background read that blocks before answering. Only its own thread is
+    /// blocked.
     BackgroundGet,
     /// Like `Get`, and queries the user's state. The first field is the version that the query requires.
     GetUser(u32, Bytes),
-    /// Like `GetUser`, but returns an empty view while the user's answer equals `seen` for a client of this group
-    /// and release. Otherwise every command would wake the watch.
+    /// Like `GetUser`, but returns an empty view while the user's answer equals `seen`, as compared by a
+    /// client of the given `group` and `release`. Otherwise every command would wake the watch.
     WatchUser { version: u32, query: Bytes, seen: Bytes, group: usize, release: Release },
     /// Like `Get`, but pads the reply with the given number of bytes and sleeps for the given duration.
     Costly(usize, Duration),
@@ -161,7 +162,7 @@ impl Query {
         }
     }
 
-    /// Combines the ledger's view with the answer of the user's state.
+    /// Combines the ledger's view with the answer from the user's state machine.
     pub(super) fn wrap_answer(&self, view: &View, answer: Bytes) -> View {
         match self {
             Self::WatchUser { seen, group, release, .. }
@@ -175,7 +176,7 @@ impl Query {
 }
 
 impl Command {
-    /// Returns the number of a command that changes the state.
+    /// Returns the command's unique ID, or `None` if the ledger does not count the command.
     pub(super) const fn number(&self) -> Option<u64> {
         match self {
             Self::Append(number)

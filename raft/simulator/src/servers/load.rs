@@ -16,15 +16,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::os;
 
-/// A delay that exceeds the time for which clients and servers wait for a silent peer.
+/// A delay longer than the timeouts that clients and servers use to detect an unresponsive peer.
 pub(super) const SLOW: Duration = Duration::from_secs(4);
 
 /// The chunk size in which an on-disk state machine exports a snapshot. Exceeds the library's read-ahead.
 const EXPORT_BYTES: usize = 3 << 19;
 
 thread_local! {
-    /// The number of slow queries started while they are held, or `None` if they are not held. A thread-local
-    /// works because all simulated threads share one OS thread.
+    /// The number of slow queries started since `hold_queries`, or `None` if slow queries are not being
+    /// blocked. A thread-local works because all simulated threads share one OS thread.
     static SLOW_QUERY_RUNS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
@@ -42,7 +42,7 @@ pub(super) fn release_queries() {
     SLOW_QUERY_RUNS.set(None);
 }
 
-/// Blocks the current thread while slow queries are held.
+/// Blocks the current thread until `release_queries` is called, if `hold_queries` is in effect.
 pub(super) fn block_query() {
     if let Some(runs) = SLOW_QUERY_RUNS.get() {
         SLOW_QUERY_RUNS.set(Some(runs + 1));
@@ -95,8 +95,8 @@ impl Blob {
         self.0.is_empty()
     }
 
-    /// Returns the padding that an on-disk state machine adds to its snapshot while it holds this blob.
-    /// Padding makes snapshots large without enlarging every commit.
+    /// Returns the padding that an on-disk state machine adds to its snapshot if it stores this blob. Padding
+    /// makes snapshots large without enlarging every commit.
     pub(super) fn padding(&self) -> Self {
         Self::new(if self.0.is_empty() { 0 } else { EXPORT_BYTES })
     }

@@ -71,7 +71,7 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// The reason why an action ended early.
 enum Abort {
-    /// The action does not apply now, or the cluster could not survive it. The simulation continues.
+    /// The action is not applicable now, or the cluster could not survive it. The simulation continues.
     Skipped(&'static str),
     /// A guarantee is violated, which ends the simulation. The violation is in [`Shared`].
     Violated,
@@ -160,7 +160,7 @@ fn execute_counted(
         group => format!("in {}, {}", name_of(group), planned.action),
     };
     context.note(format!("#{number} {text}"));
-    // `inject` adds a fault to the story, after it has chosen the server.
+    // Faults are added to the story by `inject` instead, once it has chosen the target server.
     let is_fault = matches!(planned.action, Action::Fault { .. });
     let result = if is_fault { action() } else { tell_action(context, text, action) };
     let skipped = if let Err(Abort::Skipped(reason)) = result { Some(reason) } else { None };

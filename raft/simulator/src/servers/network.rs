@@ -13,18 +13,19 @@ use crate::{
     random::Random,
 };
 
-/// Host numbers in the network for non-server machines. Number 1 is the operators' machine.
+/// Host numbers in the IP addresses of the machines that are not cluster members. The operators' machine has
+/// number 1.
 pub(super) const CLIENTS: usize = 2;
 pub(super) const CLIENTS_BEHIND_PROXY: usize = 3;
 pub(super) const PROXY: usize = 4;
 const FOREIGN: usize = 5;
 
 pub(super) struct Network {
-    /// The number of machines for servers.
+    /// The number of server machines.
     hosts: usize,
     /// Servers of other clusters, each with its address and stop time.
     foreign: Vec<(Process, String, Duration)>,
-    /// Whether the foreign server targeted by misdirected operations is running.
+    /// Whether the target of misdirected admin operations, a server of another cluster, has been started.
     has_wrong_server: bool,
     /// Whether connections are reset at the plan's loss rates.
     pub(super) is_unreliable: bool,
@@ -64,7 +65,7 @@ impl Network {
         !self.foreign.is_empty()
     }
 
-    /// Registers a process that uses an address of the cluster until `end`.
+    /// Registers a foreign server process that occupies one of this cluster's addresses until time `end`.
     pub(super) fn add_foreign_server(&mut self, process: Process, address: String, end: Duration) {
         self.foreign.push((process, address, end));
     }
@@ -88,7 +89,8 @@ impl Network {
         }
     }
 
-    /// Stops all foreign servers that occupy this cluster's addresses. A server without data could join them.
+    /// Stops all foreign servers that occupy this cluster's addresses. Otherwise, a server that has lost its
+    /// data could join the wrong cluster.
     pub(super) fn stop_foreign_servers(&mut self) {
         for (process, ..) in self.foreign.drain(..) {
             process.kill();

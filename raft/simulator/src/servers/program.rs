@@ -42,7 +42,7 @@ type StartedGroup = (u64, Arc<dyn Handle>);
 /// The node ID of a group's current replica on this server, and the IDs of its deleted replicas.
 type ReplicaIds = (Option<NodeId>, BTreeSet<NodeId>);
 
-/// A server and its groups. Only threads of the server's process may own it.
+/// A server and its groups. Only threads of the server's process may hold a strong reference to a `Program`.
 pub(super) struct Program {
     server: Box<dyn AnyServer>,
     /// The index of the server's machine.
@@ -57,14 +57,14 @@ pub(super) struct Program {
 pub(super) struct Output {
     pub(super) program: Weak<Program>,
     pub(super) status: Option<Arc<Status>>,
-    /// The latest states of the replicas on this server, the newest first.
+    /// Recent state samples of each replica on this server, keyed by group, newest first.
     pub(super) samples: BTreeMap<usize, VecDeque<Sample>>,
-    /// The leadership guards that are held, by their groups.
+    /// The leadership guards that this server holds, keyed by group.
     pub(super) guards: BTreeMap<usize, (NodeId, FencingToken)>,
     pub(super) exit: Option<Exit>,
     /// The main thread sets this to make the program stop its server.
     pub(super) should_stop: bool,
-    /// The main thread sets this to get the positions of all commands in the samples.
+    /// The main thread sets this to make the samples include the position of every command.
     pub(super) wants_positions: bool,
 }
 
@@ -80,11 +80,12 @@ pub(super) struct Status {
     pub(super) voters: BTreeSet<NodeId>,
     /// The read replicas that have joined.
     pub(super) learners: BTreeSet<NodeId>,
-    /// Whether a replica on this server has a vote.
+    /// Whether any replica on this server is a voter.
     pub(super) has_vote: bool,
     /// Whether a replica on this server considers its disk full. Free space is only rechecked periodically.
     pub(super) is_full: bool,
-    /// Whether the main group has a joint configuration, or learners that differ from the read replicas.
+    /// Whether the main group's membership is changing: it has a joint configuration, or its learners are not
+    /// exactly the read replicas.
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
     pub(super) groups: Vec<Placement>,
@@ -218,8 +219,8 @@ impl Program {
         }
     }
 
-    /// Checks that a deleted replica never reappears with the same node ID. It would have forgotten its
-    /// votes.
+    /// Checks that a deleted replica never reappears with the same node ID. Such a replica would have
+    /// forgotten its votes.
     fn check_replica_ids(&self, context: &Context) {
         let server = self.server.status().core.id;
         for (group, (_, handle)) in self.all_groups() {
@@ -267,7 +268,8 @@ impl Program {
             }
             let failures = failures_of(&groups);
             if let Some(failure) = failures.values().find(|failure| !failures::is_planted(failure)) {
-                // An operator restarts the server. The main thread checks that its disk has really failed.
+                // Exit, so that an operator restarts the server. The main thread checks that a disk fault
+                // explains the failure.
                 return StateError::new(failure.to_string()).into();
             }
             let core = &status.core;

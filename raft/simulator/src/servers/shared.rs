@@ -27,7 +27,7 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The context of every simulated thread of one simulation.
+/// The context shared by all simulated threads of a simulation.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(super) os: Os,
@@ -35,8 +35,8 @@ pub(crate) struct Context {
     pub(super) shared: Arc<Mutex<Shared>>,
 }
 
-/// The data that all simulated threads share. A thread must not block while it holds the lock, so it must not
-/// call the library or drop one of its handles either.
+/// The data that all simulated threads share. A thread must not block while holding the lock. That also rules
+/// out calling the library or dropping any library handle.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) trace: Trace,
@@ -47,18 +47,18 @@ pub(crate) struct Shared {
     pub(super) requests: u64,
     /// How many commands clients have sent without waiting for them.
     pub(super) abandoned_commands: u32,
-    /// The main group, and then the named groups of the plan.
+    /// The state of each group: the main group first, followed by the plan's named groups.
     pub(super) groups: Vec<GroupState>,
     /// The id of the cluster, once a server has started.
     pub(super) cluster: Option<u64>,
     /// The IDs of the clusters from which the current one was restored or recovered. Their clients must
     /// switch to the current cluster.
     pub(super) predecessors: BTreeSet<u64>,
-    /// The server addresses that clients may currently be given, by host index.
+    /// The server addresses that can currently be used to configure clients, by host index.
     pub(super) addresses: BTreeMap<usize, String>,
     /// The hosts whose server an operator has ever tried to remove.
     pub(super) removals: BTreeSet<usize>,
-    /// The time since which the cluster has been continuously settled, or `None` if it is not settled.
+    /// When the cluster last became settled, or `None` if it is not currently settled.
     pub(super) settled_since: Option<Duration>,
     /// Whether clients must send only probe requests.
     pub(super) is_idle: bool,
@@ -79,15 +79,16 @@ pub(crate) struct Shared {
     /// The first reply of the user's state machine to each command, and the name of the server that gave it.
     /// Keyed by the group and the digest of all commands up to that one.
     pub(super) first_replies: BTreeMap<(usize, u64), (String, bytes::Bytes)>,
-    /// A leader's advice to upgrade a new server, starting at the server's name.
+    /// The part of a leader's warning that advises upgrading a new server. The text starts with the server's
+    /// name.
     pub(super) update_advice: Option<String>,
     /// The machines whose servers were last started with the previous release of the application.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
     /// The highest fencing token of any leadership guard so far, by cluster ID and group ID.
     pub(super) latest_guards: BTreeMap<(u64, Option<GroupId>), quorate::FencingToken>,
     pub(super) first_states: FirstStates,
-    /// The points that any replica of a user's state machine has reached, as (group, command digest, log
-    /// time).
+    /// The states that at least one replica of a user's state machine has reached, each identified by (group,
+    /// command digest, log time).
     pub(super) reached: BTreeSet<(usize, u64, Duration)>,
     pub(super) steps: Steps,
     /// The workload clients that are currently running a task.
@@ -98,7 +99,8 @@ pub(crate) struct Shared {
     pub(super) tasks_since: Option<Duration>,
     /// How many tasks each client has started, including those before a restart.
     pub(super) task_counts: BTreeMap<usize, usize>,
-    /// The seed for the extreme arguments of each command, drawn by the task that sent it last.
+    /// For each command, the seed used to generate its extreme arguments. The last task to send the command
+    /// picks the seed.
     pub(super) argument_seeds: BTreeMap<bytes::Bytes, u64>,
     pub(super) probe: Option<Probe>,
     /// What each client that has started the probe is waiting for, or `None` once it has finished.
@@ -118,11 +120,12 @@ pub(super) struct GroupState {
     /// The highest ID that any running server reports for the group.
     pub(super) id: Option<GroupId>,
     pub(super) history: History,
-    /// The ids of earlier groups with this name, whose removal was reported as done.
+    /// The IDs of earlier groups with this name whose removal was reported as complete.
     pub(super) removed: BTreeSet<GroupId>,
 }
 
-/// Identifies a client. A local client runs once in each server process, and `host` says in which.
+/// Identifies a client. A local client has one instance per server process, and `host` identifies the
+/// instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ClientId {
     pub(super) number: usize,
@@ -139,15 +142,16 @@ pub(super) struct Probe {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ProbeKind {
-    /// One command. Clients configured with a single address first reconnect to the host with this index.
+    /// Each client sends one command. Clients configured with a single address first reconnect to the host
+    /// with this index.
     Connect(usize),
-    /// No request. Connected clients are expected to know all server addresses from now on.
+    /// Clients send no request. From now on, connected clients are expected to know all server addresses.
     AddressesAnnounced,
-    /// One command.
+    /// Each client sends one command.
     Call,
-    /// One sequential query.
+    /// Each client sends one sequential query.
     Read,
-    /// A request of each kind.
+    /// Each client sends a request of each kind.
     Requests,
     /// The first client takes a lease and waits for it to expire, while no other client sends anything.
     Lease,
@@ -155,7 +159,7 @@ pub(super) enum ProbeKind {
     Notification,
 }
 
-/// Returns the name of a group of the plan, or `None` for the main group.
+/// Returns the name of the group with this index, or `None` for the main group.
 pub(super) fn group_name(group: usize) -> Option<String> {
     (group > 0).then(|| format!("g{group}"))
 }
@@ -256,8 +260,8 @@ impl Drain for TraceDrain {
         if let Some((_, advice)) = warning.split_once(", but the application on") {
             self.context.lock().update_advice = Some(advice.to_owned());
         }
-        // The warning names the type only if the state machine is at fault. Without snapshots, the simulation
-        // would lose much of its coverage.
+        // The warning names the `Ledger` type only if the state machine is at fault. Report that as a
+        // violation, because without snapshots the simulation would lose much of its coverage.
         if warning.starts_with("cannot create a snapshot") && warning.contains("Ledger") {
             self.context.report(0, Err(BrokenGuarantee::new("snapshot creation", warning)));
         }

@@ -1,5 +1,5 @@
-//! Injects power failures at every disk operation, and corruption, on code paths that random plans rarely
-//! reach.
+//! Tests code paths that random plans rarely reach, by injecting corruption or a power failure at each disk
+//! operation.
 
 use std::{path::Path, time::Duration};
 
@@ -101,7 +101,7 @@ fn server_starts_with_bad_blocks_in_small_files() {
     let outcome = os::run(os::Config::new(1), |os| {
         let machine = os.add_machine("m1", ip(0, 1));
         let (cluster, _) = run_server(&machine, "/data", false).unwrap().unwrap();
-        // A server without peers has not written this file.
+        // A server without peers does not write the `incarnations` file, so create it here.
         let (disk, incarnations) = (machine.disk(), Path::new("/data/incarnations"));
         disk.open(incarnations, OpenMode::CreateNew).unwrap().write_all_at(b"n2", 0).unwrap();
         for path in [incarnations, Path::new("/data/identity")] {

@@ -9,7 +9,7 @@ use crate::plan::{Action, Fault, Plan, PowerLoss};
 const ROUND: [u64; 5] = [1000, 500, 100, 10, 1];
 
 impl Search<'_> {
-    /// Removes the actions that the violation does not need.
+    /// Removes the actions that are not needed to reproduce the violation.
     pub(super) fn drop_actions(&mut self) {
         self.drop_items(
             |plan| plan.actions.len(),
@@ -19,7 +19,7 @@ impl Search<'_> {
         );
     }
 
-    /// Moves each action closer to the one before it, together with all later actions.
+    /// Shortens the gap before each action by moving that action and all later ones earlier.
     pub(super) fn close_gaps(&mut self) {
         for number in 0..self.plan.actions.len() {
             let before = if number == 0 { Duration::ZERO } else { self.plan.actions[number - 1].at };
@@ -47,7 +47,8 @@ impl Search<'_> {
         self.keeps(|plan| plan.actions.sort_by_key(|planned| planned.at));
     }
 
-    /// Rounds the selected duration down to the largest unit that preserves the violation.
+    /// Rounds the selected duration down to a multiple of the largest unit that still reproduces the
+    /// violation.
     fn round(&mut self, duration: impl Fn(&mut Plan) -> Option<&mut Duration>) {
         for unit in ROUND {
             let round = |plan: &mut Plan| {

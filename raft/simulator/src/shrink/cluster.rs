@@ -41,7 +41,7 @@ impl Search<'_> {
     }
 }
 
-/// Removes all groups except the first. All actions then happen in the first group.
+/// Removes all named groups, and redirects their actions to the main group.
 fn drop_groups(plan: &mut Plan) {
     plan.groups.clear();
     for planned in &mut plan.actions {
@@ -52,7 +52,7 @@ fn drop_groups(plan: &mut Plan) {
 /// Removes a named group and its actions.
 fn drop_group(plan: &mut Plan, number: usize) {
     plan.groups.remove(number);
-    // Actions number the named groups from 1, because 0 is the main group.
+    // In actions, named groups are numbered from 1, because 0 is the main group.
     let removed = number + 1;
     plan.actions.retain(|planned| planned.group != removed);
     for planned in &mut plan.actions {

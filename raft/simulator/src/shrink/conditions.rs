@@ -6,8 +6,8 @@ use super::Search;
 use crate::plan::{NetworkConditions, NodeSettings, Plan};
 
 impl Search<'_> {
-    /// Tries a fault-free plan with default settings. That is enough for most state machine bugs, and makes
-    /// all later runs short.
+    /// Tries a fault-free plan with default settings. Most state machine bugs reproduce without faults, and
+    /// all later runs are then short.
     pub(super) fn drop_all_faults(&mut self) {
         self.keeps(|plan| {
             plan.actions.clear();

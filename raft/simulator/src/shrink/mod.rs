@@ -5,7 +5,7 @@
 //!
 //! | file | what it simplifies |
 //! |---|---|
-//! | `actions` | the actions: fewer of them, with shorter pauses and round durations |
+//! | `actions` | the actions: fewer of them, closer together, with rounded durations |
 //! | `cluster` | the size: a shorter fault phase, fewer nodes, fewer clients with fewer requests |
 //! | `tasks` | the tasks of a user's workload: fewer and shorter ones |
 //! | `conditions` | the environment: a reliable network, constant disk latency, default settings |
@@ -64,7 +64,7 @@ pub(crate) fn shrink(
         search.drop_actions();
         search.shrink_cluster();
         search.shrink_tasks();
-        // Shrinking may time out, so the steps that simplify the report least come last.
+        // Shrinking may time out, so run the least useful steps last.
         search.close_gaps();
         search.shorten_run();
         search.simplify_conditions();
@@ -87,10 +87,11 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Tries a change. Keeps it and returns true if the same guarantee is still violated and, once tasks are
-    /// listed, the request count does not grow.
+    /// Tries a change. Keeps it and returns true if the same guarantee is still violated. If the plan has an
+    /// explicit task list, the change must also not increase the request count.
     fn keeps(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
-        // Until the plan lists its tasks, accept changes that add requests. `shrink_tasks` removes them later.
+        // Without a task list, accept changes that add requests. `shrink_tasks` removes the extra requests
+        // later.
         let has_task_list = self.plan.clients.tasks.is_some();
         let requests_max = if has_task_list { self.failed.activity.requests } else { usize::MAX };
         self.keeps_within(requests_max, change)
@@ -115,7 +116,8 @@ impl Search<'_> {
         true
     }
 
-    /// Removes items from a list in the plan: all of them, halves, quarters, and finally single ones.
+    /// Tries to remove items from a list in the plan: first all at once, then in chunks of half the list, a
+    /// quarter, and so on down to single items.
     fn drop_items(&mut self, count: impl Fn(&Plan) -> usize, remove: impl Fn(&mut Plan, Range<usize>)) {
         let mut length = count(&self.plan);
         while length > 0 {

@@ -11,11 +11,11 @@ use crate::plan::{Plan, Task};
 /// The number of alternative task seeds to try per shrinking round.
 const REDRAWS: usize = 50;
 
-/// The search for other task seeds stops once the run has at most this many requests, which is easy to read.
+/// Stop trying other task seeds once a run has at most this many requests. Such a run is easy to read.
 const FEW_REQUESTS: usize = 8;
 
 impl Search<'_> {
-    /// Lists the tasks of the failed run in the plan, and then removes or shortens them.
+    /// Copies the failed run's tasks into the plan, and then removes or shortens them.
     pub(super) fn shrink_tasks(&mut self) {
         let started = self.failed.activity.tasks.clone();
         if started.is_empty() {

@@ -22,7 +22,7 @@ use quorate::{
 
 use crate::plan::Task;
 
-/// What the clients of a user's workload did before the first violation. Shrinking minimizes this.
+/// The client activity of a user's workload up to the first violation. Shrinking minimizes it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientActivity {
     /// The tasks, in the order in which they started.
@@ -36,7 +36,7 @@ pub(crate) struct ClientActivity {
 pub struct Trace {
     hash: u64,
     records: Option<Vec<Record>>,
-    /// The numbers of in-flight messages, keyed by group and message text.
+    /// The message numbers (IDs) of in-flight messages, keyed by group and message text.
     in_flight: BTreeMap<(GroupId, String), Vec<u64>>,
     durable: BTreeMap<(GroupId, NodeId), LogIndex>,
     /// The names of the groups that have records.
@@ -67,7 +67,8 @@ impl Trace {
         self.push(at, group, node, kind);
     }
 
-    /// Adds a record that is not part of the hash, because it is only created if records are kept.
+    /// Adds a record without hashing it. Annotations exist only if records are kept, and the hash must not
+    /// depend on that setting.
     pub(crate) fn annotate(&mut self, at: Duration, kind: RecordKind) {
         self.push(at, GroupId::DEFAULT, None, kind);
     }
@@ -78,7 +79,7 @@ impl Trace {
         }
     }
 
-    /// Records that a node has given a message to its transport.
+    /// Records that a node passed a message to its transport.
     pub(crate) fn on_sent(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
         if self.keeps_records() {
             let number = self.records().len() as u64;
@@ -88,8 +89,8 @@ impl Trace {
         }
     }
 
-    /// Records that a node received a message. If identical messages are in flight, assumes it was the latest
-    /// one.
+    /// Records that a node received a message. If several identical messages are in flight, assumes that the
+    /// most recently sent one arrived.
     pub(crate) fn on_received(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
         if self.keeps_records()
             && let Some(number) = self.in_flight.get_mut(&(group, envelope.to_string())).and_then(Vec::pop)
@@ -110,7 +111,8 @@ impl Trace {
         }
     }
 
-    /// Resolves group names, and adds a loss record, dated at the send time, for each lost message.
+    /// Resolves group names, and adds a record for each lost message, timestamped with the message's send
+    /// time.
     ///
     /// An undelivered message is lost if a later message on the same link arrived, or if its receiver stopped
     /// after it was sent. Otherwise it is still in flight.
@@ -168,7 +170,7 @@ impl Trace {
         self.records.is_some()
     }
 
-    /// Adds a word to the hash.
+    /// Mixes `word` into the hash.
     pub(crate) fn fold(&mut self, word: u64) {
         self.hash = (self.hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }

@@ -26,7 +26,7 @@ pub struct Record {
 pub enum RecordKind {
     /// The node sent a message.
     Sent {
-        /// The message number, which also identifies its arrival or loss record.
+        /// The message ID. The matching `Ended` record has the same number.
         number: u64,
         /// The receiver.
         to: NodeId,
@@ -35,7 +35,7 @@ pub enum RecordKind {
     },
     /// A message arrived or was lost.
     Ended {
-        /// The message number.
+        /// The message ID, from the matching `Sent` record.
         number: u64,
         /// Whether the message arrived.
         delivery: Delivery,
@@ -82,8 +82,8 @@ pub enum RecordKind {
 pub enum Delivery {
     /// The message was delivered.
     Arrived,
-    /// The message will never reach the receiver's core, which has stopped or already received a later
-    /// message.
+    /// The message will never be delivered, because the receiving Raft node has stopped or has already
+    /// received a later message.
     Lost,
 }
 

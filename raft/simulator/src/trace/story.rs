@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::Serialize;
 
-/// Limits for the text output: the number of recent events, and the characters per state.
+/// Limits for the text output: how many recent events are shown, and how many characters of each state.
 const EVENTS_MAX: usize = 20;
 const STATE_MAX: usize = 400;
 
@@ -42,18 +42,18 @@ pub(crate) struct StateStep {
 }
 
 impl Story {
-    /// Adds a fault or one of its consequences, such as a restart. Returns the event's number.
+    /// Adds a fault or one of its consequences, such as a restart. Returns the event's index.
     pub(crate) fn add_fault(&mut self, at: Duration, text: String) -> usize {
         self.events.push(Event { at: at.as_secs_f64(), text, is_request: false, reply: None });
         self.events.len() - 1
     }
 
-    /// Appends `text` to the event with this number.
+    /// Appends `text` to the event at index `event`.
     pub(crate) fn amend(&mut self, event: usize, text: &str) {
         self.events[event].text.push_str(text);
     }
 
-    /// Adds a request, and returns its number.
+    /// Adds a request, and returns the event's index.
     pub(crate) fn add_request(&mut self, at: Duration, text: String) -> usize {
         self.events.push(Event { at: at.as_secs_f64(), text, is_request: true, reply: None });
         self.events.len() - 1

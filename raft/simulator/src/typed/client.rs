@@ -27,8 +27,8 @@ pub(crate) enum Release {
 /// A real [`Client`](quorate::Client) on a simulated thread, with a simulated clock. It implements
 /// [`GroupApi`], so application code can accept it in place of a [`Group`](quorate::Group).
 ///
-/// Its methods block while the other clients and the servers run. Consecutive requests are a few milliseconds
-/// apart, and sometimes much more, as on a busy machine.
+/// Its methods block while the other clients and the servers run. Consecutive requests are usually a few
+/// milliseconds apart, but the gap is sometimes much longer, as on a busy machine.
 pub struct SimulatedClient<S> {
     thread: Rc<dyn ClientThread>,
     group: usize,
@@ -59,7 +59,7 @@ pub(crate) trait ClientThread {
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<Bytes, CallError>;
-    /// Returns the release in which a group has this state machine type, if there is one.
+    /// Returns the application release, if any, in which `group` uses the state machine type `state`.
     fn release_of(&self, group: usize, state: TypeId) -> Option<Release>;
 }
 
@@ -136,8 +136,8 @@ impl<S: State> SimulatedClient<S> {
         }
     }
 
-    /// Returns this client's number. Clients are numbered from 0, starting with the first group's. Clients
-    /// for [leader-only code](super::TypedWorkload::run_leader) have higher numbers, one per server.
+    /// Returns this client's ID. Clients are numbered from 0, starting with the first group's clients.
+    /// Clients for [leader-only code](super::TypedWorkload::run_leader), one per server, have higher IDs.
     #[must_use]
     pub fn number(&self) -> usize {
         self.thread.number()

@@ -42,7 +42,7 @@ pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
 
 struct Database<D> {
     state: D,
-    /// Whether `commit` may reject the last command. That is only allowed if a server would not batch it.
+    /// Whether `commit` may reject the last command. Only commands that are never batched may be rejected.
     may_reject: bool,
 }
 

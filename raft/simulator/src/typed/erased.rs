@@ -80,9 +80,9 @@ impl Typed {
     /// one during the fault phase, and some plans roll them back, so each release must be able to read the
     /// other's snapshots and database files.
     ///
-    /// Clients of both releases run from start to end: each task comes from either workload at random. New
-    /// commands wait or fail until the upgrade completes. If you upgrade all clients before the servers, leave
-    /// the `run_client` of `earlier` empty.
+    /// Clients of both releases run throughout the simulation: each task is drawn at random from one of the
+    /// two workloads. Commands introduced by the new release wait or fail until the upgrade completes. If you
+    /// upgrade all clients before the servers, leave the `run_client` of `earlier` empty.
     ///
     /// The simulation fails if a client cannot decode a reply or an answer, if the previous release cannot
     /// decode a command that is not [gated on a new version](Replicated::introduced_in), if the new release
@@ -134,7 +134,7 @@ impl Typed {
 /// A [`Replicated`] state of any type, with encoded commands and replies.
 pub(crate) trait AnyState: Send {
     fn boxed_clone(&self) -> Box<dyn AnyState>;
-    /// Returns a copy that was encoded and decoded.
+    /// Returns a copy of the state, made by serializing and deserializing it.
     fn restored(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn query(&self, query: &Bytes) -> Bytes;
@@ -175,7 +175,8 @@ pub(crate) trait AnyTypedWorkload {
     fn for_another_group(&self, number: usize) -> Option<Typed>;
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
-    /// Returns the digest of the decoded reply. Unlike the encoding, it is the same for equal replies.
+    /// Returns the digest of the decoded reply. Equal replies have equal digests, even if their encodings
+    /// differ.
     fn reply_digest(&self, reply: &Bytes) -> Result<state::Digest, EncodingError>;
     fn query_text(&self, query: &Bytes) -> String;
     fn answer_text(&self, answer: &Bytes) -> String;
@@ -346,8 +347,8 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 }
 
-/// Returns the value as JSON, because replicated types do not have to implement `Debug`. If JSON cannot
-/// express it, returns its length.
+/// Formats an encoded value as JSON, because replicated types do not have to implement `Debug`. Falls back to
+/// the size in bytes if the value cannot be represented as JSON.
 fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
     let json = state::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
     match json {

@@ -22,12 +22,13 @@ const NUMBERS: [i128; 9] = [
 /// deserialize.
 const ATTEMPTS: usize = 32;
 
-/// The per-mille probability of another mutation. It is low because a command usually needs its other fields,
-/// such as IDs, intact to reach a bug.
+/// The per-mille probability of applying a further mutation. It is low because a command usually triggers a
+/// bug only if its other fields, such as IDs, are intact.
 const ANOTHER_CHANGE: u32 = 200;
 
-/// Returns `command` with one extreme field, or occasionally several: a number at the limit of its type, or an
-/// empty or odd string or list. Returns `None` if JSON cannot express the command.
+/// Returns a copy of `command` in which one field, or occasionally several, has an extreme value: a number at
+/// the limit of its type, or an empty or unusual string or list. Returns `None` if the command cannot be
+/// represented as JSON.
 pub(super) fn variant<T: Serialize + DeserializeOwned>(command: &T, random: &mut Random) -> Option<T> {
     let mut json = serde_json::to_value(command).ok()?;
     for _ in 0..ATTEMPTS {
@@ -65,7 +66,7 @@ fn change_one(value: &mut Value, random: &mut Random) {
             let at = random.index(2 * NUMBERS.len()).min(NUMBERS.len() - 1);
             *value = serde_json::to_value(NUMBERS[at]).unwrap_or_default();
         }
-        // Strings are often keys. Change them rarely, so that the command still finds its data.
+        // Strings are often keys. Change them rarely, so that the command still refers to existing data.
         Value::String(text) if random.per_mille(200) => {
             *text = ["", "\0", "ß€𝄞"][random.index(3)].to_owned();
         }

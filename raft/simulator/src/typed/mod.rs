@@ -62,7 +62,8 @@
 //! # Rolling upgrades
 //! If the state machine's [version](quorate::Replicated::VERSION) is above 1, the cluster activates that
 //! version soon after startup, or once the plan has upgraded all servers. To test an upgrade from a previous
-//! release, keep its state machine and its workload in your tests, and pass that to [`Typed::upgraded_from`].
+//! release, keep its state machine and workload in your tests, and pass that workload to
+//! [`Typed::upgraded_from`].
 //!
 //! # On-disk state machines
 //! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to
@@ -125,8 +126,9 @@ pub trait TypedWorkload: 'static {
     /// [`LocalGroup::leadership`](quorate::LocalGroup::leadership). It is called for each new guard, on a thread in
     /// the server's process, and `client` is that server's own handle. Return when the guard is no longer held.
     ///
-    /// The rules for blocking code and the command limit of [`run_client`](Self::run_client) apply. Every loop
-    /// must send a request or sleep, or simulated time stands still. The thread is killed with its server.
+    /// The rules for blocking code and the command limit of [`run_client`](Self::run_client) apply. Every
+    /// loop must send a request or sleep, or simulated time cannot advance. The thread is killed with its
+    /// server.
     ///
     /// # Errors
     /// An error is not a violation. If the guard is still held, this method is called again after a backoff.
@@ -140,8 +142,8 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Observes the guards of each node, including those that end with a crash: see [`Leadership`]. It cannot
-    /// block or send requests; use [`run_leader`](Self::run_leader) for that.
+    /// Called for each [`Leadership`] event of each node's leadership guards, even if a crash ends the guard.
+    /// This method cannot block or send requests; use [`run_leader`](Self::run_leader) for that.
     fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);
     }

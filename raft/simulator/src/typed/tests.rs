@@ -26,7 +26,7 @@ use crate::{
 struct Counter {
     sum: u64,
     time: Duration,
-    /// A planted bug: everything is added twice.
+    /// Enables a planted bug: each amount is added twice.
     doubles: bool,
 }
 
@@ -77,7 +77,7 @@ impl TypedWorkload for Counting {
     }
 
     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
-        // A short run has only a few tasks, and `check_end` needs one query.
+        // `check_end` requires a successful query, and a short run has few tasks, so query first.
         if random.per_mille(330) || self.looks.get() == 0 {
             client.query(Query::Show)?;
             self.looks.update(|looks| looks + 1);
@@ -126,7 +126,7 @@ fn double_apply_is_detected() {
 #[test]
 fn workload_runs_in_every_profile() {
     for profile in Profile::ALL {
-        // Only the first actions of the plan happen, and they follow each other closely.
+        // Keep only the plan's first few actions, and schedule them close together.
         let mut plan = short(Simulation::new(1).profile(*profile).nodes(3), 1_000).to_plan();
         plan.actions.truncate(4);
         (1..)
@@ -141,7 +141,7 @@ fn workload_runs_in_every_profile() {
 fn follower_adds_server_with_forwarding_disabled() {
     let mut plan = short(Simulation::new(1).faults(Faults::none()), 1).to_plan();
     plan.nodes.forward_proposals = false;
-    // The operators choose any server for each operation.
+    // With `Via::Server`, each operation may go to any running server, including a follower.
     let add = |number: u32| {
         Planned::new(
             number * Duration::from_millis(100),
@@ -158,11 +158,11 @@ fn follower_adds_server_with_forwarding_disabled() {
 struct Ledger {
     surely: u64,
     perhaps: u64,
-    /// The sum of each group in the end.
+    /// The final sum of each group.
     sums: Vec<u64>,
 }
 
-/// Clients of one group, who write what they add into a ledger that all groups share.
+/// The workload of one group. Its clients record the amounts they add in a ledger shared by all groups.
 struct Sharing {
     group: usize,
     ledger: Rc<RefCell<Ledger>>,

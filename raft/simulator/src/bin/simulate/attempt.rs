@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_simulator::{Report, Violation, plan::Plan};
 
-/// Executes a plan with the tested workload. The second argument says whether to record a trace.
+/// Runs a plan with the workload under test. The second argument enables trace recording.
 pub(crate) type Simulate = fn(Plan, bool) -> Report;
 
 /// How many times to run a plan.
@@ -16,14 +16,14 @@ pub(crate) enum Times {
 }
 
 impl Times {
-    /// Returns how many runs are necessary to see a violation of this guarantee.
+    /// Returns the number of runs needed to detect a violation of this guarantee.
     #[must_use]
     pub(crate) fn to_see(guarantee: &str) -> Self {
         if guarantee == Violation::DETERMINISM { Self::Twice } else { Self::Once }
     }
 }
 
-/// Executes a plan.
+/// Runs a plan. With `Times::Twice`, reruns a passing plan to check that it is deterministic.
 #[must_use]
 pub(crate) fn attempt(simulate: Simulate, plan: &Plan, times: Times, keeps_records: bool) -> Report {
     let mut report = simulate(plan.clone(), keeps_records);

@@ -37,11 +37,11 @@ pub(crate) struct Batch {
     pub(crate) limits: Limits,
     /// The number of threads.
     pub(crate) jobs: usize,
-    /// Whether violations are only printed, and never end the batch.
+    /// If true, violations are printed without shrinking their plans, and do not stop the batch.
     pub(crate) keeps_going: bool,
 }
 
-/// When a batch ends.
+/// The limits on a batch's seed count and running time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     /// The maximum number of seeds.
@@ -51,8 +51,8 @@ pub(crate) struct Limits {
 }
 
 impl Batch {
-    /// Runs the simulations until `stop` is set. Violations are printed to `out`, and each is stored in its
-    /// own directory below `store`.
+    /// Runs simulations until a limit is reached or `stop` is set. Prints violations to `out`. Unless
+    /// `keeps_going` is set, stores the first violation of each guarantee in a subdirectory of `store`.
     ///
     /// # Errors
     /// Fails if a violation cannot be printed or stored.
@@ -127,7 +127,7 @@ impl Batch {
     }
 }
 
-/// Where violations are stored.
+/// Shrinks failing plans and stores them under `path`.
 #[derive(Clone, Copy)]
 struct Store<'a> {
     simulate: Simulate,

@@ -9,13 +9,13 @@ use quorate_simulator::plan::{Plan, Profile};
 pub(crate) struct Cases {
     /// The first seed.
     pub(crate) from: u64,
-    /// The profiles. If there are none, the profile `mixed` is used.
+    /// The profiles to cycle through. If empty, the `mixed` profile is used.
     pub(crate) profiles: Vec<Profile>,
     /// The voter counts. If empty, the count is derived from the seed.
     pub(crate) voters: Vec<u64>,
 }
 
-/// One simulation.
+/// The parameters that identify a simulation and determine its plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Case {
     pub(crate) seed: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Case {
 }
 
 impl Cases {
-    /// Returns the case for this seed. It does not depend on the first seed.
+    /// Returns the case for `seed`. The result is independent of `from`, the first seed of the sequence.
     #[must_use]
     pub(crate) fn of_seed(&self, seed: u64) -> Case {
         let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Mixed);
@@ -34,7 +34,7 @@ impl Cases {
         Case { seed, profile, voters: in_turn(&self.voters, round) }
     }
 
-    /// Returns the case with this number, counted from 0.
+    /// Returns the case at the given zero-based position in the sequence.
     #[must_use]
     pub(crate) fn nth(&self, number: u64) -> Case {
         self.of_seed(self.from.wrapping_add(number))

@@ -10,13 +10,13 @@ use crate::{
     cases::Case,
 };
 
-/// The smallest plan.
+/// File name of the shrunk plan.
 pub(crate) const PLAN: &str = "plan.json";
-/// The trace of the smallest plan, as a web page.
+/// File name of the shrunk plan's HTML trace.
 pub(crate) const PAGE: &str = "trace.html";
-/// The violated guarantee, as JSON.
+/// Name of the JSON file that records the violated guarantee.
 const VIOLATION: &str = "violation.json";
-/// A description of the violation and how to reproduce it.
+/// Name of the text file that describes the violation and how to reproduce it.
 const REPLAY: &str = "replay.txt";
 
 /// A violation and a shrunk plan that reproduces it.
@@ -38,7 +38,7 @@ pub(crate) struct Known {
 }
 
 impl Finding {
-    /// Searches for the smallest plan that causes the violation of a case.
+    /// Shrinks the plan of `case`, searching for the smallest one that still causes `violation`.
     #[must_use]
     pub(crate) fn explain(simulate: Simulate, case: Case, violation: Violation) -> Self {
         let times = Times::to_see(violation.guarantee);
@@ -46,7 +46,7 @@ impl Finding {
         Self { case, failure: Failure::explain(case.plan(), violation, &again) }
     }
 
-    /// Stores the violation. Replaces the earlier contents of the directory.
+    /// Writes the failure artifacts to `directory`, replacing its previous contents.
     ///
     /// # Errors
     /// Fails if the directory cannot be written.
@@ -61,7 +61,7 @@ impl Finding {
         fs::write(directory.join(REPLAY), self.words(directory) + "\n")
     }
 
-    /// Describes the violation, whose files are stored in `directory`.
+    /// Formats the violation report, with replay commands and paths to the artifacts in `directory`.
     #[must_use]
     pub(crate) fn words(&self, directory: &Path) -> String {
         let Failure { violation, original, plan, runs, .. } = &self.failure;
@@ -77,7 +77,7 @@ impl Finding {
     }
 }
 
-/// Returns the violation that the plan in this directory caused when it was stored, if this is known.
+/// Reads the violation that was saved with the plan in `directory`, if there is one.
 #[must_use]
 pub(crate) fn known(directory: &Path) -> Option<Known> {
     serde_json::from_str(&fs::read_to_string(directory.join(VIOLATION)).ok()?).ok()

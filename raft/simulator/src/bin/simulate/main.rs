@@ -38,7 +38,7 @@ use crate::{
     replay::{ReplayError, replay},
 };
 
-/// The directory for violations.
+/// The directory where failure artifacts are stored.
 const STORE: &str = "target/failures";
 
 fn main() -> ExitCode {

@@ -50,7 +50,7 @@ pub(crate) struct CommandLine {
 }
 
 impl CommandLine {
-    /// Checks whether the options can be combined, beyond what the argument parser checks.
+    /// Checks for option conflicts that the argument parser does not detect.
     ///
     /// # Errors
     /// Returns an error that names the conflicting options.

@@ -22,7 +22,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Creates the progress line.
+    /// Creates a progress display, which uses a bar only if stderr is a terminal.
     #[must_use]
     pub(crate) fn new(limits: Limits) -> Self {
         let now = Instant::now();
@@ -30,7 +30,7 @@ impl Progress {
         Self { bar, began: now, told: now }
     }
 
-    /// Updates the line.
+    /// Updates the progress bar or, without a bar, prints a progress line if one is due.
     pub(crate) fn show(&mut self, summary: &Summary) {
         let elapsed = self.began.elapsed();
         if let Some(bar) = &self.bar {

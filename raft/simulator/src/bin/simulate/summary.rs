@@ -10,7 +10,7 @@ use quorate_simulator::{Count, Counts, Report, plan::Profile};
 
 use crate::cases::Case;
 
-/// After this number of seeds, a profile should have exercised everything that it tests.
+/// The number of seeds after which a profile must have triggered all of its expected events.
 pub(crate) const SEEDS_ENOUGH: u64 = 30;
 
 /// Once an action kind has occurred this many times, at most half of its occurrences may be skipped.
@@ -71,7 +71,7 @@ impl Summary {
         self.groups.values().map(|group| group.simulated).sum()
     }
 
-    /// Returns how many faults there were.
+    /// Returns the total number of injected faults.
     #[must_use]
     pub(crate) fn faults(&self) -> u64 {
         self.groups.values().map(|group| group.counts.faults()).sum()
@@ -110,7 +110,8 @@ impl Summary {
         counts
     }
 
-    /// Returns a table of all events, with a column for each profile, and a list of all kinds of actions.
+    /// Returns a table of event counts with one column per profile, followed by the counts for each action
+    /// kind.
     #[must_use]
     pub(crate) fn table(&self) -> String {
         let mut lines = vec![self.row("", |profile, _| profile.to_string())];
@@ -146,7 +147,7 @@ impl Summary {
     }
 }
 
-/// Returns a sentence for each kind of action that is mostly skipped.
+/// Returns a message for each action kind that was skipped more than half of the time.
 fn mostly_skipped<'a>(actions: impl Iterator<Item = (&'a str, Option<&'static str>, u64)>) -> Vec<String> {
     let mut kinds = BTreeMap::<_, (u64, u64)>::new();
     for (kind, reason, times) in actions {
@@ -166,7 +167,7 @@ fn mostly_skipped<'a>(actions: impl Iterator<Item = (&'a str, Option<&'static st
 }
 
 impl fmt::Display for Summary {
-    /// Writes the last line of the output.
+    /// Formats the one-line summary that is printed at the end of a batch.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seeds = self.seeds();
         let faults = self.faults();

@@ -215,8 +215,8 @@ impl Drawing<'_> {
             7 => self.fault(at, target, Fault::Firewall(Some(to))),
             8 => self.fault(at, Target::Leader, Fault::Firewall(None)),
             _ => {
-                // Lift the firewall quickly, so that the leader's messages race with the election that it
-                // triggers.
+                // Lift the firewall quickly, so that the leader's messages race with the election that the
+                // firewall triggered.
                 let lasts = around(self.random, Duration::from_millis(30));
                 self.add(at, Fault::Firewall(None).on(Target::Leader, lasts));
             }
@@ -271,8 +271,8 @@ impl Drawing<'_> {
         self.add(self.at, Action::Renumber { rotates, informs_all, has_latecomer, again });
     }
 
-    /// Creates a read replica early, so that other actions interact with it. Often promotes it later, with a
-    /// concurrent process fault.
+    /// Creates a read replica early, so that it exists during other actions. Often promotes it later, and
+    /// overlaps these role changes with a process fault.
     fn change_roles(&mut self, target: Target) {
         let early = self.random.duration(Duration::ZERO, self.at);
         let demote = AdminOp::Demote(target);
@@ -303,7 +303,7 @@ impl Drawing<'_> {
 
     fn panic(&mut self, target: Target) {
         let bug = self.pick(&[Bug::Apply, Bug::Apply, Bug::Apply, Bug::Abort, Bug::Timer]);
-        // A skip takes about ten round trips.
+        // Skipping the failed command takes about ten round trips, so this delay tends to expire mid-skip.
         let during = self.random.duration(
             Duration::from_millis(20),
             Duration::from_millis(60) + 16 * self.plan.network.delay_max,
@@ -354,7 +354,7 @@ impl Drawing<'_> {
     fn operate_on_group(&mut self, target: Target) {
         let op = self.group_op();
         if op == AdminOp::BalanceLeaders {
-            // Create an imbalance first: the other servers take over the stopped server's leaderships.
+            // Create an imbalance first: stopping a server moves leadership of its groups to the others.
             self.fault(self.at, target, Fault::Stop);
         }
         self.admin(self.at, op);
@@ -459,8 +459,8 @@ impl Drawing<'_> {
     }
 
     fn outage(&mut self, target: Target, via: Via) {
-        // Surviving an outage takes three servers. With four, one of two concurrent removals can also
-        // succeed.
+        // The cluster needs three servers to survive an outage, and four for one of two concurrent removals
+        // to succeed during the outage.
         let removes_two = self.random.per_mille(250);
         let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
         let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
@@ -503,8 +503,8 @@ impl Drawing<'_> {
         let earlier = self.random.duration(Duration::ZERO, self.at);
         let is_fresh = self.random.per_mille(200);
         self.admin(earlier, AdminOp::Backup);
-        // Often restore onto a machine that hosted a small group, because returning old servers look for that
-        // group there.
+        // Often restore onto a machine that hosted a small group, because servers from before the restore
+        // look for that group there when they return.
         let small_group = self.plan.groups.iter().find(|group| matches!(group.voters.len(), 1 | 2));
         let target = match small_group {
             Some(group) if self.random.per_mille(700) => Target::Machine(group.voters[0]),

@@ -11,7 +11,7 @@ use crate::{
     random::Random,
 };
 
-/// The per-mille probability that a seed enables each fault.
+/// The probability, in thousandths, that a seed enables a given fault.
 const SHARE: u32 = 300;
 
 /// The maximum clock drift when leases are disabled, in parts per million.
@@ -57,7 +57,7 @@ pub(super) fn draw(profile: Profile, plan: &Plan) -> Vec<Planned> {
     }
     let count = match profile {
         Profile::Mixed | Profile::Nodes => 8 + random.below(24),
-        // A later fault could mask a failure to recover from an action, so many plans have no extra faults.
+        // Leave many plans without shared faults, which could mask a failure to recover from an action.
         _ => random.below(12).saturating_sub(3),
     };
     (0..count).filter_map(|_| draw_one(plan, &enabled, &mut random)).collect()

@@ -18,8 +18,8 @@ const COMMAND_OVERHEAD: usize = 200;
 
 pub(super) fn draw(seed: u64, voters: u64) -> Plan {
     let random = &mut Random::new(seed, "heavy");
-    // The divisor for all byte limits, and the amount of data that clients send. Unscaled limits are rare
-    // because they take a long time to reach.
+    // `scale` divides all byte limits, and `mebibytes` is how much data the clients send. Few plans use the
+    // full limits, because reaching them takes a long time.
     let (scale, mebibytes) = match random.below(16) {
         0 => (1, 160),
         1 => (8, 40),

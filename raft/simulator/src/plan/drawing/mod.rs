@@ -28,11 +28,11 @@ use crate::{
     random::Random,
 };
 
-/// Initial cluster sizes, weighted by repetition.
+/// Initial cluster sizes to pick from. Repeated values are picked more often.
 const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
-/// How long servers have to settle after the last fault. They wait up to ten seconds for each other's
-/// responses, and operators may need several attempts.
+/// The time allowed for recovery after the last fault. It is long because servers wait up to ten seconds for
+/// each other's responses, and operators may need several attempts.
 const LIVENESS_PHASE: Duration = Duration::from_secs(120);
 
 /// Returns the action kinds that a profile generates, each with its relative weight.
@@ -223,7 +223,8 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
         };
         Drawing { plan, random, actions: &mut actions, at, group }.draw(kind);
     }
-    // Combine corruption with every profile's actions.
+    // Sometimes add disk corruption regardless of the profile, so that it overlaps with other kinds of
+    // action.
     if random.per_mille(300) && !plan.bare_nodes {
         let at = random.duration(Duration::ZERO, plan.fault_phase);
         Drawing { plan, random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
@@ -282,7 +283,7 @@ fn draw_founder_loss(profile: Profile, plan: &Plan) -> Vec<Planned> {
     vec![Planned::new(grown_at, add.clone()), Planned::new(grown_at, add), Planned::new(wiped_at, wipe)]
 }
 
-/// Draws a failover on slow disks for some seeds, with fsyncs up to the documented limit.
+/// For some seeds, generates a failover on slow disks, with fsync latency up to the documented limit.
 fn draw_slow_disks(profile: Profile, plan: &Plan) -> Option<Planned> {
     let mut random = Random::new(plan.seed, "slow disks");
     if !matches!(profile, Profile::Mixed | Profile::Sharded | Profile::Clients) || !random.per_mille(250) {

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use crate::{plan::NodeSettings, random::Random};
 
-/// The per-mille probability that a cluster keeps the defaults, except for leases and the compaction
-/// threshold.
+/// The probability, in thousandths, that a cluster keeps the default settings. Lease reads and the compaction
+/// threshold vary regardless.
 const UNCHANGED: u32 = 300;
 
-/// The per-mille probability of changing each setting in the remaining clusters.
+/// The probability, in thousandths, that a given setting is changed in a cluster that does not keep the
+/// defaults.
 const CHANGED: u32 = 300;
 
 /// Pairs of tick interval in milliseconds and election timeout in ticks. Each timeout is long enough for
@@ -62,7 +63,7 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         write_stall_ticks: [election_ticks, 200],
         max_pending_messages: [50, 500],
         max_events_per_iteration: [1, 10],
-        // A stop may wait for two commands, and `Action::LoseJoiner` can slow each down to four seconds.
+        // Shutdown may wait for two commands, which can take four seconds each under `Action::LoseJoiner`.
         stop_timeout: [Duration::from_secs(9)],
         snapshot_expansion_factor: [0, 1],
         sync_state_after: [Duration::from_millis(200), Duration::from_secs(30)],
@@ -82,9 +83,9 @@ pub(crate) fn for_catching_up() -> NodeSettings {
     NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }
 
-/// Returns the settings for [slow disks](crate::plan::Action::SlowDisks): the election rules of `drawn`, with
-/// the default timeouts and limits. A new segment or a compaction takes several fsyncs, so the usual tiny
-/// logs would multiply the latency of almost every write.
+/// Returns the settings for [slow disks](crate::plan::Action::SlowDisks): the election settings from `drawn`,
+/// with the default timeouts and limits. Creating a segment or compacting takes several fsyncs, so the
+/// simulator's usual tiny logs would multiply the latency of almost every write.
 pub(super) fn for_slow_disks(drawn: &NodeSettings) -> NodeSettings {
     NodeSettings {
         pre_vote: drawn.pre_vote,

@@ -43,7 +43,7 @@ pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState
 pub(in crate::servers) enum Item {
     Entry(GroupId, EntryId),
     Snapshot(GroupId, EntryId),
-    /// One copy of a header or of a record.
+    /// One of the redundant copies of a header or record.
     Copy,
 }
 
@@ -51,7 +51,7 @@ pub(in crate::servers) enum Item {
 pub(in crate::servers) struct Copies {
     /// The logs, keyed by host index.
     pub(in crate::servers) logs: BTreeMap<usize, LogContents>,
-    /// The hosts of the voters. Empty if they may be changing.
+    /// The host indexes of the voters. Empty if a membership change may be in progress.
     pub(in crate::servers) voters: Vec<usize>,
     /// The hosts that some member already considers removed. They cannot be relied on as repair sources.
     pub(in crate::servers) removed: BTreeSet<usize>,
@@ -91,7 +91,7 @@ impl Copies {
         self.logs.iter().filter_map(move |(at, log)| Some((*at, log.groups.get(&group)?)))
     }
 
-    /// Returns whether the log of `owner` says that a crash may have torn this item.
+    /// Returns whether `owner`'s log marks this item as part of a write that a crash may have torn.
     pub(in crate::servers) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return false };
         let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
@@ -124,7 +124,7 @@ impl Copies {
         }
     }
 
-    /// Returns whether a majority of the voters does not have an entry.
+    /// Returns whether the entry is missing from a majority of the voters.
     fn is_uncommitted(&self, group: GroupId, id: EntryId) -> bool {
         let voters = self.replicas(group).filter(|(at, _)| self.voters.contains(at));
         let (without, with): (Vec<_>, Vec<_>) =

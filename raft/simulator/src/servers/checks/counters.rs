@@ -36,7 +36,8 @@ impl Counters {
         let mut is_counter = false;
         for line in page.lines() {
             if line.starts_with('#') {
-                // The type is the last comment before the samples. Each sample of a histogram is a counter.
+                // The `# TYPE` line is the last comment before the samples. Histogram samples are counters
+                // too.
                 is_counter = line.ends_with(" counter") || line.ends_with(" histogram");
             } else if is_counter && let Some((series, value)) = line.rsplit_once(' ') {
                 let value = value.parse().unwrap_or(f64::NAN);

@@ -5,15 +5,16 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use super::copies::read_log;
 use crate::servers::{api::DIRECTORY, hosts::Hosts, names, shared::Context};
 
-/// The maximum ratio of log size to live entry size. The log aims to stay below half of this.
+/// The maximum ratio of the log's size to the total size of its live entries. The log itself aims for less
+/// than half this ratio.
 const BYTES_PER_NEEDED_BYTE: u64 = 8;
 
 /// Tracks log sizes.
 pub(in crate::servers) struct Growth {
     context: Context,
     due: Duration,
-    /// For each host whose log is too large: its oldest segment, and the number of segments when that was
-    /// noticed.
+    /// For each host whose log is too large: its oldest segment, and its segment count when it was first
+    /// found to be too large.
     too_large: BTreeMap<usize, (PathBuf, usize)>,
 }
 

@@ -33,7 +33,7 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     }
     cluster.context.lock().is_idle = true;
     if workload::programs::has_earlier() {
-        // The next probe compares the states, which is only possible in the new version.
+        // Finish the upgrade first: the next probe compares replica states, which requires the new version.
         cluster.converge()?;
     }
     if workload::exists() {
@@ -53,7 +53,7 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     check_workloads(cluster)
 }
 
-/// Waits until each group is led by one of its highest-priority voters. Nothing may fail meanwhile.
+/// Waits until each group is led by one of its highest-priority voters. No faults may occur during the wait.
 pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -> Step {
     // Leadership may move via a medium-priority server, and each transfer may incur the maximum backoff.
     const BACKOFFS: Duration = Duration::from_secs(2 * 360);
@@ -141,7 +141,7 @@ pub(in crate::servers) fn unserved(cluster: &ServerCluster) -> Option<String> {
     })
 }
 
-/// Describes a replica that lacks a command or a version, if there is one.
+/// Describes a replica that is missing a command or a version upgrade, if there is one.
 pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<String> {
     let (incarnation, latest) = {
         let state = &hosts.context.lock().groups[group];

@@ -27,8 +27,7 @@ pub(in crate::servers) const REPAIR: &str = "repair of corrupt data";
 /// The interval between disk scans while corruption exists.
 pub(in crate::servers) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time within which repairs that block a server's startup must finish, if all servers run without
-/// faults.
+/// The time limit for repairs that block a server's startup, provided that all servers run without faults.
 const REPAIR_MAX: Duration = Duration::from_secs(15);
 
 /// Tracks injected corruption and its repair.
@@ -46,7 +45,7 @@ pub(in crate::servers) struct Repairs {
     copies_incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although the operation has not completed.
     removed: BTreeSet<usize>,
-    /// The hosts that had corruption and must be checked for a successful restart.
+    /// The hosts whose disks were corrupted. The final check verifies that they can restart.
     hit: BTreeSet<usize>,
     /// Whether a scenario deliberately corrupted the last copy of an entry.
     pub(in crate::servers) is_loss_intended: bool,
@@ -118,7 +117,7 @@ impl Repairs {
         }
     }
 
-    /// Scans the disks for corruption, and reverts any that destroyed the last copy of an item.
+    /// Scans the disks, and reverts injected corruption that destroyed the last copy of an item.
     pub(in crate::servers) fn check_copies(&mut self, hosts: &mut Hosts) {
         let copies = self.copies(hosts);
         let corrupt = copies.corrupt();
@@ -136,8 +135,8 @@ impl Repairs {
         }
         self.check_at = if corrupt.is_empty() { None } else { Some(self.context.now() + CHECK_INTERVAL) };
         self.corrupt = corrupt;
-        // A torn write loses entries without any injected corruption, and servers must tolerate that. They
-        // cannot if corruption destroyed the placeholder that marks the write as torn.
+        // A torn write loses entries without any injected corruption, and servers must tolerate that. The
+        // exception is when corruption destroyed the placeholder that marks the write as torn.
         if !lost.is_empty() {
             let intact = self.copies_on(hosts, uncorrupted);
             let mut torn = intact.lost();
@@ -148,7 +147,7 @@ impl Repairs {
         }
     }
 
-    /// Returns whether another server needs this one to repair corruption or a torn write.
+    /// Returns whether another server needs the data on host `at` to repair corruption or a torn write.
     pub(in crate::servers) fn needs(&self, hosts: &Hosts, at: usize) -> bool {
         let mut copies = Copies { voters: Vec::new(), ..self.copies(hosts) };
         copies.logs.remove(&at);
@@ -160,8 +159,9 @@ impl Repairs {
         self.is_loss_intended || self.context.now() < self.incomplete_at + REPAIR_MAX
     }
 
-    /// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be
-    /// replaced without this server. According to the guide, this requires manual recovery.
+    /// Returns whether a repair is deadlocked: a server with a torn write waits for a voter that has lost its
+    /// data, and replacing that voter requires the waiting server. The guide prescribes manual recovery for
+    /// this case.
     pub(in crate::servers) fn waits_for_lost_voter(&self, hosts: &Hosts, exit: &Exit) -> bool {
         let is_lost = |host: &Host| {
             host.is_wanted
@@ -207,8 +207,8 @@ fn undo_corruption(hosts: &mut Hosts, at: usize, reason: &str) {
 
 /// Waits until no entry or snapshot is corrupt. All servers must be running, with no active faults.
 pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
-    // A server may have been killed between rewriting a record and fsyncing it. Its next run sees no
-    // corruption, and the kernel writes the page back.
+    // A server may have been killed between rewriting a record and fsyncing it. After a restart it sees no
+    // corruption and leaves the page unsynced, so simulate the kernel's writeback.
     for (at, _) in cluster.repairs.corrupt.iter().filter(|(_, item)| *item == Item::Copy) {
         let disk = cluster.hosts[*at].machine.disk();
         for path in &disk.corrupt_files() {
@@ -229,8 +229,8 @@ pub(in crate::servers) fn require_no_corruption(cluster: &mut ServerCluster) -> 
     require(is_repaired, "other servers may need its data for their repairs")
 }
 
-/// Restarts all servers that had corruption. Their repairs must be durable, and they must restore their small
-/// files.
+/// Restarts all servers whose disks were corrupted. Checks that their repairs are durable, and that they have
+/// repaired the small files at the top level of the data directory.
 pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     let corrupt = |host: &Host| {
         let is_member = host.is_wanted && matches!(host.directory, Directory::Of(_));

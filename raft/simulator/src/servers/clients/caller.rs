@@ -50,21 +50,21 @@ pub(super) enum Step {
     /// Sends a command that is rejected until state machine version 2 is active.
     CallV2,
     Query(Consistency),
-    /// Sends a command, and a sequential query as soon as it is answered.
+    /// Sends a command, then a sequential query as soon as the command completes.
     ReadOwnWrite,
     Read,
     WaitUntil,
     Watch,
 }
 
-/// The handle of one client for one group. Clones are used by several threads.
+/// A client's handle to one group. Several threads may use clones of it.
 #[derive(Clone)]
 pub(in crate::servers) struct Caller {
     pub(in crate::servers) context: Context,
     pub(super) id: ClientId,
     pub(super) group: usize,
-    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group for which the handle
-    /// is used.
+    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group that the handle
+    /// targets.
     pub(super) incarnation: u64,
     pub(super) handle: Arc<dyn Handle>,
     /// The client to which a remote handle belongs.
@@ -73,8 +73,8 @@ pub(in crate::servers) struct Caller {
     pub(super) given: usize,
     /// The highest position in any reply to this handle, excluding local reads.
     pub(super) seen: Arc<Mutex<u64>>,
-    /// Set by the first reply, which binds the handle to the responding group. Also set by a local read,
-    /// because a removed group may still serve it after the caller gives up.
+    /// Set by the first reply, which binds the handle to the responding group. Also set when a local read
+    /// starts, because a removed group may still serve that read after the caller gives up.
     pub(super) may_have_reply: Arc<OnceLock<()>>,
     pub(super) timeout: Duration,
 }
@@ -89,7 +89,7 @@ pub(super) struct Before {
     seen: u64,
 }
 
-/// A request that was sent, and whose result was not checked yet.
+/// A sent request whose result has not been checked yet.
 pub(in crate::servers) struct Outstanding {
     request: Request,
     before: Before,
@@ -126,7 +126,7 @@ impl Caller {
         self.execute(Step::Call)
     }
 
-    /// Sends one command after another, each with this timeout, until one fails.
+    /// Sends commands sequentially, each with the given timeout, until one fails.
     pub(in crate::servers) fn append_until_error(&self, timeout: Duration) -> Result<View, CallError> {
         let caller = Self { timeout, ..self.clone() };
         loop {
@@ -144,7 +144,7 @@ impl Caller {
         self.handle.call_async(Command::Append(self.next_number()))
     }
 
-    /// Checks that a waiting client is notified promptly. Nothing may fail meanwhile.
+    /// Checks that a waiting client is notified promptly. No fault may occur during the check.
     pub(super) fn check_notification(&self) -> Result<View, CallError> {
         let (view, delay) = self.watch()?;
         self.report(ensure(delay <= NOTIFICATION_MAX, "prompt notification", || {
@@ -153,7 +153,7 @@ impl Caller {
         Ok(view)
     }
 
-    /// Takes a lease, and checks that it expires without a further command, and not too early.
+    /// Takes a lease, and checks that it expires without another command being sent, but not prematurely.
     pub(super) fn check_lease(&self) -> Result<View, CallError> {
         let sent = self.context.now();
         self.send(Request::Call(Command::Lease(self.next_number(), LEASE)))?;
@@ -221,7 +221,7 @@ impl Caller {
         result
     }
 
-    /// Sends a request. Fails if it is too new for this application version.
+    /// Sends a request. Fails if this application version does not support the request.
     pub(in crate::servers) fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
         let cluster = self.cluster_id();
         let seen = *self.seen.lock();
@@ -296,7 +296,7 @@ impl Caller {
         let now = self.context.now();
         let mut shared = self.context.lock();
         if view.is_foreign {
-            // A client that knows no cluster yet stays with the first one that answers.
+            // A client without a cluster ID binds to the first cluster that responds.
             let is_ours = |id: u64| shared.cluster == Some(id) || shared.predecessors.contains(&id);
             return ensure(!before.cluster.is_some_and(is_ours), OWN_CLUSTER, || {
                 "a different cluster responded".into()
@@ -365,8 +365,8 @@ impl Caller {
         self.context.report(self.group, result);
     }
 
-    /// Traces the start or completion of a request. `end` holds whether it is a command and the outcome
-    /// keyword that the trace page parses.
+    /// Traces the start or completion of a request. On completion, `end` holds a flag that is true for
+    /// commands, and the outcome keyword that the trace page parses.
     fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
         let keeps_records = self.context.lock().trace.keeps_records();
         let text = if keeps_records {

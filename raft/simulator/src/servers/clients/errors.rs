@@ -1,4 +1,4 @@
-//! Checks that a request fails only when the guide says that it may.
+//! Checks that a request fails only in the cases that the user guide allows.
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@ use crate::{
 /// The longest pause between two attacks. Also used as the connection's timeout.
 const PAUSE: Duration = Duration::from_secs(4);
 
-/// Attacks random servers during the fault phase, whether they are starting, have a replica of the group, or
-/// would have to forward the request.
+/// Sends forbidden requests to random servers during the fault phase. The target may be starting up, may host
+/// a replica of the group, or may have to forward the request.
 pub(super) fn run(context: &Context) {
     let mut random = Random::new(context.plan.seed, &format!("hostile client at {:?}", context.now()));
     let options = TcpOptions { secret: api::secret(&context.plan, Role::Client), ..TcpOptions::default() };

@@ -53,13 +53,13 @@ const STEPS: [Step; 8] = [
 /// The interval at which a waiting client checks for a new probe.
 const POLL: Duration = Duration::from_millis(100);
 
-/// The timeout of the reads of a [polling](ClientBehavior::Polling) client, and the pause between them.
+/// The read timeout of a [polling](ClientBehavior::Polling) client, and the interval between its reads.
 const HEALTH_CHECK: Duration = Duration::from_millis(100);
 
 /// The number of commands in a burst. It exceeds a client's in-flight limit.
 pub(super) const BURST: usize = 1_100;
 
-/// Returns the programs of all clients of a plan, with their numbers.
+/// Returns the client number and program of each client in a plan.
 pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {
     let groups = if super::workload::exists() { 1 + plan.groups.len() } else { 1 };
     (0..groups * plan.clients.count)
@@ -133,7 +133,7 @@ struct Client {
     uncollected: Vec<Box<dyn Any + Send>>,
     /// The earliest time of the next request.
     next_step: Duration,
-    /// The number of the last probe that the client started.
+    /// The sequence number of the last probe that the client started.
     last_probe: u64,
     answers_probes: bool,
 }
@@ -169,9 +169,9 @@ impl Client {
         }
     }
 
-    /// Creates a client in addition to those of the plan. Probes do not wait for it.
+    /// Creates an extra client that is not part of the plan. Probes do not wait for it.
     fn auxiliary(context: &Context, host: Option<usize>, server: Option<Arc<Program>>) -> Self {
-        // The lower numbers belong to the clients of the plan, and to one-shot clients.
+        // Lower client numbers are reserved for the plan's clients and one-shot clients.
         let first_number = (context.plan.groups.len() + 2) * context.plan.clients.count + 1;
         let id = ClientId { number: first_number + host.unwrap_or(0), host };
         Self {
@@ -198,8 +198,8 @@ impl Client {
         }
     }
 
-    /// Waits until the pause has ended, and both the main thread and `may_send` allow a request. Answers probes
-    /// meanwhile.
+    /// Waits until the next request is due and both the main thread and `may_send` allow it. Runs any new
+    /// probe while waiting.
     fn wait_for_turn(&mut self, may_send: impl Fn(&Shared) -> bool) {
         loop {
             if self.answer_probe() {
@@ -213,13 +213,13 @@ impl Client {
         }
     }
 
-    /// Returns whether the main thread forbids all requests except those of a probe.
+    /// Returns whether the main thread currently allows only probe requests.
     fn is_suspended(&self) -> bool {
         let shared = self.context.lock();
         shared.is_idle || shared.probe.is_some()
     }
 
-    /// Runs the current probe if it is new. Returns whether it was.
+    /// Runs the current probe unless this client has already started it. Returns whether the probe was run.
     fn answer_probe(&mut self) -> bool {
         let Some(probe) = self.context.lock().probe.clone() else { return false };
         if !self.answers_probes || probe.number == self.last_probe {
@@ -344,8 +344,8 @@ impl Client {
         is_current
     }
 
-    /// Records that the client must know all server addresses after a probe. That holds if the servers have
-    /// not changed since it connected, or if they announced the change.
+    /// After a probe, records that the client is expected to know all server addresses. This applies only if
+    /// the servers have not changed since the client connected, or if they announced the change.
     fn learn_addresses(&mut self, were_announced: bool) {
         let shared = self.context.lock();
         if let Some(connection) = &mut self.connection
@@ -370,7 +370,7 @@ impl Client {
             // An old server may have shown the client a group that the restored cluster never had. That group
             // can be older or newer than the one from the backup.
             Some((id, latest)) if is_restored => id != latest,
-            // A server that was cut off may have served a local read from a group that was removed.
+            // A partitioned server may have served a local read from a removed group.
             Some((id, latest)) => id < latest && caller.may_have_reply.get().is_some(),
             None => false,
         };
@@ -420,7 +420,7 @@ impl Client {
     }
 
     /// Returns the hosts that this client may be configured with, and their addresses. A client behind the
-    /// proxy cannot discover other servers, so a host whose state machine is blocked is left out for it.
+    /// proxy cannot discover other servers, so its list excludes any host whose state machine is blocked.
     fn servers(&self) -> Vec<(usize, String)> {
         let shared = self.context.lock();
         let servers = shared.addresses.clone().into_iter();
@@ -440,7 +440,8 @@ impl Client {
         self.connection = None;
     }
 
-    /// Recreates the remote client. Its address list starts with host `first`, or else with a random host.
+    /// Recreates the remote client. Its address list starts with host `first` if given, otherwise with a
+    /// random host.
     fn connect(&mut self, first: Option<usize>) {
         self.disconnect();
         let mut servers = self.servers();

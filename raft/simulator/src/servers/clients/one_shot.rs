@@ -28,7 +28,7 @@ pub(in crate::servers) struct Clients {
     machines: [Machine; 2],
     /// The operators' machine, which never fails.
     operators: Machine,
-    /// The number of the latest probe.
+    /// The sequence number of the latest probe.
     probes: u64,
 }
 
@@ -93,7 +93,7 @@ impl Clients {
             let shared = context.lock();
             (shared.cluster, shared.groups[group].incarnation)
         };
-        // The lower numbers belong to the clients of the plan and of the workloads.
+        // Lower client numbers are reserved for the plan's clients and the workload clients.
         let id =
             ClientId { number: (context.plan.groups.len() + 2) * context.plan.clients.count, host: None };
         let task = process.spawn("client", move || {

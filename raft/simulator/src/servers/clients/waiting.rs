@@ -18,9 +18,10 @@ use quorate::{
 use super::POLL;
 use crate::servers::ledger::View;
 
-/// Like [`Pending::wait`], but calls `should_continue` periodically, and returns `None` once that is false.
+/// Like [`Pending::wait`], but calls `should_continue` periodically and returns `None` if it returns false.
 ///
-/// Several short waits would not be equivalent, because each timeout affects the error of the next one.
+/// Several short waits would not be equivalent, because each timeout affects which error the next wait
+/// returns.
 pub(super) fn wait_while(
     pending: &mut Pending<View>,
     timeout: Duration,

@@ -1,8 +1,8 @@
 //! Runs the loop from the documentation of `Group::watch`, and checks that a failover does not end it.
 //!
-//! A watch may report an unavailable cluster only if it got no answer during its whole timeout. The API does not
-//! show such an answer, so the check infers it: replicas have evaluated the watch, and afterwards the same handle
-//! has completed several queries in a row.
+//! A watch may report an unavailable cluster only if it got no answer during its whole timeout. The API does
+//! not expose unchanged answers, so the check infers that one arrived if replicas have evaluated the watch
+//! and the same handle has then completed several consecutive queries.
 
 use std::{cell::Cell, time::Duration};
 
@@ -20,12 +20,12 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The number of consecutive successful queries that shows that the cluster is available. They are [`POLL`]
+/// How many consecutive queries must succeed for the cluster to count as available. The queries are [`POLL`]
 /// apart and span a second, which leaves time to retry a watch whose answer was lost.
 const QUERIES_IN_A_ROW: u32 = 10;
 
-/// The number of evaluations which shows that the client got an answer. A watch starts as a query, and is
-/// resent once the client has received the unchanged answer.
+/// How many times replicas must evaluate a watch to prove that the client received an answer. A watch starts
+/// as a query, and is resent once the client has received the unchanged answer.
 const EVALUATIONS_MIN: u32 = 2;
 
 thread_local! {
@@ -41,7 +41,7 @@ pub(in crate::servers) fn record_evaluation(watch: u64) {
     }
 }
 
-/// Watches an answer that never changes, except while clients must be idle.
+/// Repeatedly watches a query whose answer never changes. Pauses while clients must be idle.
 pub(super) fn run(mut client: Client) {
     let requests_max = client.context.plan.clients.requests;
     loop {

@@ -28,10 +28,10 @@ use crate::{
     violation::BrokenGuarantee,
 };
 
-/// The per-mille share of calls that get a very short timeout.
+/// The probability, in thousandths, that a call gets a very short timeout.
 const IMPATIENT: u32 = 150;
 
-/// The per-mille share of tasks that come from the previous release, if there is one.
+/// The probability, in thousandths, that a task runs the previous release's client code, if there is any.
 const EARLIER_TASKS: u32 = 500;
 
 /// How long running tasks may continue after the faults have ended.
@@ -40,8 +40,8 @@ const LAST_TASKS_TIME: Duration = Duration::from_secs(10);
 /// How many commands running tasks may send beyond the plan's request limit.
 const LAST_TASKS_COMMANDS: u64 = 200;
 
-/// Returns the group whose workload client `number` runs, or `None` without a workload. Clients are numbered
-/// group by group, starting with the main group.
+/// Returns the group for which client `number` runs the workload, or `None` if there is no workload. Clients
+/// are numbered group by group, starting with the main group.
 pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
     if !workload::exists() {
         return None;
@@ -88,7 +88,8 @@ fn describe_reply(group: usize, request: &Request, view: &View) -> String {
     }
 }
 
-/// Returns the name of an error. Its message would not fit into a line of the story.
+/// Returns the name of an error. The full message would not fit on one line of the workload history
+/// (`Story`).
 fn describe_error(error: &CallError) -> String {
     let text = format!("{error:?}");
     let name = text.split(':').next().unwrap_or_default();
@@ -96,7 +97,7 @@ fn describe_error(error: &CallError) -> String {
     format!("the error `{name}`{effect}")
 }
 
-/// Runs one task of a group's workload after another.
+/// Runs the tasks of a group's workload sequentially.
 pub(super) fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
     let context = client.context.clone();
@@ -167,7 +168,7 @@ fn may_go_on(plan: &Plan, shared: &Shared) -> bool {
 struct Thread {
     context: Context,
     number: usize,
-    /// Only this thread borrows it.
+    /// The client state, which only this thread borrows.
     client: RefCell<Client>,
 }
 
@@ -230,7 +231,8 @@ impl Client {
         }
     }
 
-    /// Returns the client's next task in the plan's list. Without a list, draws a task that is due.
+    /// Returns the client's next task in the plan's list. If the plan has no task list, generates a random
+    /// task that is due immediately.
     fn next_task(&self, elapsed: Duration) -> Option<Task> {
         let plan = &self.context.plan;
         let client = self.id.number;
@@ -246,7 +248,8 @@ impl Client {
 
     /// Records a task, and makes its timeouts and pauses independent of earlier tasks.
     fn start_task(&mut self, task: Task, group: usize) {
-        // Connecting draws random numbers, which must not come from whichever task happens to be first.
+        // Connect before reseeding. Otherwise connecting would consume random numbers from whichever task
+        // happens to run first.
         self.caller(group);
         self.random = Random::new(task.seed, "timing");
         let mut shared = self.context.lock();
@@ -256,7 +259,8 @@ impl Client {
         }
     }
 
-    /// Counts a request for shrinking, and draws the seed for its extreme arguments.
+    /// Increments the request count that shrinking uses. For a command, also draws the seed from which
+    /// extreme argument values are generated.
     fn record_request(&mut self, request: &UserRequest) {
         let mut shared = self.context.lock();
         if let UserRequest::Call(command) = request {
@@ -267,7 +271,7 @@ impl Client {
         }
     }
 
-    /// Sends a request from the user's code and records it in the story.
+    /// Sends a request from the user's code and records it in the workload history (`Story`).
     fn send_own(
         &mut self,
         group: usize,
@@ -347,14 +351,14 @@ impl Client {
     }
 }
 
-/// Reports that the releases are incompatible. Returns the error for the user's code, which runs until the
-/// simulation stops.
+/// Reports that the releases are incompatible. Returns an error to pass to the user's code, which keeps
+/// running until the simulation stops.
 fn report_mismatch(context: &Context, group: usize, broken: BrokenGuarantee) -> CallError {
     context.report(group, Err(broken));
     CallError::TypeMismatch
 }
 
-/// Wraps a request of the user's code in a request to the ledger.
+/// Wraps a request from the user's code in a ledger request.
 fn ledger_request(caller: &Caller, release: Release, request: UserRequest) -> Result<Request, CallError> {
     let group = caller.group;
     match request {

@@ -17,7 +17,8 @@ use crate::{
 
 type Checked = Result<(), BrokenGuarantee>;
 
-/// The maximum apply lag of a ready server behind the commit index, and of a leader behind its followers.
+/// How long a ready server may take to apply a committed entry, and how long a leader may take to apply an
+/// entry that a follower has applied.
 const LAG_MAX: Duration = Duration::from_secs(15);
 
 /// How long after a server stops the other nodes may legitimately lose contact with their leader.
@@ -26,12 +27,12 @@ const FAILOVER: Duration = Duration::from_secs(3);
 /// A server's baseline memory usage, including fixed-size buffers.
 const PROGRAM_BYTES: u64 = 6 << 20;
 
-/// The groups that a ready server must have applied.
+/// The groups whose committed entries a ready server must have applied.
 const GROUPS: [GroupId; 2] = [GroupId::MAIN, GroupId::METADATA];
 
 pub(super) struct Bounds {
     cluster: Cluster,
-    /// The samples of the last [`LAG_MAX`], oldest first.
+    /// The samples taken within the last [`LAG_MAX`], oldest first.
     samples: VecDeque<Sample>,
     /// When a server was last seen stopping.
     stopped_at: Duration,
@@ -130,8 +131,8 @@ impl Bounds {
         commands.min(self.groups() * load.keys) * load.command_bytes as u64 + commands * 100
     }
 
-    /// Returns the guide's memory bound, without its terms for large replies and greedy clients, which this
-    /// load does not have.
+    /// Returns the guide's memory bound, without the terms for large replies and for clients that use
+    /// excessive resources. This workload has neither.
     fn memory_max(&self) -> u64 {
         let plan = &self.cluster.context.plan;
         let nodes = &plan.nodes;
@@ -172,7 +173,8 @@ pub(super) fn is_healthy(status: &ServerStatus) -> bool {
 }
 
 /// Returns the group's term and the time since which all fast servers have been healthy. Returns `None`
-/// unless they form a majority, have caught up and include the leader.
+/// unless these servers (all but the one with the slow component) form a majority, have caught up and include
+/// the leader.
 pub(super) fn fast_leader(cluster: &Cluster, group: usize) -> Option<(Term, Duration)> {
     let hosts = cluster.hosts.lock();
     let (_, fast) = hosts.split_last()?;

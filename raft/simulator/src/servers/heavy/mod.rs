@@ -1,5 +1,5 @@
-//! Simulates servers with large data, slow links and one slow component. Nothing fails, so they must stay
-//! within tight [bounds].
+//! Simulates servers with large data, slow links and one slow component. No failures are injected, so the
+//! servers must stay within tight [bounds].
 
 mod bounds;
 
@@ -130,7 +130,7 @@ impl Cluster {
         self.hosts.lock().iter().map(|host| format!("{}:7000", host.machine.host())).collect()
     }
 
-    /// Runs until these clients have got all their replies, and all servers have caught up.
+    /// Runs until `clients` have received all their replies and all servers have caught up.
     fn await_health(&self, bounds: &mut Bounds, clients: &[Task<()>]) -> Step {
         let plan = &self.context.plan;
         let deadline = self.context.now() + plan.fault_phase + plan.liveness_phase;
@@ -274,7 +274,7 @@ impl Cluster {
         (0..self.context.plan.clients.count).map(start).collect()
     }
 
-    /// Sends one command after the other until `end`, and checks the replies.
+    /// Sends commands sequentially until `end`, and checks the replies.
     fn send_commands(&self, group: usize, handle: &dyn Handle, end: Duration) {
         let context = &self.context;
         let plan = &context.plan;

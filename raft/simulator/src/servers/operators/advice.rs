@@ -29,8 +29,8 @@ const REACTION_TIME_MIN: Duration = Duration::from_millis(200);
 /// The maximum time that an operator takes to read an error and follow its advice.
 const REACTION_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The time after a data loss by which the cluster has reported any group that blocks the server's
-/// replacement.
+/// How long to wait after a server loses its data, so that the cluster has time to report any group that
+/// blocks the server's replacement.
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
@@ -41,11 +41,11 @@ impl Exit {
         match self {
             Self::Stopped(StopReason::Hung(_)) => history.has_stalled,
             Self::Stopped(StopReason::Storage(_)) if text.contains("can only be repaired at startup") => true,
-            // `OnDiskStateMachine` says that an error of the user's database stops the server.
+            // As documented on `OnDiskStateMachine`, an error from the user's database stops the server.
             Self::Stopped(StopReason::State(_)) if has_state_on_disk && history.was_exhausted => true,
             Self::Stopped(_) => self.blames_disk() && has_failed,
-            // A running server must wait for disk space and file descriptors. A starting server may fail
-            // instead.
+            // When disk space or file descriptors run out, a running server must wait, but a starting server
+            // may exit with an error.
             Self::NotStarted(_) | Self::GroupNotStarted(_) => {
                 self.blames_disk() && (has_failed || history.was_exhausted)
             }
@@ -85,8 +85,8 @@ const fn reports_corruption(error: &ServerError) -> bool {
 }
 
 impl Operators {
-    /// Follows a leader's logged advice to upgrade a server that joined just before a new version was
-    /// activated.
+    /// Upgrades a server when the leader's log output advises it. This happens if the server joined just
+    /// before a new version was activated.
     pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
         let Some(advice) = self.context.lock().update_advice.take() else { return };
         let is_named = |at: &usize| {
@@ -131,7 +131,8 @@ impl Operators {
             | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
                 if text.contains("only supports up to version") =>
             {
-                // An upgrade may have changed the options while the earlier program was still running.
+                // Do not rely on `options` here: an upgrade may have changed them while the previous release
+                // was still running.
                 host.options.is_latest = true;
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
@@ -156,8 +157,8 @@ impl Operators {
                 repairs.may_wait()
             }
             _ if exit.is_explained_by_disk(&text, host, self.context.is_on_disk()) => true,
-            // If no part of a small file can be read, the server cannot tell a bad page from a disk that
-            // fails for a while.
+            // If a small file is entirely unreadable, the server cannot distinguish a bad page from a
+            // transient disk failure.
             Exit::NotStarted(ServerError::Directory { .. }) => self.on_corrupt(hosts, at),
             Exit::NotStarted(error) if reports_corruption(error) => self.on_corrupt(hosts, at),
             _ => false,
@@ -177,7 +178,8 @@ impl Operators {
             self.retire(hosts, at);
             return true;
         }
-        // A join may time out, and an old copy may belong to a member that was replaced.
+        // An unrequested removal is legitimate if the join timed out, or if the directory was restored from a
+        // stale copy, which may belong to a member that has since been replaced.
         let is_possible = !hosts[at].is_established || hosts[at].directory == Directory::Restored;
         self.start_as_new_member(hosts, at);
         is_possible
@@ -194,8 +196,8 @@ impl Operators {
         is_corrupt
     }
 
-    /// Removes a rival cluster's address from a sole server's list. Returns whether the simulation has ever
-    /// started a server of another cluster.
+    /// Removes the address of another cluster's server from a standalone server's bootstrap list. Returns
+    /// whether the simulation has ever started a server of another cluster.
     fn on_rival(&self, host: &mut Host, rival: &str) -> bool {
         let (Bootstrap::Create(list) | Bootstrap::Join(list)) = &host.options.bootstrap;
         let others = list.iter().filter(|address| *address != rival).cloned().collect();
@@ -295,8 +297,8 @@ pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
     }
 }
 
-/// Restarts the sole server at `address` with `join`, as advised in its rejection of the server on host
-/// `joiner`.
+/// Restarts the standalone server at `address` with `join`. That server gave this advice when it rejected the
+/// server on host `joiner`.
 fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
     let sole = hosts.iter().position(|host| host.options.address == address);
     let seed = hosts[joiner].address();
@@ -306,7 +308,7 @@ fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
     }
 }
 
-/// Gives a server the current addresses of the others.
+/// Updates a server's bootstrap list with the current addresses of the other members.
 fn correct_addresses(hosts: &mut Hosts, at: usize) {
     let members = hosts.members_except(at);
     let initial_members = hosts.initial_members();

@@ -145,7 +145,7 @@ impl Operators {
         job.retry_at = self.context.now() + RETRY_AFTER;
         job.interrupt = Duration::ZERO;
         match job.goal {
-            // The cluster cannot settle without these operations, so retry them until they succeed.
+            // The cluster cannot settle until these operations complete, so retry them until they succeed.
             Goal::Add(_)
             | Goal::Replace { .. }
             | Goal::Promote(_)

@@ -16,8 +16,8 @@ pub(super) const EFFECT: &str = "effect of an operation";
 /// The time within which the server statuses must show the effect of a successful operation.
 const VISIBLE_AFTER: Duration = STATUS_INTERVAL.saturating_mul(5);
 
-/// The extra time for a demotion to become visible without pre-vote. A server that was partitioned has a high
-/// term, so it learns of its demotion only after an election.
+/// The extra time allowed for a demotion to become visible when pre-vote is disabled. A server that was
+/// partitioned then has a higher term, so it learns of its demotion only after an election.
 const DISRUPTION: Duration = Duration::from_secs(3);
 
 /// An admin operation that completed while no fault or other action disrupted the cluster. Its effect must
@@ -88,8 +88,8 @@ impl Operators {
         self.backups.push(Backup { file, began, histories: histories.collect(), clusters });
     }
 
-    /// Checks that the servers show the effect of the last operation, unless an action has disturbed them
-    /// since.
+    /// Checks that the server statuses reflect the last operation, unless another action has since disrupted
+    /// the cluster.
     pub(super) fn check_expectation(&mut self, hosts: &Hosts) {
         let Some(expectation) = self.expectation.take() else { return };
         let Expectation { ref goal, group, completed_at, deadline } = expectation;

@@ -45,11 +45,12 @@ const DOWNTIME: Duration = Duration::from_secs(15);
 /// How long a slow operator waits before handling a failure.
 const LATE: Duration = Duration::from_secs(10);
 
-/// The number of failed skips in a row after which the operator suspects that a repair blocks them.
+/// The number of consecutive failed skips after which the operator suspects that a pending repair is blocking
+/// the skip.
 const FAILED_SKIPS_MAX: u32 = 5;
 
 thread_local! {
-    /// The planted commands by their numbers. All simulated threads run on this real thread.
+    /// The commands with a planted bug, keyed by command number. All simulated threads share one OS thread.
     static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -78,7 +79,7 @@ struct ScheduledCrash {
     downtime: Duration,
 }
 
-/// Fails after the state was modified, unless this machine runs the fixed application.
+/// Panics or aborts after the command has modified the state, unless this machine runs the fixed application.
 pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
     let process = Process::current();
     let (host, is_alive) = (process.machine().host(), process.is_alive());
@@ -104,14 +105,14 @@ pub(in crate::servers) fn fail_in_timer(number: u64) {
     }
 }
 
-/// Panics in a way that the simulator does not report.
+/// Panics without invoking the panic hook, so that the simulator does not report the panic.
 fn fail() {
     resume_unwind(Box::new(MESSAGE));
 }
 
 /// Returns whether a planted bug explains this failure.
 pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
-    // The retry of a failed batch reports the actual cause.
+    // These causes are temporary. When a failed batch is retried, the actual cause is reported.
     let is_temporary = matches!(failure.cause, FailureCause::Promise | FailureCause::BatchCommit);
     failure.message == MESSAGE
         || (failure.cause == FailureCause::Abort && number_in(failure).is_some())
@@ -137,14 +138,16 @@ pub(in crate::servers) struct FailureOperator {
     random: Random,
     /// The clients that send the planted commands.
     senders: Vec<OneShot>,
-    /// The groups in which a bug may still trigger because no later command has been applied, each with the
-    /// client that is sending one, if any.
+    /// The groups in which a planted bug may still trigger because no later command has been applied. The
+    /// value is the client that is sending a follow-up command, if any.
     suspects: BTreeMap<usize, Option<OneShot>>,
     /// The operation in progress, and the number of the command that it skips.
     task: Option<(AdminTask<()>, Option<u64>)>,
-    /// The earliest time for the next operation. Leaves time for the statuses to reflect the previous one.
+    /// The earliest start time of the next operation. The delay lets the server statuses reflect the previous
+    /// operation.
     due: Duration,
-    /// By command number: the host that loses power during the first skip, and the delay before it does.
+    /// Maps a command number to the host that loses power during the first attempt to skip that command, and
+    /// the delay before the power failure.
     interruptions: BTreeMap<u64, (usize, Duration)>,
     /// The interruption that is scheduled for the current skip.
     crash: Option<ScheduledCrash>,
@@ -171,8 +174,9 @@ impl FailureOperator {
 
     /// Starts a client that sends a command with this bug.
     ///
-    /// `corrected` names a server that gets the fixed application and loses power that long after the skip
-    /// starts. With a delay of zero, the server has the fix from the start, so it can apply the command.
+    /// `corrected` specifies a server and a delay. When the delay has elapsed after the skip starts, the
+    /// server loses power and gets the fixed application. With a delay of zero, the server has the fix from
+    /// the start, so it can apply the command.
     pub(in crate::servers) fn plant(
         &mut self,
         hosts: &mut Hosts,
@@ -313,7 +317,8 @@ impl FailureOperator {
             self.crash = Some(ScheduledCrash { due, host: at, number, downtime });
         }
         let task = operators.start_admin(hosts, move |admin| {
-            // Wait one tick, so that a crash without delay takes down the server that applied the command.
+            // Wait one tick, so that a crash with zero delay first takes down the server that applied the
+            // command.
             os::sleep(TICK);
 
             admin.group(name_of(group)).skip(index).wait(Duration::MAX)
@@ -360,8 +365,9 @@ impl FailureOperator {
         restart_failed(hosts, |failure| number_in(failure) == Some(number));
     }
 
-    /// Returns whether skips keep failing while a server waits for a repair. A failed on-disk state machine cannot
-    /// supply the snapshot for it, so the guide's limits advise fixing the application instead.
+    /// Returns whether skips keep failing while a server waits for a repair. A failed on-disk state machine
+    /// cannot supply the snapshot that the repair needs. The guide documents this limitation and advises
+    /// fixing the application instead.
     fn is_blocked_by_repair(&self, hosts: &Hosts) -> bool {
         self.context.is_on_disk()
             && self.failed_skips >= FAILED_SKIPS_MAX
@@ -379,7 +385,7 @@ fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
     hosts.disturb();
 }
 
-/// Checks that no server whose promise the skip required ever applied the skipped command.
+/// Checks that a skipped command was never applied by any server that had to agree to the skip.
 fn check_promises(hosts: &Hosts) {
     let broken = PLANTED.with_borrow_mut(|planted| {
         for (number, planted) in planted {

@@ -39,7 +39,7 @@ use crate::{
 /// A running admin operation: its process, and the task that returns its result.
 pub(super) type AdminTask<T> = (Process, Task<Result<T, AdminError>>);
 
-/// The operators, with their operations in progress.
+/// The state of the simulated operators, including their operations in progress.
 pub(super) struct Operators {
     context: Context,
     random: Random,
@@ -60,7 +60,7 @@ pub(super) struct Operators {
 /// The goal of an operation. Hosts are identified by index.
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
-    /// A new voter finishes joining. The operator calls `promote` to wait for this.
+    /// Wait for a new voter to finish joining, which the operator does by calling `promote`.
     Add(usize),
     Promote(usize),
     Demote(usize),
@@ -82,12 +82,12 @@ pub(super) enum Goal {
     Misdirected(AdminRequest),
 }
 
-/// An operation, with all its attempts.
+/// An admin operation and its retry state.
 struct Job {
     goal: Goal,
     group: usize,
     via: Via,
-    /// The time after which the process of the first attempt is killed, or zero.
+    /// How long the first attempt runs before its process is killed. Zero means that it is not interrupted.
     interrupt: Duration,
     attempts: u32,
     attempt: Option<Attempt>,
@@ -97,7 +97,8 @@ struct Job {
 }
 
 struct Attempt {
-    /// On success, the task returns whether replicas were known to be still moving.
+    /// The task that runs the attempt. On success, it returns `true` if it saw replica moves still in
+    /// progress.
     task: Task<Result<bool, AdminError>>,
     process: Process,
     /// The host whose server runs the attempt, or `None` for a remote `Admin`.
@@ -157,7 +158,7 @@ impl Operators {
     /// Abandons all operations for which `is_over` returns true.
     pub(super) fn abandon(&mut self, is_over: impl Fn(&Goal) -> bool) {
         for job in self.jobs.extract_if(.., |job| is_over(&job.goal)) {
-            // Kill only remote admins. Any other attempt runs in a server's process.
+            // Kill the process only for a remote `Admin`. Any other attempt runs inside a server's process.
             if let Some(attempt) = job.attempt
                 && attempt.host.is_none()
             {
@@ -202,7 +203,7 @@ impl Operators {
         overview: Option<Placement>,
     ) -> Step<Goal> {
         let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
-        // The overview may not show the operator's own latest moves yet.
+        // The reported placement may not reflect the operator's own pending moves yet.
         for job in self.jobs.iter().filter(|job| job.group == group) {
             if let Goal::MoveReplica { old, new } = job.goal
                 && let Some(server) = servers.iter_mut().find(|server| **server == hosts[old].address())
@@ -255,7 +256,7 @@ impl Operators {
     }
 }
 
-/// Begins an operation of the plan.
+/// Starts an admin operation from the plan.
 pub(super) fn begin_operation(
     cluster: &mut ServerCluster,
     group: usize,
@@ -288,7 +289,8 @@ pub(super) fn begin_operation(
     Ok(())
 }
 
-/// Performs the preparatory steps for an operation. Returns `None` if nothing else is needed.
+/// Performs the preparatory steps for an operation and returns its goal, or `None` if those steps already
+/// complete the operation.
 fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Option<Goal>> {
     let overview = cluster.hosts.statuses().find_map(|status| status.group(group).cloned());
     let is_wanted = cluster.context.lock().groups[group].is_wanted;

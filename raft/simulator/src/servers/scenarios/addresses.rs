@@ -20,11 +20,11 @@ use crate::{
 /// The time after which all servers of a settled cluster have stored each other's addresses.
 const STORED_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a server of another cluster keeps an old address.
+/// How long a server of another cluster occupies a moved server's old address.
 const REUSED_FOR: Duration = Duration::from_secs(20);
 
-/// How long a latecomer stays down after the others recover. By then, they have backed off their search for
-/// it.
+/// How long the last server to restart stays down after the others recover. By then, the others have backed
+/// off their attempts to reach it.
 const LATE: Duration = Duration::from_secs(12);
 
 /// Restarts one server at a new address. It gets a `join` list only if it may not have stored the other
@@ -59,7 +59,8 @@ pub(super) fn renumber(
         cluster.run_for(again)?;
         moved = change_addresses(cluster, rotates, informs_all)?;
     }
-    // The latecomer is the second moved server, because the first may be the only one with the new addresses.
+    // Delay the restart of the second moved server, not the first, which may be the only one that knows the
+    // new addresses.
     if has_latecomer
         && let Some(&late) = moved.get(1)
         && can_spare_one(cluster)
@@ -97,7 +98,7 @@ fn have_all_data(hosts: &Hosts) -> bool {
     hosts.wanted().into_iter().all(|at| matches!(hosts[at].directory, Directory::Of(_)))
 }
 
-/// Returns whether the main group certainly has a majority without any one server.
+/// Returns whether the main group is certain to keep its majority if any single server is down.
 fn can_spare_one(cluster: &ServerCluster) -> bool {
     let are_established = cluster.hosts.wanted().into_iter().all(|at| cluster.hosts[at].is_established);
     are_established
@@ -124,8 +125,8 @@ fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: boo
     if cluster.random.per_mille(400) {
         hosts.truncate(2 + cluster.random.index(hosts.len()));
     }
-    // A pending operation would hit whichever server inherits the address. A user's database is not on the
-    // simulated disk.
+    // Do not rotate if an admin operation is pending, because it would affect whichever server inherits the
+    // address, or with a user workload, because its database is not on the simulated disk.
     let can_rotate =
         have_all_data(&cluster.hosts) && cluster.operators.unfinished().is_none() && !workload::exists();
     if rotates && can_rotate && hosts.len() > 1 {

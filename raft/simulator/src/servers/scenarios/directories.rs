@@ -107,7 +107,8 @@ pub(super) fn empty_directory(cluster: &mut ServerCluster, at: usize, downtime: 
     Ok(())
 }
 
-/// Deletes the files of a running server, which must notice that although its writes still succeed.
+/// Deletes the files of a running server. The server must detect the deletion even though its writes still
+/// succeed.
 pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     cluster.heal()?;
     check_can_lose_data(cluster, at)?;
@@ -129,8 +130,8 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
     Ok(())
 }
 
-/// Restarts a server with corrupt files. Its log must either fail to open or keep its term, vote and last
-/// entry.
+/// Restarts a server with corrupt files. Its log must either fail to open, or open with the term, vote and
+/// last entry unchanged.
 pub(super) fn corrupt_directory(
     cluster: &mut ServerCluster,
     at: usize,
@@ -140,8 +141,8 @@ pub(super) fn corrupt_directory(
     cluster.await_settled()?;
     check_can_lose_data(cluster, at)?;
     let node = cluster.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
-    // Simulate the power failure before corrupting the disk, so that it cannot change the contents after they
-    // have been checked.
+    // Simulate the power failure before corrupting the disk. A later power failure could change the contents
+    // after they have been checked.
     let durable = cluster.hosts[at].machine.disk();
     let torn = after_power_failure(&durable, choice);
     let (disk, corruption) = corrupt(&torn, choice)?;
@@ -204,8 +205,7 @@ pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime
     Ok(())
 }
 
-/// Returns the least number of replicas among the groups that have one on this host, including the main
-/// group.
+/// Returns the smallest replica count of any group with a replica on this host, including the main group.
 fn replicas_min(hosts: &Hosts, at: usize) -> usize {
     let Some(status) = hosts[at].status() else { return 0 };
     let address = hosts[at].address();

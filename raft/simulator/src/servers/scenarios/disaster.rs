@@ -46,13 +46,14 @@ const BACKUP: &str = "/backup";
 /// The data directory for a server of the previous cluster that restarts after the recovery.
 const OLD: &str = "/earlier";
 
-/// How long servers of an earlier cluster run before the new one starts, if they come back first.
+/// How long servers of the previous cluster run before the new cluster starts, in runs where they restart
+/// first.
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The maximum time to wait for a new leader after isolating the old one.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 
-/// A backup that was reported as done.
+/// A backup that completed successfully.
 #[derive(Clone)]
 pub(in crate::servers) struct Backup {
     pub(in crate::servers) file: Vec<u8>,
@@ -66,18 +67,19 @@ pub(in crate::servers) struct Backup {
 /// The host index and the disk of a stopped server.
 type OldDisk = (usize, SimulatedFileSystem);
 
-/// Whose committed entries a recovered cluster must contain.
+/// The set of surviving servers whose committed entries the recovered cluster must contain.
 #[derive(Clone, Copy)]
 enum Promise {
-    /// The recovery plan reports no loss, so corrupt survivors count too.
+    /// The recovery plan reports no data loss, so entries on survivors with corrupt files must be kept too.
     AllSurvivors,
-    /// The operators have accepted a loss.
+    /// The operators accepted data loss, so only entries on intact survivors must be kept.
     IntactSurvivors,
-    /// The operators accepted a loss, and the other survivors had unrepaired corruption.
+    /// The operators accepted data loss, and even the supposedly intact survivors had unrepaired corruption,
+    /// so no entries are guaranteed.
     Nothing,
 }
 
-/// Stops all servers, loses the disks of some, and recovers a cluster from the others.
+/// Stops all servers, destroys some of their disks, and recovers a cluster from the remaining disks.
 pub(super) fn lose_disks(
     cluster: &mut ServerCluster,
     target: Target,
@@ -102,7 +104,8 @@ pub(super) fn lose_disks(
         }
         _ => None,
     };
-    // Recovery needs an established member. A server that is being removed may no longer be one.
+    // Recovery needs the disk of an established member. A server that is being removed may no longer be a
+    // member.
     require(intact.iter().any(|at| !cluster.operators.is_removing(*at)), "nothing would survive")?;
     let all: Vec<_> = intact.iter().copied().chain(hit.map(|(at, _)| at)).collect();
     // Compute the required history for each possible `Promise` now, while the servers are still running.
@@ -181,7 +184,7 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
         return restore(cluster, target, backup);
     }
     // Let the clients read a state that is newer than the backup. After the restore, their sequential reads
-    // must not wait for the new cluster to reach that position.
+    // must not wait for the new cluster to reach the position that they last saw.
     cluster.while_idle(|cluster| {
         cluster.heal()?;
         cluster.run_one_shot(0, "many commands", |caller| {
@@ -196,8 +199,8 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
     })
 }
 
-/// Restores a fresh backup while clients with newer sessions pause between two commands. The new cluster must
-/// not confuse those sessions with the ones that its own clients open.
+/// Takes a backup and restores it while clients whose sessions are newer than the backup are idle between two
+/// commands. The new cluster must not confuse those sessions with the ones that its own clients open.
 pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) -> Step {
     cluster.heal()?;
     complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
@@ -247,7 +250,8 @@ fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step 
     continue_on(cluster, first, backup.histories, backup.clusters, old)
 }
 
-/// Returns the part of a group's history that a cluster must contain if it is recovered from these hosts.
+/// Returns the part of a group's history that a cluster must contain if it is recovered from the `intact`
+/// hosts.
 fn surviving_history(hosts: &Hosts, group: usize, intact: &[usize]) -> History {
     let state = hosts.context.lock().groups[group].clone();
     let servers = match hosts.statuses().find_map(|status| status.group(group).cloned()) {
@@ -319,8 +323,8 @@ fn run_tool<T: Send + 'static>(
     result.unwrap_or_else(|| Err("the program was killed".to_owned()))
 }
 
-/// Starts the first server of the new cluster, and lets the others join it. Some of them may first restart
-/// by mistake with their `old` disks.
+/// Starts the first server of the new cluster and has the other servers join it. Some of them may first be
+/// restarted by mistake with their `old` disks.
 fn continue_on(
     cluster: &mut ServerCluster,
     first: usize,
@@ -388,7 +392,8 @@ fn continue_on(
     cluster.run_for(if is_early { HEAD_START } else { Duration::ZERO })
 }
 
-/// Runs a server of the previous cluster for `least` or a few seconds longer, from a separate data directory.
+/// Runs a server of the previous cluster from a separate data directory, for a random duration between
+/// `least` and 8 seconds.
 fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
     cluster.context.note(format!("{} comes back with its old data", names::server(at)));
     cluster.context.count(Count::OldServersReturned);
@@ -438,8 +443,8 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         }
         let has_corruption = groups_in(&intact).any(|log| !log.corrupt.is_empty() || log.is_snapshot_corrupt);
         promise = if has_corruption { Promise::Nothing } else { Promise::IntactSurvivors };
-        // Corruption may hide the proof that an intact log's last entries belong to the most up-to-date log.
-        // If the intact directories alone yield more entries, the operators use only those.
+        // Corruption may make it impossible to prove that an intact log's last entries belong to the most
+        // up-to-date log. If the intact directories alone yield more entries, the operators use only those.
         let is_kept = |other: &GroupPlan| {
             plan.groups().iter().any(|own| own.group == other.group && own.last >= other.last)
         };
@@ -455,14 +460,14 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
     Ok(promise)
 }
 
-/// Returns the groups in the logs of these directories, except in logs that cannot be opened.
+/// Returns a report for each group in the logs of these directories. Ignores logs that cannot be opened.
 fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
     let logs = places.iter().filter_map(|place| storage::inspect(&place.join("log")).ok()?.log.ok());
     logs.flat_map(|log| log.groups)
 }
 
-/// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not
-/// apply them.
+/// Runs a server of a previous cluster and sends commands to its named groups. The new cluster must not apply
+/// these commands.
 fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
     let logger = context.logger();
     let Ok(server) = api::start_server(context, (at, OLD), options, logger) else { return };

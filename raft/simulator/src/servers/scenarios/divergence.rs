@@ -41,8 +41,8 @@ const ATTEMPTS: usize = 3;
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 thread_local! {
-    /// The number of the nondeterministic command, and the machine on which its effect differs. All simulated
-    /// threads run on one OS thread, so they share this value.
+    /// The command number of the nondeterministic command, and the machine on which its effect differs. All
+    /// simulated threads run on one OS thread, so they share this value.
     static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
 }
 
@@ -97,8 +97,8 @@ pub(super) fn diverge(
     // A snapshot may have copied the diverged state to other replicas, or overwritten it.
     let marks = marks(cluster, group)?;
     let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
-    // If no correct replica remains, all replicas agree, but a new one might diverge. Further alarms would
-    // prove nothing.
+    // If every replica has the wrong state, they all agree, but a new replica might differ from them. Later
+    // divergence reports would prove nothing, so end the simulation.
     let from = marks.keys().copied().find(|at| !wrong.contains(at)).ok_or(Abort::Ended)?;
     if !wrong.is_empty() {
         expect_difference(cluster, group, &marks, verifies)?;
@@ -113,7 +113,8 @@ pub(super) fn diverge(
     Ok(())
 }
 
-/// Checks that every server of the group reports which servers have which state.
+/// Checks that every server in the group reports the divergence, and correctly partitions the servers by
+/// state.
 fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, verifies: bool) -> Step {
     let servers = |mark: bool| {
         let hosts = marks.iter().filter(|(_, is_marked)| **is_marked == mark);
@@ -150,7 +151,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     Ok(())
 }
 
-/// Repairs the diverged replicas while clients use them.
+/// Rebuilds the diverged replicas while clients keep sending requests.
 fn repair(
     cluster: &mut ServerCluster,
     group: usize,
@@ -185,7 +186,8 @@ fn repair(
     }
 }
 
-/// Rebuilds the replica on host `at`. If it is the group's only voter, follows the advice in the rejection.
+/// Rebuilds the replica on host `at`. If the rebuild is rejected because the replica is the group's only
+/// voter, follows the advice in the error message.
 fn rebuild(cluster: &mut ServerCluster, group: usize, at: usize, from: usize) -> Step {
     let mut failures = 0;
     loop {
@@ -228,7 +230,7 @@ pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, targe
     Ok(())
 }
 
-/// Checks that a comparison shows all replicas to be equal. They must have converged.
+/// Checks that a comparison finds all replicas equal. Call this only after the replicas have converged.
 pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
     for comparison in verify(cluster)? {
         // Comparisons of a user's state machine may be incomplete: it may have no digest, or be too large for

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// The size of the state. Its snapshot needs ten seconds on a slow link.
+/// The size of the replicated state. Its snapshot takes ten seconds to transfer over a slow link.
 const STATE_BYTES: usize = 500_000;
 
 /// The command size and the write interval of a background writer. Together they use about half of a slow
@@ -40,10 +40,11 @@ const WRITE_PAUSE: Duration = Duration::from_millis(25);
 /// The backoff before a rejected command is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The number of entries by which a caught-up follower may lag, because they are still in flight.
+/// How many entries a follower may lag behind and still count as caught up. This allows for entries in
+/// flight.
 const LAG_MAX: u64 = 5;
 
-/// The size of each command on a congested link. With the initial window, it needs four round trips.
+/// The size of each command on a congested link. With the initial window, sending one takes four round trips.
 const CONGESTED_COMMAND_BYTES: usize = 250_000;
 
 /// The pause between commands on a congested link. It leaves spare bandwidth, but is too short for the link
@@ -107,8 +108,8 @@ pub(super) fn fail_over_on_slow_disks(
     Ok(())
 }
 
-/// Lets a follower miss a large snapshot, and checks that it catches up over a slow link while a client
-/// writes.
+/// Keeps a follower down until it needs a large snapshot, then checks that it catches up over a slow link
+/// while a client writes.
 pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     let plan = &cluster.context.plan;
     require(!workload::exists(), "user workloads do not support it")?;
@@ -178,8 +179,8 @@ pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> St
     writer.kill();
     cluster.hosts.end_network_faults();
     let time_each = MEASURING_TIME / commands.load(Ordering::Relaxed).max(1);
-    // Allow each command two round trips, the client's pause, and the same time again for transmission and
-    // disk writes.
+    // For each command, allow two round trips plus the client's pause. Allow the same amount again for
+    // transmission and disk writes.
     if time_each > 2 * (congestion.latency + congestion.foreign_queue + CONGESTED_PAUSE) {
         let what = format!("the client completed only one command every {time_each:?} with {congestion:?}");
         return Err(cluster.context.violate(0, "throughput on a congested link", what));
@@ -187,14 +188,16 @@ pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> St
     Ok(())
 }
 
-/// Retries a command that a leader with a full disk rejects, until another leader takes over.
+/// Retries a command for as long as it is rejected because the leader's disk is full, that is, until another
+/// leader takes over.
 fn until_accepted<T>(caller: &Caller, send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     loop {
         match send() {
             Err(CallError::Rejected(rejection)) if rejection.reason == RejectionReason::StorageFull => {
                 os::sleep(PAUSE);
             }
-            // While the command waited, the burst of another client may have evicted its session.
+            // While the command was pending, a burst from another client may have evicted this client's
+            // session.
             Err(CallError::Unknown(UnknownReason::Undecided))
                 if session_limits(&caller.context.plan).is_some() => {}
             result => return result,

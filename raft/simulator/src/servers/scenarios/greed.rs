@@ -1,5 +1,5 @@
-//! A greedy client opens many sessions and leaves large uncollected replies on the servers. No other faults
-//! are active.
+//! Tests session limits. A "greedy" client opens many sessions and leaves large uncollected replies on the
+//! servers, while a "modest" client sends one request at a time. No other faults are active.
 
 use std::{
     net::IpAddr,
@@ -27,23 +27,26 @@ use crate::{
     },
 };
 
-/// The number of sessions that the greedy client opens. Both this number and the total size of its large
-/// replies exceed the [small session limits](api::session_limits).
+/// The number of sessions that the greedy client opens. Both this number and the total size of the client's
+/// large replies exceed the [small session limits](api::session_limits).
 const SESSIONS: usize = 40;
 const LARGE_REPLIES: usize = 8;
 const LARGE_REPLY_BYTES: usize = 20_000;
 
-/// The modest client's reply size, which is too large for servers to retain unconditionally.
+/// The size of the reply that the modest client loses. It is too large for servers to retain
+/// unconditionally.
 const MODEST_REPLY_BYTES: usize = 1_000;
 
 /// Long enough for a command to be applied.
 const APPLIED: Duration = Duration::from_millis(500);
 
-/// The number of extra sessions tolerated for commands that other clients sent before they became idle.
+/// How many extra sessions the leak check tolerates. Commands that other clients sent before they became idle
+/// may arrive late and open sessions.
 const LATE_SESSIONS: u64 = 4;
 
-/// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get
-/// that reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
+/// Drops the reply to one client's command, then has a second client open many sessions. The first client
+/// must still get its reply, unless its session was evicted. The second client's sessions must be closed when
+/// it exits.
 pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
     require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;

@@ -31,14 +31,14 @@ const TRUTH: &str = "status accuracy";
 /// The interval between status requests.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The number of status requests to a healthy cluster. Together they last long enough for a false report of
-/// a stalled replica to appear.
+/// The number of status requests sent to a healthy cluster. They span enough time to catch a replica being
+/// wrongly reported as stalled.
 const QUESTIONS: usize = 4;
 
 /// The time within which the status must report every impairment, according to the guide.
 const DETECTION: Duration = Duration::from_secs(10);
 
-/// A group with fewer voters cannot tolerate any failure.
+/// The minimum number of voters that a group needs to tolerate a failure.
 const VOTERS_MIN: usize = 3;
 
 /// Optionally impairs a server, then kills as many voters as the reported fault tolerance allows, starting
@@ -114,7 +114,8 @@ pub(super) fn check_health(
     Ok(())
 }
 
-/// Impairs the cluster and waits for the detection time. Returns the clients whose requests may be stuck.
+/// Injects `impairment` and waits long enough for it to be detected. Returns the clients whose requests may
+/// be stuck.
 fn impair(
     cluster: &mut ServerCluster,
     group: usize,

@@ -11,7 +11,7 @@ use crate::{
 /// How long to wait for connected clients to learn new server addresses. Servers announce them within 250 ms.
 const ANNOUNCEMENT: Duration = Duration::from_millis(500);
 
-/// How long the power or the network fails.
+/// The duration of the power failure, crash or network outage.
 const FAILURE: Duration = Duration::from_secs(8);
 
 /// The time after which all servers know that they have no leader.
@@ -39,7 +39,8 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     Ok(())
 }
 
-/// Checks a lease in `group`, then checks how much log time the main group loses when its leader fails.
+/// Checks a lease in `group`, then checks how far the main group's log time falls behind when its leader
+/// fails.
 pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
     if !cluster.context.plan.nodes.pre_vote {
@@ -55,7 +56,8 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
     cluster.run_for((first.answered + lasts).saturating_sub(cluster.now()))?;
     let failed = cluster.now();
     let servers = cluster.hosts.wanted();
-    // Log time must lose at least `standstill`, and at most the time until the next reply plus `delay`.
+    // Log time must fall behind by at least `standstill`, and by at most `delay` plus the time from the
+    // failure to the next reply.
     let (standstill, delay) = match then {
         LeaderLoss::Crash if cluster.hosts.voters().len() >= 3 => {
             let leader = cluster.hosts.resolve(0, Target::Leader)?;

@@ -98,7 +98,8 @@ impl Joiner {
         cluster.heal()
     }
 
-    /// Runs until `is_done` or `limit`, checking that the joiner catches up before it becomes a voter.
+    /// Runs until `is_done` returns true or `limit` elapses, checking that the joiner catches up before it
+    /// becomes a voter.
     fn watch(
         &mut self,
         cluster: &mut ServerCluster,
@@ -115,7 +116,8 @@ impl Joiner {
                     format!("{} became a voter before applying entry {target} of {group}", self.node);
                 return Err(cluster.context.violate(0, "catch-up before promotion", message));
             }
-            // The joiner legitimately became a voter, and the cluster need not survive losing two voters.
+            // The joiner legitimately became a voter. Restart the stopped member, because the cluster need
+            // not survive losing two voters.
             if has_vote && let Some(down) = self.down.take() {
                 cluster.hosts[down].start_at = Some(cluster.now());
             }

@@ -10,9 +10,9 @@
 //! | `joiner` | a slow new server is not promoted too early, so losing it is harmless |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `pipeline` | pipelined requests complete promptly, regardless of how the client waits for them |
-//! | `overload` | clients that are greedy, do not read, or vanish |
+//! | `overload` | clients that flood a server, never read replies, or disconnect abruptly |
 //! | `health` | the status must detect problems and must not overstate fault tolerance |
-//! | `greed` | a greedy client opens many sessions, and a modest one still gets its reply unless its session is evicted |
+//! | `greed` | one client opens many sessions; another still gets its reply unless its session is evicted |
 //! | `idleness` | log time and membership changes while clients are idle |
 //! | `divergence` | a nondeterministic command is detected, and replicas are rebuilt |
 //! | `disaster` | a new cluster is recovered from the remaining disks or a backup |

@@ -18,10 +18,11 @@ use crate::{
     },
 };
 
-/// The time after which the servers must know that another one is down.
+/// The time within which the servers must detect that a peer is down.
 const DETECTION: Duration = Duration::from_secs(4);
 
-/// How long an operation during an outage runs before the clients are probed. It may be unable to finish.
+/// How long to wait for an admin operation during an outage before probing the clients. The outage may
+/// prevent the operation from completing.
 const OPERATION_WAIT: Duration = Duration::from_secs(5);
 
 /// The time limit for rejecting an operation, including attempts to contact servers that are down.
@@ -43,8 +44,8 @@ pub(super) fn change_before_outage(
     complete_operations(cluster, group, ops, via)
 }
 
-/// Connects the clients to the server on host `at`. A single-server cluster must restart before others can
-/// join. That restart happens first, because only connected clients learn new addresses.
+/// Connects the clients to the server on host `at`. If a single-server cluster must restart before others can
+/// join, restarts it first, because clients learn new addresses only while connected.
 pub(super) fn connect_before_growth(cluster: &mut ServerCluster, at: usize) -> Step {
     let spare = cluster.hosts.iter().find(|host| !host.is_wanted).map(Host::address);
     if let Some(spare) = spare
@@ -60,7 +61,7 @@ pub(super) fn connect_before_growth(cluster: &mut ServerCluster, at: usize) -> S
     cluster.probe(ProbeKind::Connect(at), vec![0])
 }
 
-/// Executes operations one after another.
+/// Runs each admin operation to completion, in order.
 pub(super) fn complete_operations(
     cluster: &mut ServerCluster,
     group: usize,
@@ -125,8 +126,8 @@ pub(super) fn outage(
     Ok(())
 }
 
-/// Starts operations while only the `running` servers are up. If together they would cause quorum loss, one
-/// must be rejected.
+/// Starts admin operations while only the `running` servers are up. If the operations together would cause
+/// quorum loss, one of them must be rejected.
 fn operate_during_outage(
     cluster: &mut ServerCluster,
     group: usize,
@@ -284,7 +285,7 @@ pub(super) fn set_up_joiner(hosts: &mut Hosts) -> Step<usize> {
     Ok(at)
 }
 
-/// Checks that these groups answer all kinds of requests, and that their timers run.
+/// Checks that `groups` serve every kind of request, and that their timers fire.
 pub(super) fn check_service(cluster: &mut ServerCluster, groups: &[usize]) -> Step {
     let mut groups = groups.to_vec();
     groups.retain(|group| cluster.context.wanted_groups().contains(group));

@@ -1,4 +1,4 @@
-//! Checks that clients overloading the cluster neither trigger an election nor starve a modest client.
+//! Checks that clients overloading the cluster neither trigger an election nor starve a well-behaved client.
 
 use std::{io, time::Duration};
 
@@ -39,7 +39,7 @@ const REPLY_BYTES: usize = 24_000;
 /// How long a hostile client waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The number of requests that the modest client sends, including the one that opens its session.
+/// The number of requests that the well-behaved client sends, including the one that opens its session.
 const MODEST_REQUESTS: u32 = 7;
 
 /// The maximum number of hostile connections with a request in progress, including closed connections.

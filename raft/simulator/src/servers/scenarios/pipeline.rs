@@ -35,14 +35,14 @@ use crate::{
 
 const PROMPT_END: &str = "prompt completion of outstanding requests";
 
-/// The time after which a client abandons an unresponsive server, and a server rejects reads that it has not
-/// started.
+/// The timeout after which a client abandons an unresponsive server. A server also rejects any read that it
+/// has not started within this time.
 const SILENCE: Duration = Duration::from_millis(3_500);
 
 /// The client's maximum reconnect backoff plus one request backoff.
 const PAUSE: Duration = Duration::from_millis(2_200);
 
-/// The longest timeout that any seed picks for a command waiting on the state machine.
+/// The longest timeout, across all seeds, for a command that is waiting for the state machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The extra round trips allowed for the client to find the leader and for the admission window to grow.
@@ -51,16 +51,16 @@ const FIRST_ROUNDS: usize = 8;
 /// The time for which each expensive query runs.
 const COST: Duration = Duration::from_millis(5);
 
-/// How long the fault lasts.
+/// The duration of the fault injected into the leader.
 const FAULT_TIME: Duration = Duration::from_millis(300);
 
-/// Long enough for a server to check a watch.
+/// Long enough for a server to evaluate a watch's query.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
 /// The number of queries that are pipelined together with a hung read.
 const BESIDE_HUNG: usize = 100;
 
-/// The progress of the scenario, through which the client and the main thread synchronize.
+/// The current phase of the scenario, used to synchronize the client with the main thread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Started,
@@ -141,8 +141,8 @@ fn check_prompt_end(
     Ok(())
 }
 
-/// Returns the time limit for the requests. It grows with their number only to account for their execution
-/// time and the servers' concurrency limits.
+/// Returns the time limit for all pipelined requests. More requests raise the limit only by their execution
+/// time and the delay caused by the servers' concurrency limits.
 fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     let requests = || (0..pipeline.count).map(|number| pipeline.requests.at(number));
     let commands = requests().filter(|kind| *kind == PipelineRequests::Commands).count();
@@ -274,7 +274,7 @@ fn wait_together(caller: &Caller, mut requests: Vec<Outstanding>) {
             return;
         }
         thread::park_timeout(Duration::MAX);
-        // Polling all of them after each single result would make the simulation slow.
+        // Batch the wakeups, because polling every request after each result would slow down the simulation.
         os::sleep(Duration::from_millis(10));
     }
 }

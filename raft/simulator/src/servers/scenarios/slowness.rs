@@ -66,7 +66,7 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     Ok(())
 }
 
-/// Sends a local read to this server from a new client. A leader change does not redirect such a read.
+/// Sends a local read to host `at` from a new client. A leader change does not redirect such a read.
 fn read_first_from(cluster: &mut ServerCluster, group: usize, at: usize) -> Step {
     let query = Request::Query(Consistency::Local, Query::Get);
     let addresses = vec![cluster.hosts[at].address()];
@@ -82,7 +82,8 @@ pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
     for at in cluster.hosts.wanted() {
         cluster.hosts.add_fault(at, Fault::SlowClientLinks, UNTIL_ENDED);
     }
-    // Without pre-vote, a follower that waits this long for an entry disrupts the leader (thesis §9.6).
+    // Without pre-vote, a follower would time out while the large entry crosses a slow link, and disrupt the
+    // leader (thesis §9.6).
     if cluster.hosts.voters().len() >= 3 && cluster.context.plan.nodes.pre_vote {
         let follower = cluster.hosts.resolve(0, Target::Follower)?;
         cluster.hosts.add_fault(follower, Fault::SlowLinks, UNTIL_ENDED);

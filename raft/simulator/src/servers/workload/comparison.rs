@@ -28,7 +28,7 @@ const VALUE_MAX: usize = 100;
 /// would be ambiguous, because restoring a backup rewinds it.
 type Key = (usize, u64, Duration, u64, u32);
 
-/// The step that has changed a state.
+/// The kind of step that changed the state.
 #[derive(Clone, Copy)]
 pub(in crate::servers) enum Cause<'a> {
     Command(&'a Bytes),
@@ -119,7 +119,7 @@ fn decode(state: &[u8]) -> Option<Value> {
 /// The path of a field in which two states differ, followed by its value in each state.
 pub(super) type Difference = (String, String, String);
 
-/// Returns the parts in which two encoded states differ.
+/// Returns the fields that differ between two encoded states.
 pub(super) fn differences(one: &[u8], other: &[u8]) -> Vec<Difference> {
     let Some((one, other)) = decode(one).zip(decode(other)) else { return Vec::new() };
     // Sets are encoded as lists in arbitrary order, so consider the order only if nothing else differs.

@@ -15,21 +15,22 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The per-mille share of applied commands that are also tried with extreme arguments.
+/// How many of every 1,000 applied commands, on average, are also tried with extreme arguments.
 const SHARE: u32 = 100;
 
-/// How far the copy's time advances after the commands, to fire any timers that they set.
+/// How far to advance time in the copied state after applying the commands, to fire any timers that they set.
 const LATER: Duration = Duration::from_secs(3600);
 
 impl UserState {
-    /// Sometimes applies two extreme variants of `command` to a copy, and then the command itself. Reports a
-    /// panic.
+    /// For a random sample of commands, applies two extreme variants of `command` and then `command` itself
+    /// to a copy of the state. Reports any panic as a violation.
     pub(super) fn try_extreme_arguments(&self, command: &Bytes) {
         let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
         if !context.plan.clients.extreme_arguments {
             return;
         }
-        // A seed that depends on the time would change whenever shrinking removes an earlier request.
+        // Use a per-command seed. A time-based seed would change whenever shrinking removes an earlier
+        // request.
         let seed = context.lock().argument_seeds.get(command).copied().unwrap_or(context.plan.seed);
         let mut random = Random::new(seed, &names::current_server());
         if !random.per_mille(SHARE) {

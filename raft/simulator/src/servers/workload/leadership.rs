@@ -11,7 +11,7 @@ use crate::{counts::Count, os, random::Random, typed::Leadership, violation::ens
 /// Without clock faults, at most one node holds a guard at any moment.
 const ONE_GUARD: &str = "one leadership guard at a time";
 
-/// The longest time between two steps of a thread that holds a guard.
+/// The maximum interval between two notifications that a leadership guard is still held.
 const STEP_MAX: Duration = Duration::from_millis(40);
 
 /// Reports each leadership guard that the server `node` acquires for a group, until the server stops.

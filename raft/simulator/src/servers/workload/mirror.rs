@@ -33,7 +33,8 @@ pub(super) const PREFIX: &str = "simulator-";
 const IMAGE: &str = "simulator-image";
 const MARKER: &str = "simulator-marker";
 
-/// A directory tree, as relative paths with file contents. A subdirectory has `None` and precedes its entries.
+/// A directory tree, as pairs of relative path and file contents. A subdirectory has `None` as its contents
+/// and is listed before its children.
 type Files = Vec<(PathBuf, Option<Bytes>)>;
 
 thread_local! {

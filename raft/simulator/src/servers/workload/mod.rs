@@ -1,7 +1,7 @@
 //! Runs a user's [`TypedWorkload`](crate::typed::TypedWorkload) on the servers.
 //!
 //! The user's state machine is embedded in the [ledger](super::ledger). This avoids recompiling the servers
-//! for each type, and replies to the user's clients get the same checks as all others.
+//! for each type, and subjects replies to the user's clients to the same checks as any other reply.
 
 pub(super) mod comparison;
 mod extreme_arguments;
@@ -178,7 +178,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// Returns `None` in a process that was killed. Its threads still run for a moment.
+    /// Returns `None` if the current process was killed. A killed process's threads keep running briefly.
     fn new(group: usize) -> Option<Self> {
         if !Process::current().is_alive() {
             return None;
@@ -221,7 +221,7 @@ impl Replica {
         }
     }
 
-    /// Adds a command or a new version to the trace.
+    /// Records an applied command or a version activation in the trace.
     fn note(&self, input: Input<'_>, reply: Option<&Bytes>) {
         if !self.context.lock().trace.keeps_records() {
             return;
@@ -268,8 +268,9 @@ impl Replica {
 pub(super) struct UserState {
     group: usize,
     state: Box<dyn AnyState>,
-    /// The bytes that the state was decoded from, kept until it changes. A server verifies that a snapshot
-    /// re-encodes identically, and cannot tell that these opaque bytes differ only in `HashMap` order.
+    /// The bytes that the state was decoded from, kept until the state changes. A server verifies that a
+    /// snapshot re-encodes identically. These bytes are opaque to it, so a different `HashMap` order would
+    /// fail that check.
     decoded_from: Option<Bytes>,
 }
 

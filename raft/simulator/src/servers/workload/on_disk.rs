@@ -1,7 +1,7 @@
 //! Wraps a user's on-disk state machine in a ledger.
 //!
 //! The ledger's contents are stored in the user's database along with the library's metadata. This reveals
-//! lost commits, and replies to the user's clients get the same checks as all others.
+//! lost commits, and subjects replies to the user's clients to the same checks as any other reply.
 
 use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
@@ -75,10 +75,10 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
         Ok(Self { group, user, mirror, record, applied: None, other_cause: Cause::Time })
     }
 
-    /// Returns the user's database for writing. A new database first activates the previous application's
-    /// versions.
+    /// Returns the user's database for writing. If the database is new, first activates the versions that the
+    /// application's previous release supports.
     fn user(&mut self) -> Result<&mut dyn AnyDatabase, DatabaseError> {
-        // The threads of a killed process still run for a moment.
+        // A killed process's threads keep running briefly.
         if !Process::current().is_alive() {
             return Err("the process was killed".into());
         }

@@ -1,9 +1,9 @@
-//! The user's application versions: the latest, and optionally a previous one from which the servers are
-//! upgraded.
+//! The releases of the user's application: the latest, and optionally a previous one from which the servers
+//! are upgraded.
 //!
-//! The ledger has three versions, while the user's state machine may have any number. Ledger version 1 maps
-//! to all versions that the previous application supports, version 2 to the next one, and version 3 to the
-//! rest.
+//! The ledger has three versions, while the user's state machine may have arbitrarily many. Ledger version 1
+//! maps to all state machine versions that the previous release supports, version 2 to the next state machine
+//! version, and version 3 to the rest.
 
 use std::{any::TypeId, ops::RangeInclusive, rc::Rc, time::Duration};
 
@@ -27,7 +27,7 @@ const UPGRADE_TIME: Duration = Duration::from_millis(100);
 
 const COMPATIBILITY: &str = "compatibility of programs";
 
-/// Returns a group's workload in one release.
+/// Returns a group's workload for the given release.
 pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<Rc<dyn AnyTypedWorkload>> {
     match release {
         Release::Earlier => get(group)?.earlier(),
@@ -35,7 +35,7 @@ pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<
     }
 }
 
-/// Returns the release in which a group has this state machine type.
+/// Returns the release whose state machine for `group` has the type `state`.
 pub(in crate::servers) fn release_of(group: usize, state: TypeId) -> Option<Release> {
     let has_type =
         |release| workload_of(group, release).is_some_and(|workload| workload.state_type() == state);
@@ -234,8 +234,8 @@ pub(super) fn plan_rolling_upgrade(plan: &mut Plan) {
     }
 }
 
-/// Returns whether the servers start on the latest release, or `None` without a workload. They do if a state
-/// machine's version is above 1 and the plan contains no upgrades.
+/// Returns whether the servers start on the latest release, or `None` if there is no workload. They start on
+/// it if any state machine's version is above 1 and the plan contains no upgrades.
 pub(in crate::servers) fn starts_with_latest(plan: &Plan) -> Option<bool> {
     let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
     Some(version > 1 && !has_upgrades(plan))

@@ -1,8 +1,8 @@
 //! Replays each step of a user's state machine on a copy that went through a snapshot round trip.
 //!
-//! Running servers never notice data missing from a snapshot, and a random plan rarely restores one at the
-//! right moment. The copy's hash maps also iterate in a different order, which exposes any dependence on that
-//! order.
+//! Data missing from a snapshot goes unnoticed until the snapshot is restored, and a random plan rarely
+//! restores one at the right moment. The copy's hash maps also iterate in a different order, which exposes
+//! any dependence on that order.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -89,13 +89,13 @@ struct Disagreement {
     subject: String,
     in_replica: String,
     in_copy: String,
-    /// The copy's reply digest, state digest and deadline. Replays are compared by these, because the texts
-    /// above can differ for equal results.
+    /// The copy's reply digest, state digest and deadline. Replays are compared by these values, because
+    /// equal results can be formatted as different strings.
     result: (Option<Digest>, Option<Digest>, Option<Duration>),
 }
 
 impl TakenStep<'_> {
-    /// Checks that the step has the same result in a state that was restored from a snapshot.
+    /// Checks that the step produces the same result when replayed on a state restored from a snapshot.
     pub(super) fn check(&self) -> Result<(), BrokenGuarantee> {
         let Some(found) = self.repeat(|| self.before.restored()) else { return Ok(()) };
         let is_deterministic = (0..REPETITIONS).all(|_| {

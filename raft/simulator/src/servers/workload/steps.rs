@@ -11,7 +11,7 @@ use crate::{trace::StateStep, violation::Violation};
 /// The maximum number of changes that are listed for a step.
 const CHANGES_MAX: usize = 8;
 
-/// The latest steps. They are only recorded together with a trace.
+/// The latest steps of a user's state machine. They are recorded only when tracing is enabled.
 #[derive(Default)]
 pub(in crate::servers) struct Steps {
     latest: Option<Step>,
@@ -26,7 +26,7 @@ pub(super) struct Step {
     pub(super) input: String,
     /// Whether the input is a command that no replica has applied before.
     pub(super) is_new_command: bool,
-    /// The encoded state, unless it is on disk.
+    /// The encoded state before the call, or `None` for an on-disk state machine.
     pub(super) before: Option<Bytes>,
     /// The reply as text and the encoded state after the call. `None` until the call returns.
     pub(super) end: Option<(Option<String>, Option<Bytes>)>,

@@ -97,8 +97,8 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     }
 }
 
-/// Returns the number of omitted records, and the latest records. If a message's send is omitted, so is its
-/// arrival or loss.
+/// Returns the number of omitted records, and the latest records. If a message's `Sent` record is omitted,
+/// its `Ended` record is omitted too.
 fn latest(records: &[Record]) -> (usize, impl Iterator<Item = &Record> + Clone) {
     let left_out = records.len().saturating_sub(RECORDS_MAX);
     let shown = &records[left_out..];

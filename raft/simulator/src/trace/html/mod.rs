@@ -49,7 +49,7 @@ pub fn html(plan: &Plan, report: &Report) -> String {
 fn embedded(data: &data::PageData<'_>) -> String {
     // This cannot fail, because the data has only numbers, strings, and maps with strings as keys.
     let json = serde_json::to_string(data).unwrap_or_default();
-    // Inside a string, `</script>` would end the script, and `<!--` would hide its end.
+    // Even inside a JSON string, `</script>` closes the element, and `<!--` can hide the real closing tag.
     json.replace('<', "\\u003c")
 }
 
@@ -70,7 +70,7 @@ mod tests {
         html(&Profile::Mixed.draw(7, Some(3)), &Report { simulated, counts, requests: 0, trace, violation })
     }
 
-    /// Returns the data that the scripts of the page read.
+    /// Extracts the JSON data embedded in the page.
     fn data_in(page: &str) -> serde_json::Value {
         let start =
             page.find(r#"<script id="data" type="application/json">"#).expect("there is a place for data");

@@ -28,7 +28,7 @@ fn violation(task: impl Fn(&SimulatedClient<Counter>) -> Result<(), CallError> +
     report.violation.map(|violation| violation.to_string())
 }
 
-/// Has a race: another client may add something between the two requests.
+/// Makes the sum even, with a deliberate race: another client may add to the sum between the two requests.
 fn make_even(counter: &impl GroupApi<Counter>) -> Result<(), CallError> {
     let sum = counter.query(Query::Show)?;
     let sum = counter.call(Command::Add(1 + (sum + 1) % 2))?;

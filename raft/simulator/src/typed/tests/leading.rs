@@ -23,7 +23,7 @@ use crate::{
 /// Records the leadership events of all nodes.
 #[derive(Default)]
 struct Leading {
-    /// The guards that have started and not ended.
+    /// The fencing token of each node that currently holds a leadership guard.
     held: RefCell<BTreeMap<NodeId, FencingToken>>,
     greatest: Cell<Option<FencingToken>>,
     steps: Arc<AtomicU64>,
@@ -73,7 +73,7 @@ fn at_most_one_node_acts_as_leader_at_a_time() {
 /// Clients make the sum odd, and the leader's worker makes it even again.
 #[derive(Default)]
 struct Rounding {
-    /// The guards under which a worker has completed a command.
+    /// The fencing tokens of the guards under which a worker has completed a command.
     tokens: Rc<RefCell<BTreeSet<FencingToken>>>,
 }
 

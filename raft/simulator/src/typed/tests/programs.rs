@@ -60,12 +60,12 @@ impl TypedWorkload for Adding {
 }
 
 const NO_BUG: u8 = 0;
-/// `introduced_in` does not know the new command.
+/// Planted bug: `introduced_in` does not gate the new command on the new version.
 const FORGETS_VERSION: u8 = 1;
-/// `Add` uses its new behavior before the new version is activated.
+/// Planted bug: `Add` uses its new behavior before the new version is activated.
 const CHANGES_EARLY: u8 = 2;
 
-/// The new program adds everything twice, and has a new command and a new field.
+/// The new release. It doubles each added amount, and has a new command and a new field.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct New<const BUG: u8> {
     sum: u64,
@@ -145,7 +145,7 @@ fn rolling_upgrade_passes_and_planted_bugs_are_detected() {
     assert_eq!(broken(update::<CHANGES_EARLY>()), Some(Violation::EQUAL_STATES));
 }
 
-/// A sum in a real file.
+/// An on-disk state machine that stores a sum in a real file.
 struct Stored {
     path: PathBuf,
     sum: u64,

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 
-/// A reply and answer type, which is what differs between the releases.
+/// The answer type of a `Meter` query. Each implementation represents a different release.
 trait Reading: Clone + PartialEq + Send + Sync + Serialize + DeserializeOwned + 'static {
     const VERSION: u32 = 2;
     type Query: Default + Send + Sync + Serialize + DeserializeOwned + 'static;
@@ -131,7 +131,8 @@ impl<R: Reading> TypedWorkload for Watching<R> {
     }
 }
 
-/// Returns the violation in an upgrade from [`Old`] to `R`, or an empty string.
+/// Simulates an upgrade from [`Old`] to `R`. Returns the violation as text, or an empty string if none
+/// occurs.
 fn upgrade_to<R: Reading>() -> String {
     let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
     let workload = typed(Watching::<R>(PhantomData)).upgraded_from(typed(Watching::<Old>(PhantomData)));

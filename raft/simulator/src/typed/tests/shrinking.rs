@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// Feature flags, each with a lifetime in seconds until it is archived.
+/// Maps each feature flag to its lifetime in seconds, or to `None` once the flag is archived.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Flags(BTreeMap<u64, Option<u64>>);
 
@@ -30,7 +30,7 @@ impl Replicated for Flags {
                 self.0.entry(flag).and_modify(|lifetime| *lifetime = None);
             }
             Change::Extend { flag, seconds } => {
-                // Two planted bugs: the flag may be archived, and the sum may overflow.
+                // Two planted bugs: this panics if the flag is archived, or if the sum overflows.
                 if let Some(lifetime) = self.0.get_mut(&flag) {
                     let remaining = lifetime.expect("the flag is archived");
                     *lifetime = Some(remaining.checked_add(seconds).expect("the lifetime overflows"));

@@ -24,7 +24,7 @@ use crate::{
 struct Versioned {
     versions: Vec<u32>,
     has_bug: bool,
-    /// With the planted bug, this differs in each replica.
+    /// The planted bug stores the local IP address here, so the replicas diverge.
     local: Option<IpAddr>,
 }
 
@@ -102,7 +102,7 @@ fn diverged_replicas_are_detected() {
     );
 }
 
-/// Starts two groups with the given number of jobs, plus `growth` more for each further call of `state`.
+/// A workload whose initial state contains `jobs` jobs. Each call to `state` raises that count by `growth`.
 #[derive(Clone)]
 struct Preloaded {
     jobs: Cell<u32>,
@@ -147,7 +147,7 @@ fn initial_state_is_kept_or_rejected_with_advice() {
     }
 }
 
-/// Jobs in hash maps. The command `Take` depends on their order.
+/// Jobs stored in a `HashMap`. The `Take` command depends on its iteration order.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Jobs {
     waiting: HashMap<u32, HashSet<u32>>,
@@ -178,7 +178,7 @@ impl Replicated for Jobs {
     fn query(&self, (): ()) {}
 }
 
-/// Fills the state five times, and then sends this command.
+/// A workload whose tasks send `Fill` five times, followed by the wrapped command.
 struct Working(Change);
 
 impl TypedWorkload for Working {

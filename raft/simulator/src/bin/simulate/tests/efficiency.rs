@@ -39,8 +39,8 @@ fn slow_follower_disk_causes_no_retransmissions() {
     for ticks in [2, 5, 10] {
         let mut plan = plan();
         let slow = |number| Fault::SlowDisk(plan.nodes.tick * ticks).on(Target::Machine(number), 7 * SECOND);
-        // The first election must be over, because a new leader may have to search for the end of a
-        // follower's log.
+        // Slow the disks only after the first election, because a new leader may have to probe for the end of
+        // a follower's log.
         plan.actions = (1..=3).map(|number| Planned::new(8 * SECOND, slow(number))).collect();
         let counts = execute(plan).counts;
         let (sent, again) = (counts.of(Count::EntriesSent), counts.of(Count::EntriesSentAgain));

@@ -16,7 +16,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Log time is rounded down to this resolution.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// A state machine that replies to each command with the log time. It has no `time_until_deadline`.
+/// A state machine that replies to each command with the log time. It does not override
+/// `time_until_deadline`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Stopwatch(Duration);
 
@@ -40,12 +41,12 @@ impl Replicated for Stopwatch {
 /// Clients that request the log time, except during a quiet period measured from the first reply.
 struct Timing {
     quiet: Range<Duration>,
-    /// How much the log's time may fall behind during the run. `None` if faults can delay it without limit.
+    /// How far log time may fall behind true time during the run. `None` if faults make the lag unbounded.
     loss: Option<Range<Duration>>,
     readings: RefCell<Vec<Reading>>,
 }
 
-/// The log's time of a command, with the true times of its request and its reply.
+/// A command's log time, and the true times at which it was sent and answered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Reading {
     time: Duration,
@@ -103,8 +104,8 @@ fn log_time_never_runs_ahead_without_clock_faults() {
     Simulation::check(1..=3, settings, timing);
 }
 
-/// Runs a cluster that is idle for 65 s, with `actions` scheduled at the given seconds. Checks that log time
-/// falls behind by `loss`.
+/// Runs a cluster that is idle for 65 s. Each of the `actions` is paired with its start time in seconds.
+/// Checks that log time falls behind true time by an amount in the range `loss`.
 fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
     let mut plan = Plan {
         spares: 0,

@@ -12,7 +12,7 @@ use std::{env, fs, path::Path};
 
 use quorate_simulator::plan::Plan;
 
-/// Returns the number of seeds in `QUORATE_SEEDS`, or `usual`.
+/// Returns the seed count from `QUORATE_SEEDS`, or `usual` if the variable is not set.
 fn number_of_seeds(usual: u64) -> u64 {
     let number = |text: String| text.parse().expect("QUORATE_SEEDS is a number");
     env::var("QUORATE_SEEDS").map_or(usual, number)

@@ -48,35 +48,39 @@ stored! {
     /// A server whose only pending request was a hung watch correctly sent no pongs. When the client sent
     /// another request, it treated the server as unresponsive and retried the watch on a second server.
     hung_watch_reaches_a_second_server,
-    /// A group was removed and recreated after a backup. The simulated client got a handle to the newer group
-    /// from old servers and kept it, although the restored cluster treats that group as removed.
+    /// A group was removed and recreated after a backup. The simulated client obtained a handle to the
+    /// recreated group from the pre-restore servers and kept it, although the restored cluster treats that
+    /// group as removed.
     old_servers_show_a_group_newer_than_the_backup,
-    /// A power failure resurrected the marker of a completed call. After a second power failure, the server
-    /// blamed that call for crashing the process.
+    /// A power failure brought back the on-disk marker of a call that had already completed. After a second
+    /// power failure, the server wrongly concluded that this call had crashed the process.
     power_failure_revives_a_marker,
-    /// In a two-voter group, a rebuild stopped the leader before the follower learned the latest commit
-    /// index. Each retry stopped it again before the next election.
+    /// In a two-voter group, a replica rebuild stopped the leader before the follower learned the latest
+    /// commit index. Each retry of the rebuild stopped that node again before the next election.
     rebuild_waits_for_a_commit_without_a_quorum,
-    /// The only voter stopped for its rebuild right after its election, before its learner knew of a commit.
+    /// Right after being elected, the sole voter stopped to rebuild its replica, before the learner had been
+    /// told of a commit.
     rebuilt_sole_voter_leaves_its_learner_behind,
-    /// A recovery kept an on-disk state machine that had applied a lost entry. A new server replayed the log
-    /// without that entry and diverged.
+    /// A recovery kept an on-disk state machine that had applied an entry since lost from the log. A new
+    /// server replayed the log without that entry and diverged.
     recovered_state_has_a_lost_entry,
-    /// A server started from a snapshot after which nothing was committed. The checker wrongly reported it as
-    /// lagging.
+    /// A server started from a snapshot that covered every committed entry. The checker wrongly reported the
+    /// server as lagging.
     server_is_current_with_only_its_snapshot,
-    /// A known limitation: the only intact copy of corrupt entries is in a failed on-disk state machine, which takes
-    /// no snapshots. The failed command cannot be skipped until the repair is done, but a fixed application helps.
+    /// A known limitation: the only intact copy of some corrupt entries is in a failed on-disk state machine,
+    /// which takes no snapshots. Skipping the failed command must wait for the repair. The workaround is to
+    /// fix the application.
     skip_waits_for_a_repair,
     /// A repair waited for a response from a server that had been replaced.
     torn_write_waits_for_a_lost_server,
-    /// One server lost its directory and started to replace its old identity. Meanwhile, a power failure tore
-    /// a write on another server.
+    /// One server lost its data directory and began rejoining under a new identity. Meanwhile, a power
+    /// failure caused a torn write on another server.
     torn_write_waits_for_lost_voter,
-    /// One server lost its directory, and a failed fsync tore a write on another. A new server could not join
-    /// in the meantime.
+    /// One server lost its data directory, and a failed fsync caused a torn write on another. A new server
+    /// could not join in the meantime.
     torn_write_waits_while_another_server_joins,
-    /// Watches kept a server's client memory above half its limit, so it never read a large command.
+    /// Watches kept a server's memory usage for clients above half the limit, so the server never read a
+    /// large incoming command.
     watches_starve_a_large_command,
 }
 
@@ -93,7 +97,7 @@ fn server_lags_after_on_disk_state_machine_failure() {
     pass_with_many_seeds(&include_str!("../../../../plans/lag_after_failure.json").parse().unwrap());
 }
 
-/// The load of `burst_delays_heartbeats`, at the longest round-trip time that the guarantees cover.
+/// Runs the `burst_delays_heartbeats` plan at the longest round-trip time that the guarantees cover.
 #[test]
 fn bursts_do_not_delay_heartbeats_within_the_guaranteed_round_trip_time() {
     let mut plan: Plan = include_str!("../../../../plans/burst_delays_heartbeats.json").parse().unwrap();
@@ -102,8 +106,8 @@ fn bursts_do_not_delay_heartbeats_within_the_guaranteed_round_trip_time() {
     check(&plan);
 }
 
-/// Grows a cluster from one server to three, restarts all of them, and wipes the founder. Its settings stay as
-/// the operators left them, and the servers pass different initial states.
+/// Grows a cluster from one server to three, restarts all of them, and wipes the founding server's data
+/// directory. That server's settings are left unchanged, and the servers supply different initial states.
 fn grow_and_wipe_founder(on_disk: bool) {
     let add = Action::Admin { op: AdminOp::Add, via: Via::Admin, interrupt: Duration::ZERO };
     let on_founder = |fault: Fault| fault.on(Target::Machine(1), Duration::from_millis(500));

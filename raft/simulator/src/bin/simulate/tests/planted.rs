@@ -16,7 +16,7 @@ use quorate_simulator::{
     plan::{Action, Fault, Plan, Profile},
 };
 
-/// Runs a few seeds with a planted bug in two threads. Returns the summary and the output.
+/// Runs a few seeds on two threads, using a workload with a planted bug. Returns the summary and the output.
 fn run(simulate: Simulate, seeds: u64, store: &Path) -> (Summary, String) {
     let cases = Cases { from: 1, profiles: vec![Profile::Mixed], voters: vec![3] };
     let batch =
@@ -28,7 +28,7 @@ fn run(simulate: Simulate, seeds: u64, store: &Path) -> (Summary, String) {
     (summary, told)
 }
 
-/// Returns the plan that was stored first.
+/// Returns the first subdirectory of `store` in name order, and the plan stored in it.
 fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
     let directories = fs::read_dir(store).unwrap().map(|directory| directory.unwrap().path());
     let directory = directories.min().unwrap();

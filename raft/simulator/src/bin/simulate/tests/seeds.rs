@@ -44,8 +44,8 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
     report
 }
 
-/// Runs a profile's seeds, stopping once any profile fails. A thorough run adds seeds while coverage is
-/// incomplete, up to the count at which the summary reports the gap.
+/// Runs a profile's seeds, stopping once any profile fails. With at least `THOROUGH_SEEDS` seeds, runs extra
+/// seeds until coverage is complete or `SEEDS_ENOUGH` seeds have run.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
     let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
     for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
@@ -59,7 +59,7 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
     }
 }
 
-/// Runs these seeds of one profile on all cores, until one has failed.
+/// Runs the given seeds of one profile on all cores, stopping at the first failure.
 fn attempt_seeds(profile: Profile, seeds: RangeInclusive<u64>, has_failed: &AtomicBool) {
     let seeds = Mutex::new(seeds.take_while(|_| !has_failed.load(Ordering::Relaxed)));
     let next = || seeds.lock().expect("it is only locked to take a seed").next();

@@ -22,10 +22,11 @@ use crate::{
     },
 };
 
-/// The time in which an idle log confirms its last write, with a margin for slow syncs.
+/// The time that an idle log needs to mark its last write as confirmed, plus a margin for slow fsyncs.
 const CONFIRMATION: Duration = Duration::from_millis(750);
 
-/// How long a group that lacks a committed entry is checked to stay unavailable. Covers several elections.
+/// How long to check that a group stays unavailable while a committed entry is missing. Long enough for
+/// several elections.
 const WAIT: Duration = Duration::from_secs(6);
 
 /// Corrupts a committed entry on all servers.
@@ -56,8 +57,8 @@ pub(super) fn corrupt_all_copies(
     finish_scenario(cluster)
 }
 
-/// Commits an entry on a bare majority, then corrupts it on all but one of those servers, which restarts
-/// last.
+/// Commits an entry on a bare majority, then corrupts it on all but one of those servers. The server with the
+/// intact copy restarts last.
 pub(super) fn corrupt_last_write(
     cluster: &mut ServerCluster,
     group: usize,
@@ -135,7 +136,7 @@ pub(super) fn corrupt_both_zones(
     ))
 }
 
-/// Ends all faults, and returns the id of the group.
+/// Heals all faults and returns the group's ID.
 fn prepare_scenario(cluster: &mut ServerCluster, group: usize) -> Step<GroupId> {
     require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
@@ -164,7 +165,7 @@ fn finish_scenario(cluster: &mut ServerCluster) -> Step {
     cluster.converge()
 }
 
-/// Commits a command, and returns the last entry that all replicas on these hosts have after that.
+/// Commits a command, then returns the last log entry that is common to all replicas on `hosts`.
 fn commit_entry(cluster: &mut ServerCluster, group: usize, id: GroupId, hosts: &[usize]) -> Step<EntryId> {
     cluster.run_one_shot(group, "a command", Caller::append)?;
     cluster.run_for(Duration::from_millis(200))?;
@@ -192,15 +193,16 @@ fn defects_in(
             Some(defect) if !is_in_snapshot => defect,
             _ => return Err(Abort::Skipped("a snapshot has the entry")),
         };
-        // Try the defect on a copy of the disk, to check that it destroys the entry but not its record.
+        // Try the defect on a copy of the disk, to check that it destroys the entry but leaves the log's hard
+        // state and last entry ID intact.
         let disk = cluster.hosts[at].machine.disk().fork(0);
         let log = defect.apply(&disk).ok().and_then(|_| read_log(&disk).ok());
         let log = log.filter(|log| promises(log) == promises(&copies.logs[&at]));
         let log = log.ok_or(Abort::Skipped("the entry's record would be corrupted too"))?;
         let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
         require(is_hit, "the entry has only zeros in that page")?;
-        // A server may discard a corrupt unconfirmed write as torn. Allow that only for this entry, which
-        // another server can supply. Later entries may have no other copy.
+        // A server may treat a corrupt unconfirmed write as a torn write and discard it. Allow that only for
+        // this entry, which another server can supply. Later entries may have no other copy.
         let runs = log.groups.iter().flat_map(|(id, it)| it.report.corrupt.iter().map(|run| (*id, run)));
         let mut unconfirmed = runs.filter(|(_, run)| run.is_unconfirmed);
         require(
@@ -227,8 +229,8 @@ fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId
         let has_restarted = bad_blocks(cluster) < bad_blocks_before;
         if has_restarted || cluster.hosts.wanted().into_iter().any(|at| cluster.hosts[at].status().is_none())
         {
-            // A write to a bad block stopped a server, whose memory may have held the last copy. Revert the
-            // corruption if so.
+            // A write to a bad block stopped a server, which may have held the last intact copy in memory. If
+            // so, revert the corruption.
             cluster.repairs.check_copies(&mut cluster.hosts);
             return Ok(());
         }

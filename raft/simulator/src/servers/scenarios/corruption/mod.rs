@@ -38,7 +38,8 @@ use crate::{
     },
 };
 
-/// The number of candidate defects to try per planned defect. Unsurvivable candidates are discarded.
+/// The number of candidate defects to try per planned defect. Candidates that the cluster could not survive
+/// are discarded.
 const ATTEMPTS: u32 = 4;
 
 pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Corruption) -> Step {
@@ -58,7 +59,7 @@ pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Co
     }
 }
 
-/// Applies up to `places` survivable defects to each target, optionally after crashing it.
+/// Applies up to `places` recoverable defects to each target server, optionally crashing the server first.
 fn scatter_corruption(
     cluster: &mut ServerCluster,
     group: usize,
@@ -127,7 +128,8 @@ fn choose_common_entry(copies: &Copies, random: &mut Random) -> Option<(GroupId,
     if random.per_mille(500) { Some((*group, entry.id)) } else { None }
 }
 
-/// Returns whether the cluster must survive a defect, and if so, records it in `copies`.
+/// Returns whether the cluster is required to recover from a defect. If so, updates `copies` to reflect the
+/// defect.
 ///
 /// `is_whole` means that the log cannot end in a torn write. A single defect in such a log must not change
 /// its term, vote or last entry, unless it hits both copies of a record.

@@ -30,8 +30,8 @@ pub(in crate::servers) enum Kind {
     FlipBit,
     Zero,
     Unreadable,
-    /// Each page is overwritten with the page this many positions later, wrapping around at the end of the
-    /// file.
+    /// Each affected page is overwritten with the contents of the page this many pages later in the file,
+    /// wrapping around at the end.
     Misplaced(u64),
 }
 
@@ -55,7 +55,7 @@ impl Defect {
                 let recent_entry = entries.iter().rev().nth(random.index(3))?;
                 return Some(Self::in_entry(recent_entry, random)?.widened(random));
             }
-            // The last records of a zone, or its end marker.
+            // Target the last records of one of the segment's two zones, or that zone's end marker.
             5 | 6 => (last, (ends[random.index(2)] + 15).saturating_sub(random.below(200))),
             7 => (any_place(disk, "log/segment-", random)?.0, random.below(HEADER_BYTES)),
             // Any segment or snapshot.
@@ -66,12 +66,12 @@ impl Defect {
         Some(Self::at(path, offset, random).widened(random))
     }
 
-    /// Chooses a defect in a file that is directly in a server's directory.
+    /// Chooses a defect in a file at the top level of a server's data directory.
     pub(in crate::servers) fn in_small_file(disk: &SimulatedFileSystem, random: &mut Random) -> Option<Self> {
         any_place(disk, "", random).map(|(path, offset)| Self::at(path, offset, random))
     }
 
-    /// Chooses a defect that destroys this entry. Returns `None` if it is already corrupt.
+    /// Chooses a defect that destroys this entry. Returns `None` if the entry is already corrupt.
     pub(super) fn in_entry(entry: &StoredEntry, random: &mut Random) -> Option<Self> {
         let (path, bytes) = entry.place.clone()?;
         Some(Self::at(path, bytes.start + random.below(bytes.end - bytes.start), random))
@@ -146,7 +146,7 @@ impl Defect {
     }
 }
 
-/// Returns whether a file is directly in the directory of a server.
+/// Returns whether a file is at the top level of a server's data directory.
 pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
     path.parent() == Some(Path::new(DIRECTORY))
 }

@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// After a restart, a node adds one more with each command.
+    /// After a restart, a node adds an extra 1 to the sum for every command.
     AnotherAfterRestart,
-    /// An assertion fails when the number reaches 300.
+    /// An assertion fails when the sum reaches 300.
     Panic,
     /// State leaks from one simulation into the next.
     Memory,
 }
 
-/// Runs a simulation with a bug that needs a restart.
+/// Runs a simulation with a bug that appears only after a restart.
 pub(crate) fn another_after_restart(plan: Plan, keeps_records: bool) -> Report {
     run(plan, typed(Planted::new(Bug::AnotherAfterRestart)), keeps_records)
 }
@@ -41,10 +41,11 @@ thread_local! {
     static BEGUN: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Whether the simulated process started after the first reply, and has the bug that needs a restart.
+/// Whether `Bug::AnotherAfterRestart` is active in this simulated process. Only processes that start after
+/// the first reply are affected.
 static IS_LATE: PerProcess<OnceLock<bool>> = PerProcess::new();
 
-/// Clients that add to a number.
+/// A workload with a planted bug. Its clients add random numbers to a replicated sum.
 struct Planted {
     bug: Bug,
     begun: usize,
