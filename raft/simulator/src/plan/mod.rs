@@ -140,7 +140,7 @@ impl Plan {
     }
 }
 
-/// A named group.
+/// The settings of a Raft group other than the main group.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupSettings {

@@ -374,9 +374,9 @@ impl Hosts {
         let host = &self.all[at];
         let joins = matches!(host.options.bootstrap, Bootstrap::Join(_));
         if self.context.is_on_disk() {
-            // An initial voter exits with an error if it replays its log into a differently seeded database.
-            // This can also happen with `join`, but rarely enough that the run still has time to test other
-            // faults.
+            // An initial voter exits with an error if it replays its log into a database with different
+            // initial contents. A joining server can fail in the same way, but that is allowed because it is
+            // too rare to dominate a run.
             return joins && !host.needs_original_state;
         }
         joins || self.was_settled || matches!(host.directory, Directory::Of(_))

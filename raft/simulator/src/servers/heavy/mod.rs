@@ -44,7 +44,7 @@ struct Host {
     downtime: Option<Duration>,
     has_stopped: bool,
     is_ready: bool,
-    /// The time since which none of the server's groups has had a critical condition.
+    /// When the server last became healthy, meaning that none of its groups has a critical condition.
     healthy_since: Option<Duration>,
 }
 

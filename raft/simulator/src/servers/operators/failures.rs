@@ -149,7 +149,7 @@ pub(in crate::servers) struct FailureOperator {
     /// Maps a command number to the host that loses power during the first attempt to skip that command, and
     /// the delay before the power failure.
     interruptions: BTreeMap<u64, (usize, Duration)>,
-    /// The interruption that is scheduled for the current skip.
+    /// The crash scheduled to interrupt the current attempt to skip a command.
     crash: Option<ScheduledCrash>,
     /// The number of skips that have failed since a command was last skipped or fixed.
     failed_skips: u32,

@@ -104,8 +104,8 @@ impl Defect {
         Self { bytes: start..end, ..self }
     }
 
-    /// Returns whether this defect may destroy both copies of a record. The index zone is the first eighth of
-    /// a segment.
+    /// Returns whether this defect crosses the end of the index zone (the first eighth of a segment), and so
+    /// may destroy both copies of a record.
     pub(super) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
         let size = disk.contents(&self.path).map_or(0, |contents| contents.len() as u64);
         (self.bytes.start + 1..self.bytes.end).contains(&(size / 8).next_multiple_of(PAGE))
