@@ -95,12 +95,12 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// Locks the file at `path`, creating it if necessary. The lock is released when the returned guard is
-    /// dropped or the process exits.
+    /// Locks an existing directory. The lock is released when the returned guard is dropped or the process
+    /// exits. Deleting files in the directory must not release it.
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock, or any other I/O error.
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+    fn lock(&self, directory: &Path) -> io::Result<Box<dyn Send + Sync>>;
 
     /// Returns the free space on the disk that contains `directory`, in bytes. The default implementation
     /// reports unlimited space.

@@ -50,11 +50,17 @@ impl File {
             return Ok(create_locked(path)?.map(|file| Self::at(Box::new(OsFile::new(file)), 0)));
         };
         let files = env.file_system();
+        let file = match files.open(path, OpenMode::CreateNew) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                files.open(path, OpenMode::ReadWrite)?
+            }
+            file => file?,
+        };
+        // A simulated file system can lock a file like a directory.
         let lock = match files.lock(path) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             lock => lock?,
         };
-        let file = files.open(path, OpenMode::ReadWrite)?;
         file.set_size(0)?;
         Ok(Some(Self { file, position: 0, _lock: Some(lock) }))
     }

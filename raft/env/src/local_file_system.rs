@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::{File, FileSystem, LocalFileSystem, OpenMode, is_out_of_descriptors, platform};
 
-/// Directories that contain a locked file, kept open so that they can be fsynced even if file descriptors run
+/// Locked directories, kept open so that they can be fsynced even if file descriptors run
 /// out. The log can wait for a free file descriptor before it creates a file, but not between a directory
 /// change and its fsync.
 static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new(BTreeMap::new());
@@ -76,8 +76,8 @@ impl FileSystem for LocalFileSystem {
         }
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let file = open_writable(path, fs::File::options().create(true).truncate(false))?;
+    fn lock(&self, directory: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        let file = platform::open_lock(directory)?;
         // A lock can briefly outlive its owner: a child process holds copies of all open files between `fork`
         // and `exec`, and Windows releases the locks of a closed file asynchronously.
         let mut attempts = LOCK_ATTEMPTS;
@@ -88,7 +88,6 @@ impl FileSystem for LocalFileSystem {
             }
             thread::sleep(LOCK_RETRY_INTERVAL);
         }
-        let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let open = Arc::new(platform::open_directory(directory)?);
         let mut locked = LOCKED_DIRECTORIES.lock();
         locked.retain(|_, open| open.strong_count() > 0);
@@ -186,13 +185,12 @@ mod tests {
     #[test]
     fn lock_waits_for_a_holder_that_releases_it_soon() {
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("lock");
-        let held = LocalFileSystem.lock(&path).unwrap();
+        let held = LocalFileSystem.lock(directory.path()).unwrap();
         thread::spawn(move || {
             thread::sleep(5 * LOCK_RETRY_INTERVAL);
             drop(held);
         });
-        assert!(LocalFileSystem.lock(&path).is_ok());
+        assert!(LocalFileSystem.lock(directory.path()).is_ok());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::{
     format::{
         codec::PAGE,
         entry::Defect,
-        file_names::{FileName, LOCK, unfinished},
+        file_names::{FileName, unfinished},
         record::Offsets,
     },
     groups::Groups,
@@ -70,11 +70,11 @@ impl DiskLog {
         let files = &*options.file_system;
         let directory = &*files.absolute(directory);
         files.create_directories(directory).context("create", directory)?;
-        let lock = files.lock(&directory.join(LOCK)).map_err(|cause| {
+        let lock = files.lock(directory).map_err(|cause| {
             if cause.kind() == io::ErrorKind::WouldBlock {
                 return OpenError::InUse(directory.to_owned());
             }
-            OpenError::Io { action: "lock", path: directory.join(LOCK), cause }
+            OpenError::Io { action: "lock", path: directory.to_owned(), cause }
         })?;
         let mut listing = Listing::read(files, directory)?;
         if listing.segments.is_empty() && listing.snapshots.is_empty() {

@@ -76,6 +76,12 @@ pub(crate) fn open_directory(path: &Path) -> io::Result<fs::File> {
     fs::File::open(path)
 }
 
+/// Opens the file whose lock stands for `directory`: the directory itself, because a lock file could be deleted.
+pub(crate) fn open_lock(directory: &Path) -> io::Result<fs::File> {
+    // Without this flag, opening a FIFO would block.
+    fs::File::options().read(true).custom_flags(OFlags::DIRECTORY.bits().cast_signed()).open(directory)
+}
+
 /// Opens a file, and fails if it is a symlink. A new file is accessible only to its owner.
 pub(crate) fn open_no_follow(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
     options.mode(FILE_MODE).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
@@ -245,12 +251,10 @@ mod tests {
         let link = directory.path().join("link");
         let victim = directory.path().join("victim");
         std::os::unix::fs::symlink(&victim, &link).unwrap();
-        assert!(LocalFileSystem.lock(&link).is_err());
         assert!(LocalFileSystem.open(&link, OpenMode::CreateNew).is_err());
         assert!(!victim.exists());
 
         fs::write(&victim, "victim").unwrap();
-        assert!(LocalFileSystem.lock(&link).is_err());
         let error = LocalFileSystem.open(&link, OpenMode::ReadWrite).err().unwrap();
         assert!(!crate::util::resource_errors::is_corruption(&error), "{error}");
         assert!(LocalFileSystem.open(&link, OpenMode::Read).is_ok());
@@ -283,7 +287,7 @@ mod tests {
         let files = LocalFileSystem;
         let log = directory.path().join("log");
         fs::create_dir(&log).unwrap();
-        let _locks = [directory.path(), &log].map(|locked| files.lock(&locked.join("lock")).unwrap());
+        let _locks = [directory.path(), &log].map(|locked| files.lock(locked).unwrap());
         let limit = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..limit }).unwrap();
         let taken: Vec<_> = std::iter::from_fn(|| fs::File::open(directory.path()).ok()).collect();

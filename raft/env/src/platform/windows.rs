@@ -76,6 +76,16 @@ pub(crate) fn open_directory(path: &Path) -> io::Result<fs::File> {
     fs::File::options().read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
+/// Opens the file whose lock stands for `directory`. Windows cannot lock a directory, so this is the file `lock`
+/// in it, which cannot be deleted while it is open.
+pub(crate) fn open_lock(directory: &Path) -> io::Result<fs::File> {
+    /// `FILE_SHARE_READ | FILE_SHARE_WRITE`, without `FILE_SHARE_DELETE`.
+    const SHARE_MODE: u32 = 0x3;
+    let mut options = fs::File::options();
+    options.create(true).truncate(false).share_mode(SHARE_MODE);
+    crate::local_file_system::open_writable(&directory.join("lock"), &mut options)
+}
+
 /// Opens a file. If it is a symlink, opens the link instead of its target.
 pub(crate) fn open_no_follow(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
     options.custom_flags(FILE_FLAG_OPEN_REPARSE_POINT).open(path)

@@ -4,9 +4,6 @@ use std::path::{Path, PathBuf};
 
 use crate::{consensus::EntryId, group::GroupId};
 
-/// The file that is locked while a process uses the log.
-pub(crate) const LOCK: &str = "lock";
-
 /// The parsed name of a file in a log directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FileName {

@@ -1,7 +1,6 @@
 //! A server's data directory. `docs/disk-format.md` specifies the file formats.
 //!
 //! ```text
-//! lock            held by the process that runs the server
 //! identity        which server of which cluster this is
 //! skips           skipped commands, and promises to wait for a skip decision
 //! applying        each replica's applied index, and the call in progress at a crash
@@ -44,6 +43,7 @@ use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, st
 const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
 
 /// Entries allowed in a directory without an `identity` file. A crashed startup may leave them behind.
+/// Only Windows has a `lock` file.
 const BEFORE_IDENTITY: [&str; 3] = ["arriving", "lock", "identity.new"];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
@@ -90,7 +90,7 @@ impl DataDir {
             return Err(ServerError::DirectoryNotEmpty { path, entry: name.clone() });
         }
         files.create_directories(&path.join("arriving")).map_err(failed)?;
-        let lock = files.lock(&path.join("lock")).map_err(|error| {
+        let lock = files.lock(&path).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {
                 ServerError::DirectoryInUse(path.clone())
             } else {

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, WouldBlock},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use super::{
@@ -144,14 +144,10 @@ impl Survivor {
     fn open(report: &DataDirReport) -> Result<Self, RecoveryError> {
         let files = file_system();
         let directory = &report.directory;
-        let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
-        // Do not create a missing lock file, because these directories must not be modified. A running server
-        // would have created it.
-        let is_there = names.contains(&PathBuf::from("lock"));
-        let lock = match is_there.then(|| files.lock(&directory.join("lock"))).transpose() {
-            Ok(lock) => lock,
+        let lock = match files.lock(directory) {
+            Ok(lock) => Some(lock),
             Err(error) if error.kind() == WouldBlock => return Err(RecoveryError::InUse(directory.clone())),
-            // No server can be running if the directory is not writable.
+            // Windows cannot lock a directory that is not writable, but no server can be running in it either.
             Err(error) if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) => None,
             Err(error) => return Err(RecoveryError::io("read", directory)(error)),
         };

@@ -137,11 +137,10 @@ impl FileSystem for SimulatedFileSystem {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.perform(Operation::Lock, |machine| {
-            if machine.file_at(path).is_err() {
-                let place = machine.place(path)?;
-                machine.create_file(place)?;
-            }
             let path = normal(path);
+            if machine.file_at(&path).is_err() {
+                machine.names(&path)?;
+            }
             if !machine.locks.insert(path.clone()) {
                 return Err(io::Error::new(io::ErrorKind::WouldBlock, "another process holds the lock"));
             }

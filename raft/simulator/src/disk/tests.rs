@@ -218,16 +218,13 @@ fn unsynced_data_survives_a_process_restart_but_not_a_power_failure() {
     let disk = disk(1);
     let file = durable(&disk, b"old");
     file.write_at(b"new", 0).unwrap();
-    let lock = disk.lock(Path::new("/data/LOCK")).unwrap();
-    assert!(disk.lock(Path::new("/data/LOCK")).is_err());
+    let lock = disk.lock(Path::new("/data")).unwrap();
+    assert!(disk.lock(Path::new("/data")).is_err());
     disk.restart_processes();
     assert_eq!(contents(&disk), b"new");
-    let again = disk.lock(Path::new("/data/LOCK")).unwrap();
+    let again = disk.lock(Path::new("/data")).unwrap();
     drop(lock);
-    assert!(
-        disk.lock(Path::new("/data/LOCK")).is_err(),
-        "dropping a stale lock must not release the new one"
-    );
+    assert!(disk.lock(Path::new("/data")).is_err(), "dropping a stale lock must not release the new one");
     drop(again);
     disk.restart_with(Unsynced::Lost);
     assert_eq!(contents(&disk), b"old");
@@ -318,9 +315,9 @@ fn crash_during_open_or_lock_leaves_no_lock_held() {
     assert!(disk.open(Path::new(LOG), OpenMode::CreateNew).is_err());
     disk.restart();
     disk.fail_at(next(), Fault::Crash);
-    assert!(disk.lock(Path::new("/data/LOCK")).is_err());
+    assert!(disk.lock(Path::new("/data")).is_err());
     disk.restart();
-    assert!(disk.lock(Path::new("/data/LOCK")).is_ok());
+    assert!(disk.lock(Path::new("/data")).is_ok());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use quorate::recovery::{Backup, RecoveryPlan};
+use quorate::recovery::{Backup, RecoveryError, RecoveryPlan};
 
 use crate::support::*;
 
@@ -99,4 +99,18 @@ fn symlinked_data_directory_survives_a_restart() {
         server.admin().backup(link.join("backup")).wait(REAL_TIMEOUT).unwrap();
     }
     assert!(link.is_symlink());
+}
+
+#[test]
+fn deleting_files_does_not_unlock_a_data_directory() {
+    let data = tempfile::tempdir().unwrap();
+    let server = start_one(lone_server_in(data.path()));
+    assert_eq!(server.call(add("a")), Ok(1));
+    for name in ["lock", "log/lock"] {
+        let _absent = fs::remove_file(data.path().join(name));
+    }
+    assert_contains(&start_error(lone_server_in(data.path())), "is in use by another process");
+    let recovery = RecoveryPlan::of([data.path()]).unwrap().execute(data.path().join("new"), |_, _| ());
+    assert!(matches!(recovery, Err(RecoveryError::InUse(_))), "{recovery:?}");
+    assert_eq!(server.call(add("a")), Ok(2));
 }

@@ -24,14 +24,14 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) {
     fs::File::create(path).unwrap().write_all(bytes).unwrap();
 }
 
-/// Copies all files but the lock, which belongs to a process.
+/// Copies a directory with all its files.
 pub(crate) fn copy(from: &Path, to: &Path) {
     file_system().create_directories(to).unwrap();
     for name in file_system().list(from).unwrap() {
         let (from, to) = (from.join(&name), to.join(&name));
         if file_system().list(&from).is_ok() {
             copy(&from, &to);
-        } else if name != Path::new("lock") {
+        } else {
             write(&to, &fs::read(&from).unwrap());
         }
     }
