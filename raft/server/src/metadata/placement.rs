@@ -131,6 +131,13 @@ pub(crate) struct PlacementTargets {
     pub(crate) learners: BTreeSet<ServerId>,
 }
 
+impl PlacementTargets {
+    /// Returns whether `server` is a member that is not being removed.
+    fn contains(&self, server: ServerId) -> bool {
+        self.voters.contains(&server) || self.joining.contains_key(&server) || self.learners.contains(&server)
+    }
+}
+
 /// Returns the default number of replicas of a group. More than five replicas only make a group slower, and
 /// an even number tolerates no more failures than the odd number below it.
 const fn replicas_for(servers: usize) -> usize {
@@ -140,10 +147,6 @@ const fn replicas_for(servers: usize) -> usize {
         _ => 5,
     }
 }
-
-/// Number of group IDs to skip when restoring a cluster. It must exceed the number of groups created after
-/// the restored state, because clients may still hold their IDs.
-const RESTORE_GAP: u32 = 1 << 20;
 
 impl PlacementTable {
     /// Returns the table of a new cluster, which has only the main group.
@@ -322,6 +325,7 @@ impl PlacementTable {
             for server in &needed {
                 placement.add_learner(*server);
             }
+            placement.delete_learners(|server| !servers.contains(server));
             if placement.generation != generation {
                 changed.push(group);
             }
@@ -346,8 +350,6 @@ impl PlacementTable {
             }
         }
         self.epoch = self.epoch.saturating_add(1).max(*clock_ms);
-        // Clients may hold the IDs of groups that were created in lost entries.
-        self.last = self.last.saturating_add(RESTORE_GAP);
         before
     }
 
@@ -358,7 +360,7 @@ impl PlacementTable {
             let free = servers.iter().copied().filter(|server| !placement.has_voter_on(*server));
             let cost = |server: &ServerId| {
                 let load = self.loads.get(server).copied().unwrap_or_default();
-                (down.contains(server), !placement.has_learner_on(*server), load)
+                (down.contains(server), placement.replica_on(*server).is_none(), load)
             };
             let Some(server) = free.min_by_key(cost) else { return };
             placement.add_voter(server);

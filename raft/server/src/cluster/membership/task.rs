@@ -43,9 +43,9 @@ pub(in crate::cluster) fn desired_members(
     }
     let members = &metadata.members;
     // A server stops as soon as it learns of its removal, so a leaving server stays in the metadata group
-    // until its other replicas have moved away. It stays only as a learner, because it may be dead. A server
-    // that lost its data is not kept, because it is gone anyway.
-    let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
+    // until its other replicas have moved away. It stays only as a learner, because it may be dead. Even a
+    // server that was taken over stays, because it may come back with the last copy of a group.
+    let leaving = members.in_state(MemberState::Leaving);
     let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
     Some(DesiredMembers {
         voters: members.matching(Member::is_voter).map(ServerId::node_id).collect(),

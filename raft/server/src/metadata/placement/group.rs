@@ -36,9 +36,10 @@ pub(crate) struct Placement {
     /// The desired learners, also sorted. They are placed on read replicas, and on servers that the group
     /// will need once the pending joins complete.
     pub(crate) learners: Vec<NodeId>,
-    /// Desired learners that may still be voters until the membership change completes.
-    demoted: Vec<NodeId>,
-    /// Replicas that are being removed. The group may still need them until its membership has changed.
+    /// Replicas in `learners` or `leaving` that may still be voters until the membership change completes.
+    former_voters: Vec<NodeId>,
+    /// Replicas that are being removed. The group may still need them until its membership has changed: a voter
+    /// for its vote, and a learner because it has the last copy if the voters have lost their data.
     pub(crate) leaving: Vec<NodeId>,
     /// How many replicas have left each server. The count is part of the next replica's ID on that server,
     /// which keeps replica IDs unique.
@@ -88,7 +89,7 @@ impl Placement {
     pub(super) fn reset_to(&mut self, server: ServerId) {
         self.members = vec![replica_on(server.node_id(), 0)];
         self.learners.clear();
-        self.demoted.clear();
+        self.former_voters.clear();
         self.leaving.clear();
         self.departed.clear();
         // The restored log no longer contains the skipped commands, and may reuse their indexes.
@@ -164,17 +165,14 @@ impl Placement {
 
     /// Returns whether the group has a voter on this server, or may still have one.
     pub(crate) fn may_vote_on(&self, server: ServerId) -> bool {
-        self.members
-            .iter()
-            .chain(&self.demoted)
-            .chain(&self.leaving)
-            .any(|node| ServerId::of(*node) == server)
+        self.members.iter().chain(&self.former_voters).any(|node| ServerId::of(*node) == server)
     }
 
     /// Adds a replica on this server to the desired voters.
     pub(super) fn add_voter(&mut self, server: ServerId) {
         if !self.has_voter_on(server) {
             let node = self.take_replica(server);
+            self.former_voters.retain(|other| *other != node);
             self.members.push(node);
             self.members.sort_unstable();
         }
@@ -184,11 +182,7 @@ impl Placement {
     pub(super) fn add_learner(&mut self, server: ServerId) {
         debug_assert!(!self.has_voter_on(server), "a voter must be removed before it is added as a learner");
         if !self.has_learner_on(server) {
-            let is_demoted = self.may_vote_on(server);
             let node = self.take_replica(server);
-            if is_demoted {
-                self.demoted.push(node);
-            }
             self.learners.push(node);
             self.learners.sort_unstable();
         }
@@ -200,7 +194,6 @@ impl Placement {
         let departed = self.departed.get(&server).copied().unwrap_or_default();
         let node = self.replica_on(server).unwrap_or(replica_on(server.node_id(), departed));
         self.learners.retain(|other| *other != node);
-        self.demoted.retain(|other| *other != node);
         self.leaving.retain(|other| *other != node);
         self.mark_converging();
         node
@@ -210,27 +203,35 @@ impl Placement {
     pub(super) fn remove_voters(&mut self, leaves: impl Fn(ServerId) -> bool) {
         let leaving: Vec<_> = self.members.extract_if(.., |node| leaves(ServerId::of(*node))).collect();
         if !leaving.is_empty() {
+            self.former_voters.extend(&leaving);
             self.leaving.extend(leaving);
             self.mark_converging();
         }
     }
 
-    /// Removes the learners on servers for which `leaves` returns true. A demoted learner may still be a
-    /// voter, so it moves to `leaving`. Any other can be deleted immediately, even if the group has no
-    /// leader.
+    /// Removes the desired learners on the servers for which `leaves` returns true.
     pub(super) fn remove_learners(&mut self, leaves: impl Fn(ServerId) -> bool) {
-        for node in self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect::<Vec<_>>() {
-            if self.demoted.contains(&node) {
-                self.demoted.retain(|other| *other != node);
-                self.leaving.push(node);
-            } else {
-                self.record_departure(node);
-            }
+        let leaving: Vec<_> = self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect();
+        if !leaving.is_empty() {
+            self.leaving.extend(leaving);
             self.mark_converging();
         }
     }
 
+    /// Deletes the leaving learners on the servers for which `is_removed` returns true, without waiting for the
+    /// group. A group without a leader thus does not block the removal of a server that has no vote in it.
+    pub(super) fn delete_learners(&mut self, is_removed: impl Fn(ServerId) -> bool) {
+        for node in self.leaving.clone() {
+            if is_removed(ServerId::of(node)) && !self.former_voters.contains(&node) {
+                self.record_departure(node);
+                self.mark_converging();
+            }
+        }
+    }
+
     fn record_departure(&mut self, node: NodeId) {
+        self.leaving.retain(|other| *other != node);
+        self.former_voters.retain(|other| *other != node);
         let departed = self.departed.entry(ServerId::of(node)).or_default();
         *departed = departed.saturating_add(1);
     }
@@ -262,7 +263,7 @@ impl Placement {
         for node in std::mem::take(&mut self.leaving) {
             self.record_departure(node);
         }
-        self.demoted.clear();
+        self.former_voters.clear();
         self.is_converged = true;
     }
 }

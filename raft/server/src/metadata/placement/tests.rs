@@ -200,6 +200,23 @@ fn demoted_replica_is_kept_while_it_may_vote() {
 }
 
 #[test]
+fn learner_is_kept_until_its_group_converges_or_its_server_is_removed() {
+    for is_removed in [false, true] {
+        let (mut table, none) = (empty(), BTreeSet::new());
+        table.run(create("a", &[1]), &PlacementTargets { learners: servers([2]), ..voters([1]) });
+        table.adapt(&voters([1, 2]), &none);
+        let placement = table.group(GroupId(2)).unwrap();
+        assert_eq!((&placement.leaving[..], placement.may_vote_on(ServerId(2))), (&[NodeId(2)][..], false));
+        if is_removed {
+            table.adapt(&voters([1]), &none);
+        } else {
+            mark_converged(&mut table, 2);
+        }
+        assert!(!table.has_replicas_on(ServerId(2)));
+    }
+}
+
+#[test]
 fn skip_is_limited_to_its_round_generation_and_cluster() {
     let (mut table, all, group) = (empty(), voters(1..=4), GroupId(2));
     table.run(create("a", &[1, 2, 3]), &all);

@@ -138,3 +138,28 @@ fn read_replica_stays_nonvoting_in_replacement_and_recovery() {
         assert_eq!(start_one(server_in("/recovered".as_ref(), third).learner()).call(add("a")), Ok(2));
     });
 }
+
+#[test]
+fn promotion_keeps_the_last_copy_of_a_group() {
+    simulate(|| {
+        let addresses = addresses::<4>();
+        let voters: [String; 3] = std::array::from_fn(|at| addresses[at].clone());
+        let [first, second, sole_voter] = cluster(&voters);
+        let replica = start_one(server(&addresses[3]).join(&addresses[0]).learner());
+        let groups = [&first, &second, &sole_voter, &replica].map(|it| place_on(it, "orders", &voters[2..]));
+        wait_for_read_replica(&first, &addresses[3]);
+        (1..=100).for_each(|count| assert_eq!(groups[2].call(add("a")), Ok(count)));
+        assert_eq!(groups[3].query(count("a")), Ok(100));
+        sole_voter.stop().unwrap();
+        sleep(3 * SECOND);
+
+        first.admin().promote(&addresses[3]).wait(TIMEOUT).unwrap();
+        sleep(3 * SECOND);
+        drop((groups, first, second, replica));
+        let plan = RecoveryPlan::of([0, 1, 3].map(|at| directory(&addresses[at]))).unwrap();
+        assert!(!plan.has_loss(), "{plan}");
+        plan.execute("/new", |_, _| ()).unwrap();
+        let recovered = start_one(server_in("/new".as_ref(), &addresses[0]));
+        assert_eq!(start_on(&recovered, "orders").query(count("a")), Ok(100));
+    });
+}

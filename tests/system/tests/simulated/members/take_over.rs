@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use quorate::{node::StopReason, server::ServerError};
+use quorate_simulator::os::file_system;
+
 use crate::support::{
     files::{corrupt_entry, edit, write},
     *,
@@ -52,5 +55,44 @@ fn server_with_a_corrupt_log_or_identity_rejoins_with_a_new_id() {
                 voters.nodes().count() == 3 && !voters.contains(before)
             });
         }
+    });
+}
+
+#[test]
+fn server_that_was_taken_over_returns_and_hands_over_its_group() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [first, second, third] = cluster(&addresses);
+        let orders = [&first, &second, &third].map(|it| place_on(it, "orders", &addresses[2..]));
+        assert_eq!(orders[2].call(add("a")), Ok(1));
+        third.stop().unwrap();
+
+        // The server starts once without its volume.
+        let builder = || server::<Words>(&addresses[2]).cluster(&addresses).take_over();
+        let path = directory(&addresses[2]);
+        file_system().rename(&path, "/volume".as_ref()).unwrap();
+        let empty = start_one(builder());
+        let _orders = start_on(&empty, "orders");
+        sleep(5 * SECOND);
+        empty.stop().unwrap();
+        lose_directory(&path);
+        file_system().rename("/volume".as_ref(), &path).unwrap();
+
+        let returned = start_one(builder());
+        let _orders = returned.group("orders").start(Words::default());
+        assert_eq!(orders[0].call(add("a")), Ok(2));
+        assert!(matches!(eventually("it is removed", || returned.stop_reason()), StopReason::Removed));
+        assert_eq!(orders[1].call(add("a")), Ok(3));
+        drop(returned);
+        assert!(matches!(builder().start(Words::default()), Err(ServerError::Removed)));
+
+        // The guide's steps back to three healthy servers.
+        first.admin().remove("n4").wait(TIMEOUT).unwrap();
+        lose_directory(&path);
+        let new = start_one(builder());
+        let _orders = start_on(&new, "orders");
+        admin(&addresses)
+            .wait_until(|status| status.health.fault_tolerance.is_some() && status.health.problems.is_empty())
+            .unwrap();
     });
 }
