@@ -93,7 +93,13 @@ impl fmt::Display for Failure {
             FailureCause::Panic | FailureCause::Error | FailureCause::Abort => {
                 write!(f, "`{method}` failed (")?;
                 cause.serialize(&mut *f)?;
-                write!(f, ": {message}); fix the cause and restart this server")?;
+                let remedy = if *cause == FailureCause::Abort {
+                    "this start did not retry the call, but the next one will, so restart this server with a \
+                     fixed binary, even if it already runs one"
+                } else {
+                    "fix the cause and restart this server"
+                };
+                write!(f, ": {message}); {remedy}")?;
                 if *method == Method::Apply { write!(f, " ({skip})") } else { Ok(()) }
             }
         }

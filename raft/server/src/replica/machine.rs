@@ -8,6 +8,7 @@
 //! the last complete table by the same code that first applied them.
 
 use std::{
+    collections::BTreeSet,
     io::{self, BufRead as _, BufReader, Read},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -17,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slog::info;
+use slog::{info, warn};
 
 use super::{
     digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
@@ -407,10 +408,7 @@ impl GroupState {
     /// Replaces an in-memory state with the recorded initial state, or checks a new database against it.
     fn load_initial(&mut self) -> Result<(), DatabaseError> {
         match self.initial.clone() {
-            Some(InitialState::InMemory(bytes)) => self.restore_user(&mut &bytes[..]).map_err(|error| {
-                let remedy = "run a build that can decode earlier states";
-                format!("cannot load the group's initial state: {error}; {remedy}").into()
-            }),
+            Some(InitialState::InMemory(bytes)) => self.load_initial_value(&bytes),
             Some(recorded @ InitialState::OnDisk(_)) => self.check_new_database(&recorded),
             // The initial metadata follows from the initial members.
             None if self.group == GroupId::METADATA => Ok(()),
@@ -418,6 +416,20 @@ impl GroupState {
                 Err("the group has neither data nor an initial state; pass a small state to `start`".into())
             }
         }
+    }
+
+    fn load_initial_value(&mut self, mut bytes: &[u8]) -> Result<(), DatabaseError> {
+        let dropped = self.user.restore(&mut bytes).map_err(|error| {
+            format!(
+                "cannot load the group's initial state: {error}; run a build that can decode earlier states"
+            )
+        })?;
+        // Raise no condition. The record never changes, so a field that the log has long since emptied would
+        // keep the server unhealthy at every start.
+        if !dropped.is_empty() {
+            warn!(self.conditions.logger(), "{}", describe_dropped(&dropped, "the group's initial state"));
+        }
+        Ok(())
     }
 
     fn check_new_database(&mut self, recorded: &InitialState) -> Result<(), DatabaseError> {
@@ -436,12 +448,7 @@ impl GroupState {
     /// Restores the application's state, and reports any fields that its type drops.
     fn restore_user(&mut self, state: &mut dyn Read) -> Result<(), DatabaseError> {
         let dropped = self.user.restore(state)?;
-        let message = format!(
-            "this replica dropped the data in {} from a snapshot because the application's state has \
-             no such field; unless this is intended, stop the server before its next snapshot and run \
-             a build that has the field",
-            list(dropped.iter().map(|name| format!("`{name}`")))
-        );
+        let message = describe_dropped(&dropped, "a snapshot");
         self.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
         Ok(())
     }
@@ -459,6 +466,15 @@ impl GroupState {
             self.user.begin_epoch(self.system.epoch);
         }
     }
+}
+
+fn describe_dropped(fields: &BTreeSet<String>, source: &str) -> String {
+    format!(
+        "this replica dropped the data in {} from {source} because the application's state has no such \
+         field; unless this is intended, stop the server before its next snapshot and run a build that has \
+         the field",
+        list(fields.iter().map(|name| format!("`{name}`")))
+    )
 }
 
 impl StateMachine for ReplicaMachine {

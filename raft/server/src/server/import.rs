@@ -4,7 +4,7 @@
 //! at index 1, which other servers receive like any other snapshot.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     path::{Path, PathBuf},
 };
@@ -46,17 +46,21 @@ const FIRST_ENTRY: EntryId = EntryId::new(1, 1);
 /// To import an on-disk state machine, pass an [`OnDisk`](crate::state::OnDisk) whose function copies the data
 /// into the empty directory that it is given, and opens the copy. Use that function only for the import.
 ///
-/// Like any initial state, an imported state has version 1, so [`begin_version`](crate::Replicated::begin_version)
-/// is called for each later version.
+/// If the state machine has several [versions](crate::Replicated::VERSION), say which one the data has with
+/// [`version`](Self::version).
 #[must_use = "call `create` to run the import"]
 pub struct Import {
     directory: PathBuf,
     /// The named groups.
     groups: Vec<ImportedGroup>,
+    /// The version of each group's data, by group name.
+    versions: BTreeMap<String, u32>,
 }
 
 struct ImportedGroup {
     name: String,
+    /// The latest version of the group's state machine.
+    latest_version: u32,
     open: Box<OpenState>,
 }
 
@@ -65,12 +69,27 @@ type OpenState = dyn FnOnce(StateDir) -> Result<Box<dyn UserState>, DatabaseErro
 impl Import {
     /// Prepares an import into the data directory `directory`, which must be empty or not exist.
     pub fn new(directory: impl AsRef<Path>) -> Self {
-        Self { directory: env::fs::absolute(directory.as_ref()), groups: Vec::new() }
+        Self {
+            directory: env::fs::absolute(directory.as_ref()),
+            groups: Vec::new(),
+            versions: BTreeMap::new(),
+        }
     }
 
     /// Adds a [named group](crate::Server::group) that starts with `state`.
     pub fn group<R: State>(mut self, name: impl Into<String>, state: R) -> Self {
         self.groups.push(ImportedGroup::new(name.into(), state));
+        self
+    }
+
+    /// Sets the state machine [version](crate::Replicated::VERSION) that the data of `group` has. The main group's
+    /// name is [`MAIN_GROUP`](crate::admin::MAIN_GROUP). The cluster calls
+    /// [`begin_version`](crate::Replicated::begin_version) only for later versions.
+    ///
+    /// Required if the state machine's `VERSION` is above 1, because a wrong guess would either skip a migration or
+    /// run it twice.
+    pub fn version(mut self, group: impl Into<String>, version: u32) -> Self {
+        self.versions.insert(group.into(), version);
         self
     }
 
@@ -81,16 +100,19 @@ impl Import {
     ///
     /// # Errors
     /// [`RecoveryError::NotEmpty`] if the directory contains anything but an unfinished import, and
-    /// [`RecoveryError::ImportFailed`] if a state cannot be opened or encoded.
+    /// [`RecoveryError::ImportFailed`] if a state cannot be opened or encoded, or if its
+    /// [version](Self::version) is missing or not supported.
     pub fn create<R: State>(self, state: R) -> Result<(), RecoveryError> {
         self.create_with(ImportedGroup::new(MAIN_NAME.to_owned(), state))
     }
 
     fn create_with(self, main: ImportedGroup) -> Result<(), RecoveryError> {
         self.check_names()?;
+        let groups: Vec<_> = [main].into_iter().chain(self.groups).collect();
+        let versions = versions_of(&groups, self.versions)?;
         let mut cluster = RestoredCluster::begin(&self.directory, FIRST_SERVER)?;
         let mut metadata = ClusterMetadata::new(&cluster.initial_members());
-        for group in &self.groups {
+        for group in &groups[1..] {
             metadata.apply(MetadataCommand::Groups(GroupChange::Create {
                 name: group.name.clone(),
                 servers: Vec::new(),
@@ -104,11 +126,13 @@ impl Import {
 
         let states = StateDirs::new(file_system(), self.directory.join("states"));
         // The table lists the main group first, and the others in the order of their creation.
-        let groups = [main].into_iter().chain(self.groups);
-        for (group, (id, placement)) in groups.zip(metadata.groups.groups()) {
+        for ((group, version), (id, placement)) in
+            groups.into_iter().zip(versions).zip(metadata.groups.groups())
+        {
             let name = group.name.clone();
+            let system = SystemState { migrated: version, ..SystemState::new(placement.epoch, version) };
             group
-                .add_to(&mut cluster, id, placement.epoch, &states)
+                .add_to(&mut cluster, id, system, &states)
                 .map_err(|cause| RecoveryError::ImportFailed { group: name, reason: cause.to_string() })?;
         }
         cluster.finish_import()
@@ -127,9 +151,35 @@ impl Import {
     }
 }
 
+/// Returns the version of each group's data. `given` holds the versions that the application has set.
+fn versions_of(
+    groups: &[ImportedGroup],
+    mut given: BTreeMap<String, u32>,
+) -> Result<Vec<u32>, RecoveryError> {
+    let mut versions = Vec::new();
+    for ImportedGroup { name, latest_version, .. } in groups {
+        match given.remove(name) {
+            Some(version) if (1..=*latest_version).contains(&version) => versions.push(version),
+            None if *latest_version == 1 => versions.push(1),
+            Some(_) | None => {
+                let reason = format!(
+                    "its state machine has the versions 1 to {latest_version}; pass the one that the data has \
+                     to `Import::version`"
+                );
+                return Err(RecoveryError::ImportFailed { group: name.clone(), reason });
+            }
+        }
+    }
+    if let Some((group, _)) = given.pop_first() {
+        let reason = "it has a version, but no state; add it with `Import::group`".to_owned();
+        return Err(RecoveryError::ImportFailed { group, reason });
+    }
+    Ok(versions)
+}
+
 impl ImportedGroup {
     fn new<R: State>(name: String, state: R) -> Self {
-        Self { name, open: Box::new(move |dir| state.open_in(dir)) }
+        Self { name, latest_version: R::VERSION, open: Box::new(move |dir| state.open_in(dir)) }
     }
 
     /// Writes the state as the first snapshot of the group `id`.
@@ -137,14 +187,14 @@ impl ImportedGroup {
         self,
         cluster: &mut RestoredCluster,
         id: GroupId,
-        epoch: u64,
+        system: SystemState,
         states: &StateDirs,
     ) -> Result<(), DatabaseError> {
         let mut state = (self.open)(states.dir(id, FIRST_SERVER.node_id()))?;
         if let Some(database) = state.database() {
             database.sync()?;
         }
-        let write_header = initial_snapshot(SystemState::new(epoch, 1), None);
+        let write_header = initial_snapshot(system, None);
         let write_state = state.snapshot(false);
         cluster.add_group(id, FIRST_ENTRY, move |output| {
             write_header(output)?;

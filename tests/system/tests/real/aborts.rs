@@ -42,7 +42,9 @@ fn serve(directory: &Path, is_first: bool) {
         [1, 2, POISON].into_iter().for_each(|number| server.call(number).unwrap());
     }
     let failure = || server.status()?.failure;
-    let Failure { index, cause, command, .. } = Failure::clone(&eventually("it has failed", failure));
+    let failure = eventually("it has failed", failure);
+    assert_contains(&failure, "restart this server with a fixed binary, even if it already runs one");
+    let Failure { index, cause, command, .. } = Failure::clone(&failure);
     assert_eq!((cause, command.as_deref()), (FailureCause::Abort, Some("666")));
     server.admin().group("main").skip(index).wait(REAL_TIMEOUT).unwrap();
     assert_eq!(eventually("it works", || server.read(|state| state.0.clone()).ok()), [1, 2]);

@@ -111,3 +111,42 @@ fn imported_data_may_also_be_passed_to_start() {
         assert_eq!(log.count("ignoring the state passed to `start`"), 1);
     });
 }
+
+/// Records the versions to which it was migrated.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Migrations(Vec<u32>);
+
+impl quorate::Replicated for Migrations {
+    type Command = ();
+    type Reply = Vec<u32>;
+    type Query = ();
+    type Answer = ();
+    const VERSION: u32 = 3;
+
+    fn begin_version(&mut self, version: u32) {
+        self.0.push(version);
+    }
+
+    fn apply(&mut self, (): ()) -> Vec<u32> {
+        self.0.clone()
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn imported_data_is_migrated_only_from_its_own_version() {
+    simulate(|| {
+        let import = || Import::new(LONE_DIRECTORY).group("old", Migrations::default()).version("old", 1);
+        for wrong in [import(), import().version("main", 0), import().version("main", 4)] {
+            assert_contains(&wrong.create(Migrations::default()).unwrap_err(), "`Import::version`");
+        }
+        assert_contains(&import().version("typo", 1).create(()).unwrap_err(), "group typo");
+        import().version("main", 2).create(Migrations::default()).unwrap();
+
+        let server = lone_server().start(Migrations::default()).unwrap();
+        let old = server.group("old").start(Migrations::default()).unwrap();
+        wait_until("both are upgraded", || [server.state_version(), old.state_version()] == [Some(3); 2]);
+        assert_eq!([server.call(()), old.call(())], [Ok(vec![3]), Ok(vec![2, 3])]);
+    });
+}

@@ -120,6 +120,45 @@ fn initial_members_with_different_states_fail_until_they_agree() {
 }
 
 #[test]
+fn interrupted_bootstrap_with_a_new_state_starts_or_says_what_works() {
+    let rejections = std::cell::Cell::new(0);
+    for millis in 0..40 {
+        simulate(|| {
+            let machines = [1, 2, 3].map(machine);
+            let start_all = |count| {
+                [0, 1, 2].map(|at| {
+                    let process = machines[at].start_process("server");
+                    let start = move || server(ON_MACHINES[at]).cluster(ON_MACHINES).start(records(count));
+                    (process.spawn("start", start), process)
+                })
+            };
+            // One founder is stuck in its fsync, so the others prepare without it.
+            let first = start_all(1);
+            sleep(100 * MILLISECOND);
+            machines[2].stall_disk(true);
+            sleep((130 + 5 * millis) * MILLISECOND);
+            first.iter().for_each(|(_, process)| process.kill());
+            machines[2].power_off(quorate_simulator::disk::Unsynced::Lost);
+            machines[2].stall_disk(false);
+
+            let (tasks, processes): (Vec<_>, Vec<_>) = start_all(2).into_iter().unzip();
+            let results: Vec<_> = tasks.into_iter().map(|task| task.join().unwrap()).collect();
+            processes.iter().for_each(Process::kill);
+            let errors = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string()));
+            let errors: Vec<_> = errors.collect();
+            assert!(errors.iter().all(|error| !error.contains("pass equal states")), "{errors:?}");
+            if errors.iter().any(|error| error.contains("pass that state to `start`")) {
+                rejections.set(rejections.get() + 1);
+                let (tasks, processes): (Vec<_>, Vec<_>) = start_all(1).into_iter().unzip();
+                let _servers: Vec<_> = tasks.into_iter().map(|task| task.join().unwrap().unwrap()).collect();
+                processes.iter().for_each(Process::kill);
+            }
+        });
+    }
+    assert!(rejections.get() > 0);
+}
+
+#[test]
 fn named_group_adopts_its_creators_state_and_reports_ignored_data() {
     simulate(|| {
         let addresses = addresses::<3>();

@@ -77,3 +77,16 @@ fn dropped_snapshot_field_is_reported() {
         wait_until("the leader's snapshot is reported too", || reported(&joiner) == ["main"]);
     });
 }
+
+#[test]
+fn field_of_the_initial_state_does_not_block_an_upgrade() {
+    simulate(|| {
+        let [address] = addresses();
+        drop(server(&address).start(Old { jobs: Vec::new(), unused: 7 }).unwrap());
+        let log = Log::default();
+        let renamed = server(&address).logger(log.logger()).start(Renamed::default()).unwrap();
+        renamed.call("job".to_owned()).unwrap();
+        admin(&[&address]).wait_until(|status| status.health.problems.is_empty()).unwrap();
+        assert_eq!(log.count("`unused` from the group's initial state"), 1);
+    });
+}
