@@ -155,7 +155,7 @@ class Client:
     def _connect(self, deadline):
         """Connects to the first address and discovers the other servers."""
         self.connection = Connection(self.addresses[0], self.secret, self.cluster)
-        self.cluster = self.connection.cluster or self.cluster
+        self.cluster = self.cluster or self.connection.cluster
         variant, response = self._send(numbers(TOPOLOGY), deadline)
         if variant == TOPOLOGY_RESULT:
             members = [response.text() for _ in range(response.number())]

@@ -22,6 +22,8 @@ MAX_RECORD_DATA = 65_535 - 16
 SILENCE_TIMEOUT = 3
 # The server closes connections after ten idle minutes, and a router may drop them sooner.
 IDLE_TIMEOUT = 60
+# The rejection code of a server in another cluster. Another server may still be in the right one.
+OTHER_CLUSTER = 7
 # Handshake rejection codes that are not retryable.
 PERMANENT_REJECTIONS = {
     6: "the server uses a different protocol version",
@@ -120,6 +122,11 @@ class Connection:
         self._write(hello + checksum_of(hello))
         response, checksum = self._read(HELLO.size), self._read(4)
         _, _, rejection, self.cluster, self.max_bytes = HELLO.unpack(response)
+        if rejection == OTHER_CLUSTER:
+            raise ConnectionError(
+                f"the server belongs to cluster {self.cluster:016x}, but this client expects cluster {cluster:016x}; "
+                "either the address is wrong, or the cluster was restored, which needs a new client"
+            )
         check_rejection(rejection)
         if checksum != checksum_of(response):
             raise ConnectionError("checksum mismatch in hello message")

@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for server in cluster.servers() {
         server.group("one").and(["two", "three"]).start_all(|_| Slots::default())?;
     }
-    let first = Client::<Slots>::builder(cluster.addresses()).follow_restores(false).build();
+    let first = Client::<Slots>::new(cluster.addresses());
     let groups = [(*first).clone(), first.group("one"), first.group("two"), first.group("three")];
     let ask = |group: usize, request| groups[group].call(request);
     let read = |group: usize, query| groups[group].query(query);

@@ -5,8 +5,8 @@
 //! owner if the process moving them crashes halfway. Here, a group rejects requests for keys that have moved,
 //! and any client that needs such a key completes the move. Requests for other keys are not affected.
 //!
-//! Connect with `follow_restores(false)`: a move must not continue in a restored cluster, which may have lost
-//! its earlier steps.
+//! A move must not continue with a new client after a restore, because the restored cluster may have lost its
+//! earlier steps.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 

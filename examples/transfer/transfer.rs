@@ -8,7 +8,7 @@
 //!
 //! A backup captures both groups at the same point in time, so [`sweep`] also resolves transfers in a
 //! restored cluster. However, a client must not continue its own transfer after a restore, because the
-//! decision it saw may have been lost. Use a server's own handles, or a client with `follow_restores(false)`.
+//! decision it saw may have been lost. Use one client for the whole transfer: it never changes clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 

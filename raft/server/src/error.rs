@@ -81,6 +81,16 @@ pub enum ServerError {
         /// The other server's cluster ID.
         cluster: u64,
     },
+    /// This server has never had a peer, and another server runs on a copy of its data directory. Both would
+    /// lead a cluster of their own. The directory is unchanged.
+    #[error(
+        "this server would start a second cluster: its configured peer {address} runs on a copy of the same \
+         data directory; move this directory aside, and restart this server with `join`"
+    )]
+    DirectoryCopied {
+        /// The address of the other server.
+        address: String,
+    },
     /// The other servers were not ready before the timeout. Retrying is safe.
     #[error("server startup timed out waiting for {waited_for}")]
     TimedOut {
@@ -224,7 +234,7 @@ pub enum ServerError {
 
 quorate_consensus::debug_with_message! {
     ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, DirectoryUnfinished,
-    InitialStateTooLarge, InitialStateNotEncoded, Join, RivalCluster, TimedOut, GroupTimedOut,
+    InitialStateTooLarge, InitialStateNotEncoded, Join, RivalCluster, DirectoryCopied, TimedOut, GroupTimedOut,
     GroupRejected, GroupRemoved, TypeMismatch, WouldDeadlock, ApplicationTooOld, UnknownFormat, Removed, Directory,
     Corrupt, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
 }
@@ -298,6 +308,17 @@ pub enum JoinError {
         /// The address of the other server.
         address: String,
     },
+    /// An interrupted bootstrap has already recorded an initial state, which differs from the one that an initial
+    /// member now passes to `start`.
+    #[error(
+        "cannot create the cluster with {address} because an earlier attempt has already recorded a different \
+         initial state; pass that state to `start` on all initial members, or restart them all with new \
+         directories"
+    )]
+    InitialStateChanged {
+        /// The address of the other server.
+        address: String,
+    },
     /// The clocks of two initial members differ too much.
     #[error("the clocks of this machine and {address} are {apart:.0?} apart; synchronize both with NTP")]
     ClockSkew {
@@ -336,7 +357,7 @@ pub enum JoinError {
 
 quorate_consensus::debug_with_message! {
     JoinError: ListChanged, ClusterExists, DataLost, MemberDataLost, InitialMemberJoining, InitialStatesDiffer,
-    ClockSkew, AddressTaken, Rejected, Handshake
+    InitialStateChanged, ClockSkew, AddressTaken, Rejected, Handshake
 }
 
 fn name_group(group: Option<&str>) -> String {

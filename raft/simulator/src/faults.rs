@@ -92,6 +92,8 @@ impl Faults {
             | Action::FailJoin { .. }
             | Action::Renumber { .. }
             | Action::CancelReplace { .. }
+            | Action::TestBackup { .. }
+            | Action::LoseSoleVoter { .. }
             | Action::Diverge { .. }
             | Action::Rebuild { .. }
             | Action::Panic { .. } => self.operators && self.processes,

@@ -23,11 +23,6 @@ use crate::consensus::NodeId;
 pub trait ClientAcceptor: Send + Sync {
     /// Takes over a new, non-blocking client connection. Must not block.
     fn accept(&self, connection: Connection);
-
-    /// Returns whether all of the cluster's [predecessors](super::TcpTransport::add_predecessor) have been
-    /// registered with the transport. Until then, clients that expect a different cluster are told to retry
-    /// later.
-    fn knows_predecessors(&self) -> bool;
 }
 
 /// A client connection from this process to a server.
@@ -42,16 +37,25 @@ pub struct ServerConnection {
     pub max_request_bytes: usize,
     /// The server's cluster ID, or `None` if it does not belong to a cluster yet.
     pub cluster: Option<u64>,
-    /// The server's node ID, or `None` if it has none yet.
-    pub node: Option<NodeId>,
+    /// The server's process, or `None` if it has no node ID yet.
+    pub process: Option<ServerProcess>,
+}
+
+/// Identifies a running server within its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ServerProcess {
+    /// The server's node ID.
+    pub node: NodeId,
+    /// A random number chosen at startup. It distinguishes processes that run on copies of one directory.
+    pub boot_id: u64,
 }
 
 /// Connects to the server at `address`, which may be a host name. Connection setup uses the timeouts in
 /// `options`; later reads and writes use `timeout`.
 ///
-/// If `expected` names a cluster, a server in any other cluster refuses the connection, unless its cluster
-/// was restored from the expected one. A caller that is itself a server passes its `transport`, so that
-/// traffic in both directions is paced and does not delay heartbeats.
+/// If `expected` names a cluster, a server in any other cluster refuses the connection. A caller that is
+/// itself a server passes its `transport`, so that traffic in both directions is paced and does not delay
+/// heartbeats.
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,
@@ -72,29 +76,16 @@ pub fn connect_to_server(
         boot_id: 0,
     };
     connection.writing.send(&hello.to_bytes())?;
-    let Hello { code, own: server, max_message_bytes, .. } = Hello::read(&mut connection.reading)?;
+    let Hello { code, own: server, max_message_bytes, boot_id, .. } = Hello::read(&mut connection.reading)?;
+    if code == ConnectionRefusal::Cluster.code() {
+        return Err(ConnectError::OtherCluster { expected: hello.own.cluster, found: server.cluster });
+    }
     if code != ACCEPTED {
-        return Err(explain_refusal(code, hello.own.cluster, server.cluster));
+        return Err(ConnectError::refused_by_peer(code));
     }
     connection.writing.pacer = shared.map(|shared| Box::new(Pacer::new(shared, server.node)));
     let Connection { reading, writing } = connection.blocking(timeout)?;
     let cluster = if server.cluster == 0 { None } else { Some(server.cluster) };
-    let node = server.assigned_node();
-    Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
-}
-
-/// Builds the error for a client that wanted cluster `expected` and was refused by a server in cluster
-/// `found`.
-fn explain_refusal(code: u8, expected: u64, found: u64) -> ConnectError {
-    let reason = ConnectionRefusal::of(code);
-    if reason == ConnectionRefusal::Cluster {
-        ConnectError::OtherCluster { expected, found }
-    } else if reason == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
-        reason.error(format!(
-            "the server belongs to cluster {found:016x} and does not know yet whether that is a successor \
-             of this client's cluster {expected:016x}"
-        ))
-    } else {
-        ConnectError::refused_by_peer(code)
-    }
+    let process = server.assigned_node().map(|node| ServerProcess { node, boot_id });
+    Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, process })
 }

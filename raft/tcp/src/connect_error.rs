@@ -9,7 +9,10 @@ use crate::consensus::NodeId;
 #[derive(thiserror::Error)]
 pub enum ConnectError {
     /// A client reached a server in a different cluster.
-    #[error("the server belongs to cluster {found:016x}, but this client expects cluster {expected:016x}")]
+    #[error(
+        "the server belongs to cluster {found:016x}, but this client expects cluster {expected:016x}; either \
+         the address is wrong, or the cluster was restored, which needs a new client"
+    )]
     OtherCluster {
         /// The cluster that the client expected.
         expected: u64,

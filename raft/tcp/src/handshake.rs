@@ -118,16 +118,12 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
 
 /// Checks a client that expects the cluster `theirs`, or any cluster if that is 0.
 fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
-    let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
     let ours = shared.identity.cluster;
-    // Read this flag before the lookup below. Otherwise the last predecessor could be registered between the
-    // two, and its client would be refused instead of being told to retry.
-    let knows_predecessors = acceptor.knows_predecessors();
-    if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
-        return Ok(());
+    // Check the cluster first, so that a caller recognizes another cluster even if this server is not ready.
+    if theirs != 0 && ours != 0 {
+        check_cluster(theirs, ours)?;
     }
-    // Until all predecessors are known, tell the client to retry: its cluster may turn out to be one of them.
-    check_cluster(theirs, ours).map_err(|error| if knows_predecessors { error } else { not_ready() })
+    if shared.client_acceptor().is_some() { Ok(()) } else { Err(not_ready()) }
 }
 
 fn check_cluster(theirs: u64, ours: u64) -> Result<(), ConnectError> {

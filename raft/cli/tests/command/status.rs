@@ -92,3 +92,15 @@ fn wrong_cluster_id_is_rejected() {
     let ran = cluster.run(&["transfer", "n1", "--cluster-id", "00c0ffee00c0ffee"]);
     assert!(ran.code == 3 && ran.errors.contains(&id) && ran.errors.contains("00c0ffee00c0ffee"), "{ran:?}");
 }
+
+#[test]
+fn status_fails_if_its_addresses_belong_to_different_clusters() {
+    let [one, other] = [Cluster::of(1), Cluster::of(1)];
+    let ran = one.run_against(&format!("{},{}", one.addresses[0], other.addresses[0]), &["status"]);
+    assert_eq!(ran.code, 5, "{ran:?}");
+    for cluster in [one, other] {
+        let expected =
+            format!("{} is in cluster {:016x}", cluster.addresses[0], cluster.servers[0].cluster_id());
+        assert!(ran.output.contains(&expected), "{ran:?}");
+    }
+}

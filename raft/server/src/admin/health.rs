@@ -20,6 +20,7 @@ use super::{
 use crate::{
     NodeId,
     group::{METADATA_NAME, describe_group},
+    util::list,
 };
 
 /// The health of a cluster at a point in time. Displays as one sentence. The guide
@@ -54,7 +55,8 @@ impl Health {
             Some(address) => format!("no response from {server} at {address}: {error}"),
             None => format!("no response from {server}: {error}"),
         };
-        let mut problems: Vec<_> = status.unreachable.iter().map(no_answer).collect();
+        let mut problems = Vec::from_iter(describe_split(status));
+        problems.extend(status.unreachable.iter().map(no_answer));
         problems.extend(
             [Severity::Critical, Severity::Warning]
                 .into_iter()
@@ -109,6 +111,24 @@ impl fmt::Display for Health {
             Some(failures) => write!(f, "The cluster can tolerate {failures} more failures{limit}"),
         }
     }
+}
+
+/// Lists the cluster behind each address, if there are several.
+fn describe_split(status: &ClusterStatus) -> Option<String> {
+    if status.other_clusters.is_empty() {
+        return None;
+    }
+    let mut clusters = status.other_clusters.clone();
+    for (server, address) in status.answering() {
+        if let Some(address) = address {
+            clusters.insert(address, format!("cluster {:016x}", status.servers[&server].cluster));
+        }
+    }
+    Some(format!(
+        "the addresses belong to different clusters, so clients may see different data ({}); keep one cluster, \
+         or correct the address list",
+        list(clusters.iter().map(|(address, cluster)| format!("{address} is in {cluster}")))
+    ))
 }
 
 /// Describes the conditions of the given severity, each with the servers that report it.

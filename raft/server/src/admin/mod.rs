@@ -231,9 +231,9 @@ impl Admin {
     /// Each group promotes the server's replica once it has caught up. The operation is rejected if the
     /// server is not [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
     ///
-    /// The server's copies of groups that need no further voter are deleted. The operation is therefore also
-    /// rejected while its copy of a single-replica group is [known to differ](ServerStatus::divergences) from
-    /// the voter's.
+    /// The server's copy of a group that needs no further voter is deleted once that group has committed its
+    /// removal, so a group without a leader keeps the copy. The operation is rejected while the server's copy of
+    /// a single-replica group is [known to differ](ServerStatus::divergences) from the voter's.
     ///
     /// The operation completes when the server is a voter in the metadata group, the main group, and every
     /// group that is assigned a replica on it. The application on that server must therefore start those

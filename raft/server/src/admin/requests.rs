@@ -15,7 +15,7 @@ use crate::{
     NodeId,
     admin::RejectionCause,
     backup::{self, CopyError, Manifest, Output},
-    client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
+    client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, expand_seeds, value_in},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
@@ -116,25 +116,20 @@ impl Admin {
             let listed: Vec<_> = answers.values().flatten().flat_map(|it| it.addresses.clone()).collect();
             let is_missing =
                 |(id, _): &(NodeId, _)| answers.values().flatten().all(|status| status.id != *id);
-            let candidates = if listed.is_empty() {
-                vec![self.reported.lock().clone(), self.pool.seeds(), self.pool.members()]
-            } else {
-                vec![listed.into_iter().filter(is_missing).filter_map(|(_, address)| address).collect()]
+            let unasked = |addresses: Vec<String>| -> BTreeSet<_> {
+                addresses.into_iter().filter(|it| !answers.contains_key(&Some(it.clone()))).collect()
             };
-            let is_new = |address: &String| !answers.contains_key(&Some(address.clone()));
-            let mut rounds =
-                candidates.into_iter().map(|round| BTreeSet::from_iter(round.into_iter().filter(is_new)));
-            let Some(next) = rounds.find(|round| !round.is_empty()) else { break };
+            let next = if listed.is_empty() {
+                self.first_contacts(unasked).await
+            } else {
+                unasked(listed.into_iter().filter(is_missing).filter_map(|(_, address)| address).collect())
+            };
+            if next.is_empty() {
+                break;
+            }
             // Each round gets the full timeout. Otherwise one unresponsive server would leave no time for the
             // next round.
             answers.extend(join_all(next.into_iter().map(ask)).await);
-            // A server from a predecessor cluster may have responded before any server from the restored
-            // cluster.
-            for answer in answers.values_mut() {
-                if answer.as_ref().is_ok_and(|status| Some(status.cluster) != self.cluster_id()) {
-                    *answer = Err(RpcError::Rejected("it belongs to another cluster".to_owned()));
-                }
-            }
         }
         if answers.values().all(Result::is_err) {
             return Err(error_of(&answers));
@@ -142,10 +137,21 @@ impl Admin {
         let status = ClusterStatus::of(answers);
         if let Link::Remote(_) = self.link {
             let addresses = Vec::from_iter(status.addresses.values().flatten().cloned());
-            self.reported.lock().clone_from(&addresses);
+            // Keep asking the other clusters too, so that a split is reported for as long as it lasts.
+            *self.reported.lock() = addresses.iter().chain(status.other_clusters.keys()).cloned().collect();
             self.pool.learn(addresses, false);
         }
         Ok(status)
+    }
+
+    /// Returns the addresses to ask while no server has responded. `unasked` drops those that were already tried.
+    async fn first_contacts(&self, unasked: impl Fn(Vec<String>) -> BTreeSet<String>) -> BTreeSet<String> {
+        let mut addresses = unasked(self.reported.lock().clone());
+        if addresses.is_empty() {
+            // Ask every server behind a name, because they may belong to different clusters.
+            addresses = unasked(expand_seeds(&self.pool.seeds()).await);
+        }
+        if addresses.is_empty() { unasked(self.pool.members()) } else { addresses }
     }
 
     /// Returns the reply from any server that can handle the request.

@@ -37,6 +37,9 @@ pub struct ClusterStatus {
     pub servers: BTreeMap<NodeId, ServerStatus>,
     /// The servers that did not respond, each with the reason.
     pub unreachable: BTreeMap<NodeId, String>,
+    /// The addresses given to the [`Admin`](super::Admin) at which a server of another cluster responded, each with
+    /// a description of that cluster. The other fields describe only the admin's own cluster.
+    pub other_clusters: BTreeMap<String, String>,
 }
 
 /// The status of a server at a point in time. [`Server::server_status`](crate::Server::server_status) returns
@@ -216,17 +219,38 @@ impl ClusterStatus {
             };
             status.unreachable.insert(*server, error.unwrap_or_else(|| other.to_owned()));
         }
-        for (address, server) in
-            answers.into_iter().filter_map(|(address, answer)| Some((address, answer.ok()?)))
-        {
-            status.unreachable.remove(&server.id);
-            status.addresses.insert(server.id, address);
-            status.servers.insert(server.id, server);
+        for (address, answer) in answers {
+            status.add_answer(address, answer);
         }
         let leaders = status.servers.values().filter(|server| server.main.role == ReplicaRole::Leader);
         status.leader = leaders.max_by_key(|server| server.main.term).map(|server| server.id);
         status.health = Health::of(&status);
         status
+    }
+
+    fn add_answer(&mut self, address: Option<String>, answer: Result<ServerStatus, RpcError>) {
+        let other_cluster = match answer {
+            // One process advertises one address, even if it is reached at several.
+            Ok(server) if self.servers.get(&server.id).is_some_and(|it| it.address != server.address) => {
+                format!("a copy of cluster {:016x}, with a second {}", server.cluster, server.id)
+            }
+            Ok(server) => {
+                self.unreachable.remove(&server.id);
+                self.addresses.insert(server.id, address);
+                self.servers.insert(server.id, server);
+                return;
+            }
+            Err(error) => match error.other_cluster() {
+                // `unreachable` already names another cluster at a member's address.
+                Some(cluster) if !self.addresses.values().any(|it| *it == address) => {
+                    format!("cluster {cluster:016x}")
+                }
+                Some(_) | None => return,
+            },
+        };
+        if let Some(address) = address {
+            self.other_clusters.insert(address, other_cluster);
+        }
     }
 
     /// Returns the addresses of the servers that responded. The in-process server may have none.

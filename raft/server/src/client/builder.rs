@@ -20,7 +20,6 @@ pub struct ClientBuilder<T> {
     tcp: TcpOptions,
     pub(crate) timeout: Duration,
     cluster_id: Option<u64>,
-    follows_restores: bool,
     connects: PhantomData<fn() -> T>,
 }
 
@@ -33,23 +32,13 @@ impl<T> fmt::Debug for ClientBuilder<T> {
 impl<T> ClientBuilder<T> {
     pub(crate) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        Self {
-            addresses,
-            tcp: TcpOptions::default(),
-            timeout,
-            cluster_id: None,
-            follows_restores: true,
-            connects: PhantomData,
-        }
+        Self { addresses, tcp: TcpOptions::default(), timeout, cluster_id: None, connects: PhantomData }
     }
 
     pub(crate) fn into_pool(self) -> Arc<ConnectionPool> {
-        ConnectionPool::new(
-            self.tcp,
-            Weak::new(),
-            ClusterPin::of_client(self.cluster_id, self.follows_restores),
-            move || self.addresses.clone(),
-        )
+        ConnectionPool::new(self.tcp, Weak::new(), ClusterPin::of_client(self.cluster_id), move || {
+            self.addresses.clone()
+        })
     }
 
     /// Reads a client, admin or cluster secret from a file. The secret determines which requests are allowed
@@ -79,22 +68,10 @@ impl<T> ClientBuilder<T> {
     /// `quorate status` shows it in hexadecimal. By default, the client adopts the cluster ID of the first
     /// server that responds.
     ///
-    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see
-    /// the guide (`docs/guide/clients.md`).
+    /// Requests are sent only to this cluster. Set the ID in production, so that clients cannot end up in
+    /// different clusters: see the guide (`docs/guide/clients.md`).
     pub fn cluster_id(mut self, id: u64) -> Self {
         self.cluster_id = Some(id);
-        self
-    }
-
-    /// Sets whether the client switches to a cluster that was [restored or recovered](crate::recovery) from
-    /// its original cluster. Default: `true`.
-    ///
-    /// Disable this if commands depend on the replies to earlier ones, as in a cross-group transaction,
-    /// because a restored cluster may have lost the earlier commands. Calls then fail with
-    /// [`OtherCluster`](crate::client::CallError::OtherCluster), and the application can start over with a
-    /// new client.
-    pub fn follow_restores(mut self, follows: bool) -> Self {
-        self.follows_restores = follows;
         self
     }
 

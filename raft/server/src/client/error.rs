@@ -6,7 +6,7 @@ use crate::{
     node::{Outcome, Rejection, RejectionReason, UnknownReason},
     sessions::SessionRejection,
     state::EncodingError,
-    tcp::Role,
+    tcp::{Role, internals::ConnectError},
     util::invalid_address,
 };
 
@@ -55,20 +55,15 @@ pub enum CallError {
     /// The [group](crate::Group) and its state were removed. The request was not executed.
     #[error("the group was removed along with its state; start it again to create a new one")]
     GroupRemoved,
-    /// All known servers belong to a different cluster that was not restored from the client's cluster.
-    /// Nothing was sent to them.
-    #[error(
-        "the servers belong to cluster {found:016x}, but this client expects cluster {expected:016x}{}; \
-         check the server addresses",
-        if *was_sent { ", where the command may have taken effect" } else { "" }
-    )]
+    /// All known servers belong to a different cluster, which may have been [restored](crate::recovery) from the
+    /// client's. The request was not executed. A client never changes clusters, so only a new client can use
+    /// these servers (`docs/guide/clients.md`).
+    #[error("{}", ConnectError::OtherCluster { expected: *expected, found: *found })]
     OtherCluster {
         /// The client's cluster ID.
         expected: u64,
         /// The servers' cluster ID.
         found: u64,
-        /// Whether the command had already been sent to the client's cluster without receiving a response.
-        was_sent: bool,
     },
     /// The [role](crate::tcp::Role) granted by the client's secret or certificate does not permit the
     /// request. The request was not executed.
@@ -179,7 +174,7 @@ impl CallError {
     #[must_use]
     pub const fn may_have_taken_effect(&self) -> bool {
         match self {
-            Self::WouldDeadlock { was_sent } | Self::OtherCluster { was_sent, .. } => *was_sent,
+            Self::WouldDeadlock { was_sent } => *was_sent,
             Self::Unknown(_)
             | Self::TimedOut
             | Self::TypeMismatch
@@ -193,6 +188,7 @@ impl CallError {
             | Self::InvalidAddress(_)
             | Self::NoGroup(_)
             | Self::GroupRemoved
+            | Self::OtherCluster { .. }
             | Self::Forbidden { .. }
             | Self::Encoding(_)
             | Self::AnswerNotDecoded(_)

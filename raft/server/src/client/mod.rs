@@ -85,8 +85,7 @@ impl<S: State> Client<S> {
     }
 
     /// Returns the client's cluster ID. Unless [configured](ClientBuilder::cluster_id), the ID is `None`
-    /// until a server responds. It changes only when the client switches to a restored or recovered cluster,
-    /// in which case commands acknowledged by the old cluster may have been lost.
+    /// until a server responds. It never changes afterward.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         self.main.pool().pin().id()

@@ -209,7 +209,7 @@ impl Route for GroupRoute {
         let reader = batch.first();
         let preference = reader.preference;
         let count = batch.readers.len();
-        let open = self.watermark.begin(batch.consistency, self.pool.pin().generation());
+        let open = self.watermark.begin(batch.consistency);
         let options = ReadOptions { consistency: open.consistency, ..reader.options };
         let route = Arc::clone(&self);
         match self.destination(preference) {

@@ -220,9 +220,6 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> oneshot::Receiver<Comman
 /// Returns the error for a rejected command that an earlier attempt may have applied.
 fn in_doubt(rejection: &CallError) -> CallError {
     match *rejection {
-        CallError::OtherCluster { expected, found, .. } => {
-            CallError::OtherCluster { expected, found, was_sent: true }
-        }
         CallError::Rejected(Rejection { reason: RejectionReason::StateMachineFailed { index }, .. }) => {
             CallError::Unknown(UnknownReason::StateMachineFailed { index })
         }

@@ -201,7 +201,7 @@ fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send 
     if !has(MARKER)? {
         return Ok(None);
     }
-    let lock = match files.lock(&path.join("lock")) {
+    let lock = match files.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
         lock => lock?,
     };

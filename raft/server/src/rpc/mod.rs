@@ -109,10 +109,6 @@ impl ClientAcceptor for RpcServer {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         self.queues[next % self.queues.len()].put(connection);
     }
-
-    fn knows_predecessors(&self) -> bool {
-        self.shared.service.knows_predecessors()
-    }
 }
 
 impl Drop for RpcServer {

@@ -39,12 +39,6 @@ pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
     fn serve(&self, request: Request) -> NextStep;
 
-    /// See [`ClientAcceptor`](crate::tcp::internals::ClientAcceptor). The default is `true`, because a server
-    /// without a cluster has no predecessors to learn of.
-    fn knows_predecessors(&self) -> bool {
-        true
-    }
-
     /// Returns the addresses of the cluster's servers.
     fn members(&self) -> Vec<String> {
         Vec::new()

@@ -55,10 +55,6 @@ pub(crate) struct RpcService {
 }
 
 impl Service for RpcService {
-    fn knows_predecessors(&self) -> bool {
-        self.metadata.has_synced()
-    }
-
     fn members(&self) -> Vec<String> {
         self.metadata.known_addresses().into_values().collect()
     }

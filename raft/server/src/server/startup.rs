@@ -25,7 +25,10 @@ use crate::{
     rpc::{AdmissionControl, RpcServer, Service},
     state::{InitialState, StartArgument},
     task::block_on,
-    tcp::{TcpTransport, internals::TransportExt as _},
+    tcp::{
+        TcpTransport,
+        internals::{ServerProcess, TransportExt as _},
+    },
     util::{invalid_address, is_address},
 };
 
@@ -109,10 +112,17 @@ impl Settings {
     fn check_for_rival(&self, info: &MemberInfo, directory: &DataDir) -> Result<(), ServerError> {
         let pin = ClusterPin::of_server(Some(info.cluster()));
         let pool = ConnectionPool::new(self.config.tcp.clone(), Weak::new(), pin, Vec::new);
-        let rival = block_on(find_rival(&pool, self.mode.addresses(), &directory.identity().restored_from));
+        // This server is not listening yet, so any process with its node ID is another one. Another node ID
+        // proves nothing: that server may have joined just before a crash.
+        let is_copy = |process: ServerProcess| process.node == info.node.node_id();
+        let predecessors = &directory.identity().restored_from;
+        let rival = block_on(find_rival(&pool, self.mode.addresses(), predecessors, is_copy));
         pool.close();
         match rival {
-            Some(Rival { address, cluster }) => Err(ServerError::RivalCluster { address, cluster }),
+            Some(Rival { address, cluster: Some(cluster) }) => {
+                Err(ServerError::RivalCluster { address, cluster })
+            }
+            Some(Rival { address, cluster: None }) => Err(ServerError::DirectoryCopied { address }),
             None => Ok(()),
         }
     }

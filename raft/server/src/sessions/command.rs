@@ -30,7 +30,7 @@ pub struct SessionId {
     /// The index of the entry that opened the session, which is unique within one log.
     pub index: LogIndex,
     /// The random number in the opening entry. It distinguishes sessions opened at the same index in
-    /// different logs, for example before and after restoring a backup.
+    /// different logs, for example before and after the disks of all servers are rolled back.
     pub nonce: u64,
 }
 

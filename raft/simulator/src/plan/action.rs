@@ -209,10 +209,23 @@ pub enum Action {
     RestoreBackup {
         /// The machine of the new cluster's first server.
         target: Target,
-        /// Whether the backup is taken just before the restore. If so, clients open sessions both between the
-        /// backup and the restore, and after the restore. The new cluster must not confuse the two sets of
-        /// sessions.
-        is_fresh: bool,
+    },
+    /// Heals all faults, then stops one server and runs a cluster that is restored from a new backup at its
+    /// address. The clients must stay with the original cluster.
+    TestBackup {
+        /// The server whose address the restored cluster takes.
+        target: Target,
+        /// How long the restored cluster runs.
+        #[serde(with = "serde_micros")]
+        lasts: Duration,
+    },
+    /// Heals all faults, then stops the group's only voter and promotes a read replica, which must keep its copy of
+    /// the group until the voter returns.
+    LoseSoleVoter {
+        /// An operation to start before the promotion.
+        first: Option<AdminOp>,
+        /// The interface that the operator uses.
+        via: Via,
     },
     /// Heals all faults, then sends a command that makes one replica diverge. The servers must detect the
     /// divergence, and a rebuild must repair it permanently.
@@ -424,6 +437,7 @@ impl Action {
             | Self::Quiet { lasts: time, .. }
             | Self::SlowDisks { fsync: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
+            | Self::TestBackup { lasts: time, .. }
             | Self::Pipeline(Pipeline { latency: time, .. })
             | Self::Idle { lasts: time } => vec![time],
             Self::Corrupt(corruption) => corruption.times(),
@@ -441,6 +455,7 @@ impl Action {
             | Self::GreedyClient
             | Self::Disaster { .. }
             | Self::RestoreBackup { .. }
+            | Self::LoseSoleVoter { .. }
             | Self::RestartClients => Vec::new(),
         }
     }
@@ -521,9 +536,9 @@ impl fmt::Display for Action {
                 let corruption = if corruption.is_some() { ", and another one is corrupted" } else { "" };
                 write!(f, "disks {lost:?} are lost{corruption}; recovery on {target}")
             }
-            Self::RestoreBackup { target, is_fresh } => {
-                write!(f, "a {}backup is restored on {}", if *is_fresh { "fresh " } else { "" }, target)
-            }
+            Self::RestoreBackup { target } => write!(f, "a backup is restored on {target}"),
+            Self::TestBackup { target, lasts } => write!(f, "a backup is tested on {target} for {lasts:?}"),
+            Self::LoseSoleVoter { .. } => f.write_str("the group's only voter is down during a promotion"),
             Self::Diverge { target, .. } => write!(f, "a command makes {target} diverge"),
             Self::Rebuild { target } => write!(f, "rebuild the replica on {target}"),
             Self::Panic { bug, corrected, .. } => write_panic(f, *bug, *corrected),

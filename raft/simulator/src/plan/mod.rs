@@ -129,7 +129,7 @@ impl Plan {
         let via = if random.per_mille(500) { Via::Server } else { Via::Admin };
         let actions = [
             (1, Action::Admin { op: AdminOp::Backup, via, interrupt: Duration::ZERO }),
-            (2, Action::RestoreBackup { target: Target::Machine(1), is_fresh: false }),
+            (2, Action::RestoreBackup { target: Target::Machine(1) }),
         ];
         for (quarters, action) in actions {
             let at = random.duration(quarters * quarter, (quarters + 1) * quarter);

@@ -51,8 +51,7 @@ pub(crate) struct Shared {
     pub(super) groups: Vec<GroupState>,
     /// The id of the cluster, once a server has started.
     pub(super) cluster: Option<u64>,
-    /// The IDs of the clusters from which the current one was restored or recovered. Their clients must
-    /// switch to the current cluster.
+    /// The IDs of the clusters from which the current one was restored or recovered.
     pub(super) predecessors: BTreeSet<u64>,
     /// The server addresses that can currently be used to configure clients, by host index.
     pub(super) addresses: BTreeMap<usize, String>,
@@ -149,8 +148,6 @@ pub(super) enum ProbeKind {
     AddressesAnnounced,
     /// Each client sends one command.
     Call,
-    /// Each client sends one sequential query.
-    Read,
     /// Each client sends a request of each kind.
     Requests,
     /// The first client takes a lease and waits for it to expire, while no other client sends anything.

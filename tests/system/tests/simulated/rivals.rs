@@ -1,6 +1,6 @@
 //! Tests detection of a server that runs alone while its configured peers run a different cluster.
 
-use quorate::{Server, admin::ConditionKind, recovery::Backup, tcp::Secret};
+use quorate::{Import, Server, ServerBuilder, admin::ConditionKind, recovery::Backup, tcp::Secret};
 
 use crate::support::*;
 
@@ -244,5 +244,73 @@ fn stray_seed_is_reported_and_does_not_block_a_restart() {
         sleep(SECOND);
         drop((first, second));
         assert_eq!(start_one(server(&a).join(&stray)).call(add("a")), Ok(2));
+    });
+}
+
+/// Imports data once, and copies the directory to the other addresses.
+fn import_and_copy(addresses: &[String]) {
+    Import::new(directory(&addresses[0])).create(Words::default()).unwrap();
+    for address in &addresses[1..] {
+        files::copy(&directory(&addresses[0]), &directory(address));
+    }
+}
+
+fn joining_all(address: &str, addresses: &[String]) -> ServerBuilder<Words> {
+    addresses.iter().fold(server(address), ServerBuilder::join)
+}
+
+#[test]
+fn copies_of_one_directory_that_start_together_are_rivals() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        import_and_copy(&addresses);
+        let servers = start(addresses.each_ref().map(|it| joining_all(it, &addresses))).map(Result::unwrap);
+        wait_until("all servers notice", || servers.iter().all(reports_rival));
+        assert_contains(&admin(&addresses).status().unwrap().health.problems[0], "with a second n1");
+
+        let [kept, second, third] = servers;
+        drop((second, third));
+        wait_until("the condition clears", || !reports_rival(&kept));
+    });
+}
+
+#[test]
+fn copy_of_a_directory_does_not_start_beside_the_original() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        import_and_copy(&addresses[..2]);
+        let first = start_one(joining_all(&addresses[0], &addresses));
+        assert_contains(
+            &start_error(joining_all(&addresses[1], &addresses)),
+            "a copy of the same data directory",
+        );
+        assert_no_rival(&first);
+
+        // The copy is noticed even if it knows only a server that has joined the original.
+        let _joined = start_one(server(&addresses[2]).join(&addresses[0]));
+        let copy = start_one(server(&addresses[1]).join(&addresses[2]));
+        wait_until("the copy notices", || reports_rival(&copy));
+    });
+}
+
+#[test]
+fn server_is_not_its_own_rival_under_another_name() {
+    simulate(|| {
+        os().set_dns_record("alias", &[[127, 0, 0, 1].into()]);
+        drop(start_one(server("127.0.0.1:7000")));
+        assert_no_rival(&start_one(server("127.0.0.1:7000").join("alias:7000")));
+    });
+}
+
+#[test]
+fn imported_server_does_not_start_beside_a_peer_without_a_quorum() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        drop(cluster(&addresses));
+        let _survivor = start_one(joining_all(&addresses[1], &addresses));
+        lose_directory(&directory(&addresses[0]));
+        import_and_copy(&addresses[..1]);
+        let error = start_error(joining_all(&addresses[0], &addresses));
+        assert_contains(&error, &format!("{} already belongs to cluster", addresses[1]));
     });
 }

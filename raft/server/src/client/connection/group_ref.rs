@@ -4,8 +4,6 @@
 //! name, requests must not go to the new group, which does not know their sessions. However, a partitioned
 //! server may return the ID of a group that was removed long ago, so the ID becomes final only once the group
 //! has served a request.
-//!
-//! A restored cluster keeps its group IDs and never reuses the IDs of lost groups.
 
 use std::sync::Arc;
 

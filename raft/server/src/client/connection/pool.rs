@@ -34,7 +34,7 @@ use crate::{
     task::timeout,
     tcp::{
         Role, TcpOptions, TcpTransport,
-        internals::{ConnectError, ServerConnection, Socket, TransportExt as _},
+        internals::{ConnectError, ServerConnection, ServerProcess, Socket, TransportExt as _},
     },
     util::backoff::Backoff,
     util::oneshot,
@@ -86,7 +86,7 @@ struct Dialer {
     tcp: TcpOptions,
     /// The owning server's transport, if the pool belongs to a server.
     transport: Weak<TcpTransport>,
-    pin: Arc<ClusterPin>,
+    pin: ClusterPin,
     is_closed: AtomicBool,
     /// Returns the configured addresses. These are always kept, because the cluster may advertise addresses
     /// that this process cannot reach.
@@ -136,7 +136,7 @@ impl ConnectionState {
     fn rejection(&self) -> CallError {
         match self.error.as_deref() {
             Some(&ConnectError::OtherCluster { expected, found }) => {
-                CallError::OtherCluster { expected, found, was_sent: false }
+                CallError::OtherCluster { expected, found }
             }
             _ => CallError::unreachable(),
         }
@@ -165,6 +165,12 @@ impl RpcError {
     pub(crate) fn is_credentials_error(&self) -> bool {
         matches!(self, Self::Unreachable(error) if error.is_credentials_error())
     }
+
+    /// Returns the server's cluster ID, if the RPC failed because it is not the expected one.
+    pub(crate) fn other_cluster(&self) -> Option<u64> {
+        let Self::Unreachable(error) = self else { return None };
+        if let ConnectError::OtherCluster { found, .. } = **error { Some(found) } else { None }
+    }
 }
 
 /// Decodes the [value](Response::Value) in a response. Any other response becomes an error.
@@ -192,7 +198,7 @@ impl ConnectionPool {
     pub(crate) fn new(
         tcp: TcpOptions,
         transport: Weak<TcpTransport>,
-        pin: Arc<ClusterPin>,
+        pin: ClusterPin,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Self::with(Arc::new(Dialer {
@@ -362,11 +368,8 @@ impl Connection {
         attempt: Attempt,
         on_response: OnResponse,
     ) {
-        let outgoing = Outgoing::new(id, request, on_response, &self.dialer.pin);
+        let outgoing = Outgoing::new(id, request, on_response);
         let mut state = self.state.lock();
-        if let Some(outdated) = state.stream.take_if(|stream| stream.is_outdated()) {
-            outdated.close();
-        }
         if let Some(stream) = state.stream.clone() {
             drop(state);
             stream.send(outgoing);
@@ -398,6 +401,11 @@ impl Connection {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
 
+    /// Returns the process at the other end, if it is connected and belongs to a cluster.
+    pub(crate) fn process(&self) -> Option<ServerProcess> {
+        self.state.lock().stream.as_ref()?.process
+    }
+
     pub(super) fn liveness(&self) -> Liveness {
         match &self.state.lock().stream {
             Some(stream) if stream.is_suspect() => Liveness::Silent,
@@ -423,21 +431,21 @@ impl Connection {
         }
     }
 
-    /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
-    fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), ConnectError> {
+    /// Connects to the server.
+    fn dial(&self, timeout: Duration) -> Result<ServerConnection, ConnectError> {
         let Dialer { tcp, transport, pin, .. } = &*self.dialer;
-        let (connection, generation) =
-            pin.connect(&self.address, tcp, timeout, transport.upgrade().as_deref())?;
-        match self.node.map(ServerId::node_id).filter(|node| Some(*node) != connection.node) {
-            Some(expected) => Err(ConnectError::other_node(connection.node, expected)),
-            None => Ok((connection, generation)),
+        let connection = pin.connect(&self.address, tcp, timeout, transport.upgrade().as_deref())?;
+        let found = connection.process.map(|process| process.node);
+        match self.node.map(ServerId::node_id) {
+            Some(expected) if found != Some(expected) => Err(ConnectError::other_node(found, expected)),
+            Some(_) | None => Ok(connection),
         }
     }
 
     /// Starts a download. Blocks while connecting.
     pub(crate) fn download(&self, request: &Request) -> io::Result<Download> {
         let failed = |error: &dyn fmt::Display| io::Error::other(format!("{}: {error}", self.address));
-        let (connection, _) = self.dial(DOWNLOAD_TIMEOUT).map_err(|error| failed(&error))?;
+        let connection = self.dial(DOWNLOAD_TIMEOUT).map_err(|error| failed(&error))?;
         let download = Download::begin(&self.address, connection, request).map_err(|error| failed(&error))?;
         let mut downloads = self.dialer.downloads.lock();
         downloads.retain(|socket| socket.strong_count() > 0);
@@ -454,7 +462,7 @@ impl Connection {
         let dialer = Arc::clone(&self.dialer);
         dialer.refresh_seed(&self.address);
         let (stream, reading) = match self.dial(WRITE_TIMEOUT) {
-            Ok((connection, generation)) => Stream::new(connection, Arc::clone(&dialer.pin), generation),
+            Ok(connection) => Stream::new(connection),
             Err(error) => return self.fail(Some(error)),
         };
         let connected = ConnectionState { stream: Some(Arc::clone(&stream)), ..ConnectionState::default() };
@@ -476,8 +484,8 @@ impl Connection {
         let has_responded = stream.receive(reading, on_members, is_used);
         if let Some(connection) = connection.upgrade() {
             let mut state = connection.state.lock();
-            let was_current = state.stream.take_if(|current| Arc::ptr_eq(current, &stream)).is_some();
-            if was_current && !has_responded {
+            state.stream = None;
+            if !has_responded {
                 state.failing_since = before.failing_since;
                 state.on_failure();
             }

@@ -12,24 +12,22 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::cluster_pin::ClusterPin;
 use crate::{
     client::CallError,
-    consensus::LogIndex,
     env::{
         Instant,
         channel::{Sender, bounded},
         sync::Mutex,
         thread,
     },
-    node::{Consistency, RejectionReason, SizeLimit},
+    node::{RejectionReason, SizeLimit},
     protocol::{
         self, BATCH_MAX, CLIENT_IDLE_TIMEOUT, DEAD_PONGS, GroupRequest, PONG_INTERVAL, QUIET_PONGS, Replies,
         Request, Response, STALL_TIMEOUT, SUSPECT_PONGS,
     },
     task::{block_on, sleep},
     tcp::internals::{
-        ReadHalf, ServerConnection, Socket, WriteHalf,
+        ReadHalf, ServerConnection, ServerProcess, Socket, WriteHalf,
         frame::{self, FrameError, FrameReader, Kind},
     },
 };
@@ -50,8 +48,6 @@ pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 pub(super) struct Outgoing {
     pub(super) id: u64,
     frame: Vec<u8>,
-    /// The cluster [generation](ClusterPin::generation) that the request is restricted to, if any.
-    generation: Option<u64>,
     caller: Caller,
 }
 
@@ -68,9 +64,8 @@ struct Caller {
 /// waking another thread. Otherwise the [writer thread](Self::start_writer) batches the request with any
 /// others that arrive in the meantime. A third thread [receives](Self::receive) the responses.
 pub(super) struct Stream {
-    pin: Arc<ClusterPin>,
-    /// The generation of the server's cluster.
-    generation: u64,
+    /// `None` if the server does not belong to a cluster yet.
+    pub(super) process: Option<ServerProcess>,
     socket: Socket,
     writing: Mutex<WriteHalf>,
     requests: Mutex<Requests>,
@@ -113,20 +108,11 @@ struct Requests {
 }
 
 impl Outgoing {
-    pub(super) fn new(id: u64, request: &Request, on_response: OnResponse, pin: &ClusterPin) -> Self {
+    pub(super) fn new(id: u64, request: &Request, on_response: OnResponse) -> Self {
         let frame = frame::encode(Kind::Request, &protocol::encode(id, request));
         let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
-        let has_index = matches!(
-            request,
-            Request::Group {
-                request: GroupRequest::Read { consistency: Consistency::AtLeast(LogIndex(1..)), .. },
-                ..
-            }
-        );
         let caller = Caller { bytes: frame.len(), is_watch, on_response };
-        // Restrict a read with a log index to the current cluster, because the index is meaningless in
-        // another.
-        Self { id, frame, generation: has_index.then(|| pin.generation()), caller }
+        Self { id, frame, caller }
     }
 
     /// Tells the caller that the request was not sent.
@@ -137,23 +123,14 @@ impl Outgoing {
 
 impl Stream {
     /// Returns the stream and the read half to pass to [`receive`](Self::receive).
-    pub(super) fn new(
-        connection: ServerConnection,
-        pin: Arc<ClusterPin>,
-        generation: u64,
-    ) -> (Arc<Self>, ReadHalf) {
-        let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
+    pub(super) fn new(connection: ServerConnection) -> (Arc<Self>, ReadHalf) {
+        let ServerConnection { reading, writing, socket, max_request_bytes, process, .. } = connection;
         // Failing to set the timeout is harmless: an unused stream just stays open longer.
         let _limit = socket.set_read_timeout(Some(CLIENT_IDLE_TIMEOUT));
         let writing = Mutex::new(writing);
         let requests = Mutex::default();
         let writer = OnceLock::new();
-        (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
-    }
-
-    /// Returns whether the client has switched from this server's cluster to a restored one.
-    pub(super) fn is_outdated(&self) -> bool {
-        self.generation != self.pin.generation()
+        (Arc::new(Self { process, socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
     /// Sends a request. Does not block.
@@ -163,10 +140,6 @@ impl Stream {
         if size > max {
             let reason = RejectionReason::TooLarge { size, max, limit: SizeLimit::Message };
             return outgoing.reject(CallError::rejected(reason));
-        }
-        if outgoing.generation.is_some_and(|generation| generation != self.generation) {
-            // The caller retries with a request built for the restored cluster.
-            return outgoing.reject(CallError::rejected(RejectionReason::NoLeader));
         }
         let mut requests = self.requests.lock();
         let is_full = requests.unsent.len() >= QUEUED_MAX
@@ -258,11 +231,9 @@ impl Stream {
         let mut has_responded = false;
         loop {
             let frame = match frames.read_next() {
-                // Stop reading if the client has switched to a restored cluster. A caller that has seen that
-                // cluster must not receive responses from the old one.
-                Ok(frame) if !self.is_outdated() => frame,
+                Ok(frame) => frame,
                 Err(FrameError::Broken(error)) if is_timeout(&error) && is_used() => continue,
-                _ => break,
+                Err(_) => break,
             };
             if frame.kind == Kind::Pong {
                 continue;
@@ -403,7 +374,7 @@ impl Requests {
         let mut bytes = Vec::new();
         while let Some(next) = self.unsent.front()
             && (bytes.is_empty() || bytes.len() + next.frame.len() <= BUFFERED_BYTES)
-            && let Some(Outgoing { id, frame, caller, .. }) = self.unsent.pop_front()
+            && let Some(Outgoing { id, frame, caller }) = self.unsent.pop_front()
         {
             self.sent_bytes += caller.bytes;
             self.sent_watches += usize::from(caller.is_watch);

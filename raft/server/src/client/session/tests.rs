@@ -68,7 +68,7 @@ impl Remote {
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
             (Event::Unreachable, _) => return Err(CallError::unreachable()),
-            (Event::OtherCluster, _) => return Err(other_cluster(false)),
+            (Event::OtherCluster, _) => return Err(OTHER_CLUSTER),
             (Event::NoLeader, _) => return Err(rejected(RejectionReason::NoLeader)),
             (Event::VersionPending, _) => return Err(rejected(RejectionReason::VersionPending)),
             (Event::Stopped, _) => return Err(rejected(RejectionReason::Stopped)),
@@ -122,7 +122,7 @@ impl Route for Remote {
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
-        *error != other_cluster(false) && error.rejection_reason().is_none_or(RejectionReason::is_retryable)
+        *error != OTHER_CLUSTER && error.rejection_reason().is_none_or(RejectionReason::is_retryable)
     }
 }
 
@@ -169,9 +169,7 @@ fn rejected(reason: RejectionReason) -> CallError {
     Rejection { reason, leader: None }.into()
 }
 
-const fn other_cluster(was_sent: bool) -> CallError {
-    CallError::OtherCluster { expected: 1, found: 2, was_sent }
-}
+const OTHER_CLUSTER: CallError = CallError::OtherCluster { expected: 1, found: 2 };
 
 /// Runs a client that opens its session with the command "one" while `events` happen, and then sends "two".
 fn live_through(events: &[Event], is_task: bool) {
@@ -216,11 +214,11 @@ fn command_applies_at_most_once_despite_connection_and_session_loss() {
 }
 
 #[test]
-fn wrong_cluster_error_says_whether_the_command_was_sent() {
-    for (before, was_sent) in [(Event::Unreachable, false), (Event::AnswerLost, true)] {
+fn command_that_was_sent_stays_unknown_if_the_cluster_is_replaced() {
+    for (before, error) in [(Event::Unreachable, OTHER_CLUSTER), (Event::AnswerLost, CallError::UNDECIDED)] {
         let (remote, session) = open(1_024);
         remote.events.lock().extend([before, Event::OtherCluster]);
-        assert_eq!(call(&session, "one"), Err(other_cluster(was_sent)));
+        assert_eq!(call(&session, "one"), Err(error));
     }
 }
 

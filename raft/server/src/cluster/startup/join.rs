@@ -187,7 +187,13 @@ impl Join<'_> {
             if let Some(theirs) = bootstrap.state_to_compare(&state)
                 && !self.argument.is_same_initial_state(bootstrap.initial_state(), theirs)
             {
-                differing = Some(address);
+                let is_recorded = bootstrap.prepared_cluster().is_some()
+                    || matches!(state, BootstrapState::Prepared { .. });
+                differing = Some(if is_recorded {
+                    JoinError::InitialStateChanged { address }
+                } else {
+                    JoinError::InitialStatesDiffer { address }
+                });
                 continue;
             }
             // No server can tell whose list is right, so all wait until an operator corrects one.
@@ -200,9 +206,7 @@ impl Join<'_> {
         }
         // A difference does not matter if another response has shown that the cluster already exists.
         match differing {
-            Some(address) if bootstrap.step() == Step::Ask => {
-                Err(JoinError::InitialStatesDiffer { address }.into())
-            }
+            Some(error) if bootstrap.step() == Step::Ask => Err(error.into()),
             Some(_) | None => Ok(()),
         }
     }

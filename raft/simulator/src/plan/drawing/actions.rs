@@ -501,7 +501,6 @@ impl Drawing<'_> {
 
     fn restore_backup(&mut self, target: Target) {
         let earlier = self.random.duration(Duration::ZERO, self.at);
-        let is_fresh = self.random.per_mille(200);
         self.admin(earlier, AdminOp::Backup);
         // Often restore onto a machine that hosted a small group, because servers from before the restore
         // look for that group there when they return.
@@ -510,7 +509,7 @@ impl Drawing<'_> {
             Some(group) if self.random.per_mille(700) => Target::Machine(group.voters[0]),
             _ => target,
         };
-        self.add(self.at, Action::RestoreBackup { target, is_fresh });
+        self.add(self.at, Action::RestoreBackup { target });
     }
 
     fn disaster(&mut self, target: Target) {

@@ -107,8 +107,12 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::GreedyClients,
             Count::Pipelines,
         ],
-        Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
-        Profile::Sharded => &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved],
+        Profile::Disasters => {
+            &[Count::Disasters, Count::BackupsRestored, Count::BackupsTested, Count::OldServersReturned]
+        }
+        Profile::Sharded => {
+            &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved, Count::SoleVotersLost]
+        }
         Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
         Profile::Corruption => &[
             Count::BitsFlipped,
@@ -233,6 +237,8 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
         actions.extend(draw_congestion(plan));
     }
     actions.extend(draw_founder_loss(profile, plan));
+    actions.extend(draw_backup_test(profile, plan));
+    actions.extend(draw_sole_voter_loss(profile, plan));
     actions
 }
 
@@ -281,6 +287,36 @@ fn draw_founder_loss(profile: Profile, plan: &Plan) -> Vec<Planned> {
     let wiped_at = random.duration(plan.fault_phase / 2, plan.fault_phase);
     let wipe = Fault::EmptyDirectory.on(Target::Machine(1), around(&mut random, Duration::from_millis(600)));
     vec![Planned::new(grown_at, add.clone()), Planned::new(grown_at, add), Planned::new(wiped_at, wipe)]
+}
+
+/// For some seeds, generates the test of a backup beside the running cluster.
+fn draw_backup_test(profile: Profile, plan: &Plan) -> Option<Planned> {
+    let mut random = Random::new(plan.seed, "backup test");
+    if !matches!(profile, Profile::Clients | Profile::Disasters) || !random.per_mille(300) {
+        return None;
+    }
+    let target = [Target::Leader, Target::Follower][random.index(2)];
+    let lasts = random.duration(Duration::from_secs(2), Duration::from_secs(8));
+    Some(Planned::new(
+        random.duration(Duration::ZERO, plan.fault_phase),
+        Action::TestBackup { target, lasts },
+    ))
+}
+
+/// For some plans with a single-replica group, generates the loss of its voter during operations.
+fn draw_sole_voter_loss(profile: Profile, plan: &Plan) -> Option<Planned> {
+    let mut random = Random::new(plan.seed, "sole voter loss");
+    let index = plan.groups.iter().position(|group| group.voters.len() == 1)?;
+    if !matches!(profile, Profile::Membership | Profile::Sharded) || plan.voters < 3 || !random.per_mille(600)
+    {
+        return None;
+    }
+    let voter = Target::Machine(plan.groups[index].voters[0]);
+    let ops = [None, Some(AdminOp::MoveReplica(voter)), Some(AdminOp::Demote(voter)), Some(AdminOp::Add)];
+    let first = ops[random.index(ops.len())];
+    let via = [Via::Server, Via::Admin][random.index(2)];
+    let at = random.duration(Duration::ZERO, plan.fault_phase);
+    Some(Planned { at, group: index + 1, action: Action::LoseSoleVoter { first, via } })
 }
 
 /// For some seeds, generates a failover on slow disks, with fsync latency up to the documented limit.

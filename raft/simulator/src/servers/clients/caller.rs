@@ -293,28 +293,24 @@ impl Caller {
 
     fn on_reply(&self, request: &Request, before: &Before, view: &View) -> Result<(), BrokenGuarantee> {
         let cluster = self.cluster_id();
+        ensure(
+            self.client.is_none() || before.cluster.is_none() || before.cluster == cluster,
+            OWN_CLUSTER,
+            || "the client has changed its cluster".into(),
+        )?;
         let now = self.context.now();
         let mut shared = self.context.lock();
         if view.is_foreign {
             // A client without a cluster ID binds to the first cluster that responds.
-            let is_ours = |id: u64| shared.cluster == Some(id) || shared.predecessors.contains(&id);
-            return ensure(!before.cluster.is_some_and(is_ours), OWN_CLUSTER, || {
+            return ensure(before.cluster.is_none() || before.cluster != shared.cluster, OWN_CLUSTER, || {
                 "a different cluster responded".into()
             });
         }
         check_rules(view)?;
-        if shared.groups[self.group].incarnation != self.incarnation {
-            return Ok(());
-        }
-        ensure(
-            before.cluster.is_none() || before.cluster != shared.cluster || cluster == shared.cluster,
-            OWN_CLUSTER,
-            || "the client switched back to a previous cluster".into(),
-        )?;
-        // A server of an earlier cluster may have answered before the client has found the current one.
-        if cluster.is_none()
+        // The history does not cover an earlier group or cluster, or a cluster that only tests a backup.
+        if shared.groups[self.group].incarnation != self.incarnation
+            || cluster.is_none()
             || cluster != shared.cluster
-            || (before.cluster != cluster && !shared.predecessors.is_empty())
         {
             return Ok(());
         }

@@ -309,7 +309,6 @@ impl Client {
             }
             ProbeKind::AddressesAnnounced => Vec::new(),
             ProbeKind::Call => vec![of_step(Step::Call)],
-            ProbeKind::Read => vec![of_step(Step::Query(Consistency::Sequential))],
             ProbeKind::Requests => STEPS.map(of_step).into(),
             ProbeKind::Lease | ProbeKind::Notification if self.id.number > 0 => Vec::new(),
             ProbeKind::Lease => vec![("a lease".to_owned(), Box::new(Caller::check_lease))],
@@ -361,15 +360,12 @@ impl Client {
         if self.server.is_none() && !self.can_find_cluster() {
             self.connect(None);
         }
-        let (is_wanted, incarnation, latest_id, is_restored) = {
+        let (is_wanted, incarnation, latest_id) = {
             let shared = self.context.lock();
             let state = &shared.groups[group];
-            (state.is_wanted, state.incarnation, state.id, !shared.predecessors.is_empty())
+            (state.is_wanted, state.incarnation, state.id)
         };
         let is_lost = |caller: &Caller| match caller.handle.id().zip(latest_id) {
-            // An old server may have shown the client a group that the restored cluster never had. That group
-            // can be older or newer than the one from the backup.
-            Some((id, latest)) if is_restored => id != latest,
             // A partitioned server may have served a local read from a removed group.
             Some((id, latest)) => id < latest && caller.may_have_reply.get().is_some(),
             None => false,
@@ -408,8 +404,7 @@ impl Client {
         let cluster = connection.client.cluster_id();
         let servers = self.servers();
         let shared = self.context.lock();
-        let is_ours =
-            cluster.is_none_or(|id| shared.cluster == Some(id) || shared.predecessors.contains(&id));
+        let is_ours = cluster.is_none() || cluster == shared.cluster;
         let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
         // The client may forget a removed server.
         connection.learned.retain(|address| addresses.contains(address));

@@ -230,7 +230,7 @@ impl Operators {
             self.bootstrap_again(hosts);
         } else if let JoinError::AddressTaken { .. } = error {
             host.options.takes_over = true;
-        } else if let JoinError::InitialStatesDiffer { .. } = error {
+        } else if let JoinError::InitialStatesDiffer { .. } | JoinError::InitialStateChanged { .. } = error {
             return false;
         } else if let JoinError::Rejected { address, reason } = error
             && reason.contains("configured to run alone")

@@ -19,6 +19,11 @@ impl Operators {
         Ok(Goal::Replace { old, new })
     }
 
+    /// Records that no attempt at an earlier role change is pending. The cluster must have just been healed.
+    pub(in crate::servers) fn forget_role_changes(&mut self) {
+        self.changed_roles.clear();
+    }
+
     /// Skips the action if another operation involves the server on host `at`, or if no other voter would
     /// remain.
     pub(super) fn check_dispensable(&self, hosts: &Hosts, at: usize) -> Step {

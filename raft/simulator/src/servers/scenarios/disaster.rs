@@ -33,7 +33,7 @@ use crate::{
         hosts::{Directory, Host, Hosts, RESTART_AFTER},
         ledger::Command,
         names, require,
-        shared::{Context, ProbeKind},
+        shared::Context,
         workload,
     },
 };
@@ -180,52 +180,6 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
         .pick(&cluster.operators.backups)
         .cloned()
         .ok_or(Abort::Skipped("there is no backup"))?;
-    if workload::exists() || cluster.random.per_mille(800) {
-        return restore(cluster, target, backup);
-    }
-    // Let the clients read a state that is newer than the backup. After the restore, their sequential reads
-    // must not wait for the new cluster to reach the position that they last saw.
-    cluster.while_idle(|cluster| {
-        cluster.heal()?;
-        cluster.run_one_shot(0, "many commands", |caller| {
-            let _calls: Vec<_> = (0..100).map(|_| caller.call_async()).collect();
-            caller.append()
-        })?;
-        cluster.probe(ProbeKind::Read, vec![0])?;
-        restore(cluster, target, backup)?;
-        cluster.heal()?;
-        cluster.probe(ProbeKind::Read, cluster.context.wanted_groups())?;
-        Ok(())
-    })
-}
-
-/// Takes a backup and restores it while clients whose sessions are newer than the backup are idle between two
-/// commands. The new cluster must not confuse those sessions with the ones that its own clients open.
-pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) -> Step {
-    cluster.heal()?;
-    complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
-    let backup = cluster.operators.backups.last().cloned().ok_or(Abort::Skipped("there is no backup"))?;
-    let start = |cluster: &ServerCluster, pause: Duration| {
-        [(); 12].map(|()| {
-            cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), move |caller| {
-                caller.append()?;
-                os::sleep(pause);
-                caller.append()
-            })
-        })
-    };
-    let earlier = start(cluster, 3 * HEAD_START);
-    cluster.run_for(Duration::from_millis(500))?;
-    restore(cluster, target, backup)?;
-    let later = start(cluster, 3 * HEAD_START);
-    cluster.run_for(4 * HEAD_START)?;
-    for program in earlier.into_iter().chain(later) {
-        program.kill();
-    }
-    Ok(())
-}
-
-fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step {
     let first = cluster.hosts.resolve(0, target)?;
     let mut members = cluster.hosts.wanted();
     members.retain(|at| cluster.hosts[*at].is_established);
@@ -248,6 +202,44 @@ fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step 
     restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
     cluster.context.count(Count::BackupsRestored);
     continue_on(cluster, first, backup.histories, backup.clusters, old)
+}
+
+/// Tests a backup while the cluster keeps running: stops one server, and runs a cluster that is restored from the
+/// backup at its address for `lasts`. The clients know that address, but must not move to the restored cluster.
+pub(super) fn test_backup(cluster: &mut ServerCluster, target: Target, lasts: Duration) -> Step {
+    cluster.heal()?;
+    complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
+    let backup = cluster.operators.backups.last().cloned().ok_or(Abort::Skipped("there is no backup"))?;
+    cluster.await_settled()?;
+    let at = cluster.hosts.resolve(0, target)?;
+    cluster.hosts.crash(at, PowerLoss::None, Duration::ZERO);
+    cluster.hosts.disturb();
+    cluster.context.count(Count::ForeignServers);
+
+    let host = &cluster.hosts[at];
+    let address = host.address();
+    let directory = format!("/test-{}", cluster.now().as_micros());
+    let file = format!("{directory}.backup");
+    let process = host.machine.start_process("backup test");
+    write(&host.machine.disk(), Path::new(&file), &backup.file)
+        .map_err(|_| Abort::Skipped("the backup cannot be copied"))?;
+    let options = api::ServerOptions {
+        bootstrap: Bootstrap::Join(Vec::new()),
+        is_learner: false,
+        is_latest: true,
+        ..host.options.clone()
+    };
+    let context = cluster.context.clone();
+    process.spawn("main", move || {
+        if quorate::recovery::Backup::open(file).and_then(|backup| backup.restore(&directory, |_| ())).is_ok()
+        {
+            context.count(Count::BackupsTested);
+            run_other_cluster(&context, (at, &directory), &options);
+        }
+    });
+    let end = cluster.now() + lasts;
+    cluster.hosts.network.add_foreign_server(process, address, end);
+    Ok(())
 }
 
 /// Returns the part of a group's history that a cluster must contain if it is recovered from the `intact`
@@ -407,7 +399,7 @@ fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem
         let _copied =
             disk.contents(&path).and_then(|contents| write(&new, &Path::new(OLD).join(name), &contents));
     }
-    process.spawn("main", move || run_old_program(&context, at, &options));
+    process.spawn("main", move || run_other_cluster(&context, (at, OLD), &options));
     let end = cluster.now() + cluster.random.duration(least, Duration::from_secs(8));
     cluster.hosts.network.add_foreign_server(process, cluster.hosts[at].address(), end);
 }
@@ -466,11 +458,11 @@ fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
     logs.flat_map(|log| log.groups)
 }
 
-/// Runs a server of a previous cluster and sends commands to its named groups. The new cluster must not apply
-/// these commands.
-fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
+/// Runs a server of a predecessor or successor of the current cluster, and sends commands to its named groups. The
+/// current cluster must not apply these commands. `place` is the host index and the data directory.
+fn run_other_cluster(context: &Context, place: (usize, &str), options: &api::ServerOptions) {
     let logger = context.logger();
-    let Ok(server) = api::start_server(context, (at, OLD), options, logger) else { return };
+    let Ok(server) = api::start_server(context, place, options, logger) else { return };
     let groups = 1..=context.plan.groups.len();
     let handles: Vec<_> =
         groups.filter_map(|group| Some((group, server.start_group(group, &[]).ok()?))).collect();

@@ -38,13 +38,13 @@ use self::{
     addresses::{move_server, renumber},
     corruption::corrupt,
     directories::{copy_directory, corrupt_directory, delete_directory, empty_directory, restore_directory},
-    disaster::{depose_leader, lose_disks, restore_backup, restore_fresh_backup},
+    disaster::{depose_leader, lose_disks, restore_backup, test_backup},
     divergence::{diverge, rebuild_meanwhile},
     endurance::{catch_up, congest, fail_over_on_slow_disks, sustain_fault},
     greed::greedy_client,
     health::check_health,
     idleness::{migrate, quiet},
-    outage::{cancel_replacement, change_before_outage, fail_join, outage},
+    outage::{cancel_replacement, change_before_outage, fail_join, lose_sole_voter, outage},
     overload::overload,
     pipeline::pipeline,
     slowness::{large_command, slow_query},
@@ -111,8 +111,9 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
             let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
             lose_disks(cluster, *target, &lost, *corruption)
         }
-        Action::RestoreBackup { target, is_fresh: true } => restore_fresh_backup(cluster, *target),
-        Action::RestoreBackup { target, is_fresh: false } => restore_backup(cluster, *target),
+        Action::RestoreBackup { target } => restore_backup(cluster, *target),
+        Action::TestBackup { target, lasts } => test_backup(cluster, *target, *lasts),
+        Action::LoseSoleVoter { first, via } => lose_sole_voter(cluster, group, *first, *via),
         Action::Diverge { target, verifies, interrupt } => {
             diverge(cluster, group, *target, *verifies, *interrupt)
         }

@@ -5,10 +5,12 @@ use std::time::Duration;
 use quorate::GroupId;
 
 use crate::{
+    counts::Count,
     plan::{AdminOp, Fault, PowerLoss, Target, Via},
     servers::{
         Abort, Step,
         api::Bootstrap,
+        checks::copies::read_log,
         cluster::ServerCluster,
         hosts::{Host, Hosts},
         names,
@@ -80,6 +82,48 @@ pub(super) fn complete_operations(
         }
     }
     Ok(())
+}
+
+/// Stops the only voter of a group, runs the operation `first`, and promotes a read replica. The voter might
+/// never come back, so the read replica must keep its copy of the group meanwhile.
+pub(super) fn lose_sole_voter(
+    cluster: &mut ServerCluster,
+    group: usize,
+    first: Option<AdminOp>,
+    via: Via,
+) -> Step {
+    cluster.heal()?;
+    require(cluster.hosts.voters().len() >= 3, "the cluster cannot tolerate a failure")?;
+    if cluster.hosts.learners().is_empty() {
+        complete_operations(cluster, group, &[AdminOp::JoinLearner], via)?;
+    }
+    let learner = *cluster.hosts.learners().first().ok_or(Abort::Skipped("there is no read replica"))?;
+    cluster.converge()?;
+    let placement = cluster.hosts.statuses().find_map(|status| status.group(group).cloned());
+    let placement = placement.ok_or(Abort::Skipped("there is no such group"))?;
+    let is_sole_voter = |at: &usize| placement.servers == [cluster.hosts[*at].address()];
+    let voter = cluster.hosts.voters().into_iter().find(is_sole_voter);
+    let voter = voter.ok_or(Abort::Skipped("the group has several voters"))?;
+    // A second role change would wait for the cluster to settle, which it cannot do without the voter.
+    cluster.operators.forget_role_changes();
+
+    cluster.hosts.keep_down(voter, PowerLoss::Whole);
+    let promote = AdminOp::Promote(Target::Machine(learner as u64 + 1));
+    for op in first.into_iter().chain([promote]) {
+        match begin_operation(cluster, group, op, via, Duration::ZERO) {
+            Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
+            begun => begun?,
+        }
+        cluster.run_for(DETECTION + OPERATION_WAIT)?;
+    }
+    let log = read_log(&cluster.hosts[learner].machine.disk());
+    if log.is_ok_and(|log| !log.groups.contains_key(&placement.id)) {
+        let message =
+            format!("{} deleted its copy while the group's only voter was down", names::server(learner));
+        return Err(cluster.context.violate(group, "survival of the last copy", message));
+    }
+    cluster.context.count(Count::SoleVotersLost);
+    cluster.heal()
 }
 
 /// Stops a minority of the voters, and often all read replicas, and checks that the others continue.

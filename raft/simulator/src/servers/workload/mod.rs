@@ -119,6 +119,7 @@ fn keeps_commands(action: &mut Action) -> bool {
     match action {
         Action::Disaster { .. }
         | Action::RestoreBackup { .. }
+        | Action::TestBackup { .. }
         | Action::RestartClients
         | Action::Panic { .. } => false,
         Action::Admin { op, .. } => is_harmless(op),

@@ -1,4 +1,4 @@
-//! Tests that a client is pinned to its cluster and follows only clusters restored from it.
+//! Tests that a client is pinned to its cluster, even if another one was restored from it.
 
 use std::path::Path;
 
@@ -94,69 +94,116 @@ fn client_skips_server_of_another_cluster() {
 }
 
 #[test]
-fn client_follows_successors_but_not_their_siblings() {
+fn restored_cluster_needs_a_new_client() {
     simulate(|| {
         let first = alone("/first", ADDRESS);
-        let (client, admin) = (client::<Words>(&[ADDRESS]), admin(&[ADDRESS]));
-        let (orders, late) = (client.group::<Words>("orders"), client.group::<Words>("late"));
-        assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(1), Ok(1)));
+        let (old, admin) = (client::<Words>(&[ADDRESS]), admin(&[ADDRESS]));
+        assert_eq!(old.call(add("a")), Ok(1));
         admin.status().unwrap();
-        let staying = builder(&[ADDRESS]).follow_restores(false).build();
-        assert_eq!(staying.query(count("a")), Ok(1));
-        restore(&first, &["/second", "/sibling"]);
-        // All of this is lost. The client has seen an index that the logs of the successors do not reach.
-        start_on(&first, "late");
-        assert_eq!(late.call(add("a")), Ok(1));
-        (2..=50).for_each(|count| assert_eq!(client.call(add("a")), Ok(count)));
-        assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(50));
-        let mut watch = client.watch_async(count("a"), &50);
+        restore(&first, &["/second"]);
+        let mut watch = old.watch_async(count("a"), &1);
         first.stop().unwrap();
 
-        // The client is idle during the whole life of the second cluster.
-        restore(&alone("/second", ADDRESS), &["/third"]);
-        let third = alone("/third", ADDRESS);
-        start_on(&third, "late");
-        assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
-        assert_eq!(watch.wait(TIMEOUT), Ok(1));
-        assert_names(&staying.query(count("a")).unwrap_err(), [first.cluster_id(), third.cluster_id()]);
-        assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(2), Ok(2)));
-        assert_eq!(late.call(add("a")), Err(CallError::GroupRemoved));
-        admin.status().unwrap();
-        assert_eq!([client.cluster_id(), admin.cluster_id()], [Some(third.cluster_id()); 2]);
-        third.stop().unwrap();
-
-        for directory in ["/sibling", "/first"] {
-            let other = alone(directory, ADDRESS);
-            assert_names(&client.call(add("a")).unwrap_err(), [third.cluster_id(), other.cluster_id()]);
+        let second = alone("/second", ADDRESS);
+        let errors = [old.call(add("a")), old.query(count("a")), watch.wait(TIMEOUT)].map(Result::unwrap_err);
+        for error in errors {
+            assert!(matches!(error, CallError::OtherCluster { .. }), "{error}");
+            assert_names(&error, [first.cluster_id(), second.cluster_id()]);
+            assert_contains(&error, "restored, which needs a new client");
         }
+        assert_contains(&admin.status().unwrap_err(), "restored, which needs a new client");
+        assert_eq!(old.cluster_id(), Some(first.cluster_id()));
+        assert_eq!(client::<Words>(&[ADDRESS]).call(add("a")), Ok(2));
     });
 }
 
 #[test]
-fn client_that_has_seen_the_successor_leaves_the_predecessor() {
+fn slow_command_does_not_move_the_client_to_a_backup_test() {
     simulate(|| {
-        let [old_address, learner_address, new_address] = addresses();
-        drop(alone("/old", &old_address));
-        let old = start_one(server_in("/old".as_ref(), &old_address).join(&learner_address));
-        start_on(&old, "orders");
-        restore(&old, &["/new"]);
-        // The client's commands go to the leader, whose address it learns. A sequential read tries the given addresses.
-        let learner = server(&learner_address).join(&old_address).learner().start(Words::default()).unwrap();
-        wait_for_read_replica(&old, &learner_address);
-        let client = client::<Words>(&[&learner_address, &new_address]);
-        assert_eq!(client.call(add("old")), Ok(1));
-        learner.stop().unwrap();
-        client.query(count("old")).unwrap();
-        let mut watch = client.watch_async(count("a"), &0);
-        let new = alone("/new", &new_address);
-        new.call(add("new")).unwrap();
-        assert_eq!(client.with_consistency(Sequential).query(count("new")), Ok(1));
+        let [own, spare] = addresses();
+        let production = alone("/production", &own);
+        let client = client::<Words>(&[&own, &spare]);
+        assert_eq!(client.call(add("a")), Ok(1));
+        restore(&production, &["/test"]);
+        let test = alone("/test", &spare);
 
-        old.call(add("a")).unwrap();
-        assert_eq!(client.call(add("b")), Ok(1));
-        assert_eq!(old.read(|words| words.counts.contains_key("b")), Ok(false));
-        assert_eq!(new.read(|words| words.counts["b"]), Ok(1));
-        assert!(watch.wait(SECOND).is_err(), "only the old cluster has changed");
+        // While a request is overdue, the client probes all its addresses.
+        let hold = Hold::new("a");
+        let mut slow = client.call_async(add("a"));
+        sleep(2 * SECOND);
+        drop(hold);
+        assert_eq!((slow.wait(TIMEOUT), client.call(add("a"))), (Ok(2), Ok(3)));
+        assert_eq!((production.query(count("a")), test.query(count("a"))), (Ok(3), Ok(1)));
+        assert_eq!(client.cluster_id(), Some(production.cluster_id()));
+    });
+}
+
+/// Counts orders, each of which has an idempotency key.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Orders(Vec<String>);
+
+impl quorate::Replicated for Orders {
+    type Command = String;
+    type Reply = usize;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, key: String) -> usize {
+        Hold::wait(&key);
+        if !self.0.contains(&key) {
+            self.0.push(key);
+        }
+        self.0.len()
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn unknown_command_is_retried_across_a_restore_with_its_idempotency_key() {
+    simulate(|| {
+        let address = ON_MACHINES[0];
+        let machine = machine(1);
+        let first = start_on_machine::<Orders>(&machine, |builder| builder).join().unwrap().unwrap();
+        let old = client::<Orders>(&[address]);
+        assert_eq!(old.call("saved".to_owned()), Ok(1));
+        first.run(|server| server.admin().backup("/backup").wait(TIMEOUT)).unwrap();
+        let hold = Hold::new("lost");
+        let mut lost = old.call_async("lost".to_owned());
+        wait_until("the command has arrived", || hold.calls() > 0);
+        first.process.kill();
+        drop(hold);
+
+        let restore = move || {
+            lose_directory(&directory(address));
+            Backup::open("/backup").unwrap().restore(directory(address), |_| {}).unwrap();
+        };
+        machine.start_process("restore").spawn("main", restore).join().unwrap();
+        let _second = start_on_machine::<Orders>(&machine, |builder| builder).join().unwrap().unwrap();
+        assert!(matches!(lost.wait(TIMEOUT), Err(CallError::Unknown(_))));
+        let new = client::<Orders>(&[address]);
+        assert_eq!(["saved", "lost", "lost"].map(|key| new.call(key.to_owned())), [Ok(1), Ok(2), Ok(2)]);
+    });
+}
+
+#[test]
+fn status_lists_addresses_of_different_clusters() {
+    simulate(|| {
+        let addresses = ["127.0.1.1:7000", "127.0.1.2:7000", "127.0.1.3:7000"];
+        let servers = addresses.map(|address| start_one(server(address)));
+        os().set_dns_record("service", &[1, 2, 3].map(|number| [127, 0, 1, number].into()));
+        for admin in [admin(&addresses), admin(&["service:7000"])] {
+            // The second status starts from what the first one has learned.
+            for _ in 0..2 {
+                let problems = admin.status().unwrap().health.problems;
+                for (address, server) in addresses.iter().zip(&servers) {
+                    assert_contains(
+                        &problems[0],
+                        &format!("{address} is in cluster {:016x}", server.cluster_id()),
+                    );
+                }
+            }
+        }
     });
 }
 

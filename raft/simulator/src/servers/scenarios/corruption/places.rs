@@ -159,7 +159,7 @@ fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> O
     files.retain(|path| {
         let matches =
             if prefix.is_empty() { is_small_file(path) } else { path.to_string_lossy().starts_with(&start) };
-        matches && path.extension().is_none() && !path.ends_with("lock")
+        matches && path.extension().is_none()
     });
     let path = random.pick(&files)?.clone();
     let written = (0..).zip(disk.contents(&path).ok()?).filter(|(_, byte)| *byte != 0);
