@@ -5,6 +5,7 @@
 
 mod backup;
 
+mod compact;
 mod failure;
 
 mod inspect;
@@ -50,6 +51,7 @@ fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
         Command::Members { group } => status::members(&options.admin()?.group(group), json),
         Command::Groups => status::groups(&options.admin()?, json),
         Command::Verify { group } => verify::run(&options.admin()?, group.as_deref(), json),
+        Command::Compact => compact::run(&options.admin()?, json),
         Command::Inspect { path } if backup::may_be_backup(&path) => backup::inspect(&path, json),
         Command::Inspect { path } => inspect::run(&path, json),
         _ if json => Err(Failure::Usage("this command does not support --json".to_owned())),

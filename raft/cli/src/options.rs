@@ -104,7 +104,7 @@ Exit codes:
   2  invalid arguments, or confirmation is required but there is no terminal
   3  no server is reachable, authentication failed, or there is no known leader
   4  timed out; the operation continues in the background if a server accepted it
-  5  a problem was found (status, verify, inspect), or restore or recover would lose data";
+  5  a problem was found (status, verify, compact, inspect), or restore or recover would lose data";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -126,6 +126,8 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
     },
+    /// Free the disk space of deleted data, by making all replicas take a snapshot and drop their logs
+    Compact,
     /// Show the contents of a server's log or a backup, and check for corruption. Read-only, so the server
     /// may be running
     Inspect {

@@ -247,6 +247,13 @@ pub trait ReaderRepair {
     /// Like [`snapshot`](crate::consensus::Storage::snapshot), but reads from the disk rather than the page
     /// cache.
     fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError>;
+
+    /// Treats the current snapshot, even if there is none, as corrupt until it is replaced or the log is
+    /// reopened. This is for a state that is stored outside the log, and was lost.
+    fn reject_snapshot(&self, reason: String);
+
+    /// Returns the reason for which the current snapshot was [rejected](Self::reject_snapshot), if it was.
+    fn rejection(&self) -> Option<String>;
 }
 
 impl ReaderRepair for DiskReader {
@@ -272,5 +279,15 @@ impl ReaderRepair for DiskReader {
             file.evict(0, file.size().unwrap_or_default());
         }
         self.snapshot()
+    }
+
+    fn reject_snapshot(&self, reason: String) {
+        let mut state = self.group.state.write();
+        (state.corrupt_snapshot, state.rejection) = (Some(state.start.snapshot), Some(reason));
+        self.shared.may_be_corrupt.store(true, Ordering::Release);
+    }
+
+    fn rejection(&self) -> Option<String> {
+        self.group.state.read().rejection.clone()
     }
 }

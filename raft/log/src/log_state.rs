@@ -54,6 +54,8 @@ pub(super) struct LogState {
     pub(super) corrupt: BTreeMap<LogIndex, Defect>,
     /// The last included entry of a snapshot that was found to be corrupt.
     pub(super) corrupt_snapshot: Option<EntryId>,
+    /// Why the log's user has [rejected](crate::internals::ReaderRepair::reject_snapshot) that snapshot.
+    pub(super) rejection: Option<String>,
 }
 
 /// A non-empty run of consecutive entries in one segment.
@@ -90,7 +92,8 @@ impl LogState {
         let mut replaced = None;
         match &frame.change {
             Change::Install(start) => {
-                let new = Self { corrupt_snapshot: self.corrupt_snapshot, ..Self::new(start.clone()) };
+                let (corrupt_snapshot, rejection) = (self.corrupt_snapshot, self.rejection.take());
+                let new = Self { corrupt_snapshot, rejection, ..Self::new(start.clone()) };
                 replaced = Some(mem::replace(self, new));
             }
             Change::Compact(start) => {

@@ -124,6 +124,9 @@ pub trait LogRepair {
         entries: Vec<Entry>,
     ) -> Result<(), StorageError>;
 
+    /// Blocks until the files that are obsolete by now have been removed.
+    fn await_removals(&self) -> Result<(), StorageError>;
+
     /// Fails the log and stops all further writes because `path`, which is required for a restart, has
     /// disappeared.
     fn fail_without(&self, path: &Path) -> StorageError;
@@ -361,6 +364,12 @@ impl LogRepair for DiskLog {
         Ok(())
     }
 
+    fn await_removals(&self) -> Result<(), StorageError> {
+        let done = self.open.writer()?.background.barrier();
+        let _closed = done.recv();
+        Ok(())
+    }
+
     fn fail_without(&self, path: &Path) -> StorageError {
         self.open.shared.fail(OpenError::Gone(path.to_owned())).into()
     }
@@ -385,8 +394,11 @@ impl DiskLog {
 
     /// Records that the snapshot up to `old` was replaced.
     fn forget_corrupt_snapshot(&self, log: &GroupLog, old: EntryId) {
-        log.state.write().corrupt_snapshot = None;
-        if old.index > log.state.read().start.snapshot.index {
+        let mut state = log.state.write();
+        (state.corrupt_snapshot, state.rejection) = (None, None);
+        let current = state.start.snapshot;
+        drop(state);
+        if old.index > current.index {
             // Delete the old snapshot now. The node may later take a snapshot at the same entry, and must not
             // reuse the corrupt file.
             log.remove_snapshot(old);

@@ -40,10 +40,10 @@ pub enum StartError {
     /// An on-disk state machine's data is missing or was replaced by an older copy, and the log entries
     /// needed to rebuild it have been compacted.
     ///
-    /// Restore the state machine's latest data, or reset the node so that it recovers from its peers.
+    /// A `Server` does not return this error, but fetches the state from a peer.
     #[error(
         "the state machine has lost data: its applied index is {applied}, but the log is compacted up to \
-         index {log}; rebuild this node from its peers (see `docs/guide/recovery.md`)"
+         index {log}; put its latest data back, or remove this node from the cluster and add an empty one"
     )]
     StateLost {
         /// The state machine's applied index.
@@ -52,12 +52,10 @@ pub enum StartError {
         log: LogIndex,
     },
     /// An on-disk state machine's data does not belong to this log.
-    ///
-    /// Restore both from the same point in time, or reset the node so that it recovers from its peers.
     #[error(
         "the state machine's data does not belong to this log: its last applied entry (index {applied}) is \
-         not in the log (last index {log}), so one of them is stale or from another node; rebuild \
-         this node from its peers (see `docs/guide/recovery.md`)"
+         not in the log (last index {log}), so one of them is stale or from another node; put the right \
+         one back, or remove this node from the cluster and add an empty one"
     )]
     StateLogMismatch {
         /// The state machine's applied index.

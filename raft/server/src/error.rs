@@ -185,9 +185,9 @@ pub enum ServerError {
     },
     /// The metadata group or the main group has corrupt entries or a corrupt snapshot, and no other server
     /// provided a copy within the [timeout](crate::ServerBuilder::timeout), or there is no other server.
-    #[error("the log in {} is corrupt: {reason}", path.display())]
+    #[error("the data in {} is corrupt: {reason}", path.display())]
     NotRepaired {
-        /// The log directory.
+        /// The data directory.
         path: PathBuf,
         /// A description of the corruption and of what is needed to repair it.
         reason: String,

@@ -7,6 +7,7 @@ pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
     group_api::Sealed,
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
+    state::on_disk::snapshot::{encode_snapshot, restore_snapshot},
     util::panics::panic_message,
 };
 use crate::{

@@ -310,3 +310,25 @@ pub(crate) fn assert_running(data: &Path, servers: &mut [Process]) {
         assert_eq!(status, None, "server {at} exited:\n{}", std::fs::read_to_string(log).unwrap());
     }
 }
+
+#[test]
+fn deleted_or_truncated_database_is_fetched_from_a_peer() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), addresses());
+    let mut servers = [0, 1, 2].map(|at| Some(start(data.path(), &addresses, at)));
+    create_schema(&addresses, "");
+    wait_until("all logs are compacted", || {
+        Admin::builder(&addresses).build().compact().is_ok_and(|all| all.iter().all(|it| it.error.is_none()))
+    });
+    for (at, truncates) in [(0, false), (1, true)] {
+        servers[at] = None;
+        let states = std::fs::read_dir(data.path().join(format!("{at}/states"))).unwrap();
+        for file in states.flat_map(|state| std::fs::read_dir(state.unwrap().path())).flatten() {
+            let path = file.unwrap().path();
+            if truncates { std::fs::write(path, []) } else { std::fs::remove_file(path) }.unwrap();
+        }
+        servers[at] = Some(start(data.path(), &addresses, at));
+        wait_for_equal_digests(&addresses);
+        let log = std::fs::read_to_string(data.path().join(format!("{at}.log"))).unwrap();
+        assert!(log.contains("is a volume not mounted?") && log.contains("was fetched from"), "{log}");
+    }
+}

@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot continue has failed")]
 
 mod certificates;
+mod compact;
 mod directories;
 mod errors;
 mod operations;

@@ -187,6 +187,13 @@ impl BackgroundWorker {
         }
     }
 
+    /// Returns a channel that closes once all earlier tasks are done.
+    pub(crate) fn barrier(&self) -> Receiver<()> {
+        let (sender, done) = unbounded();
+        self.submit(Box::new(move |_| drop(sender)));
+        done
+    }
+
     fn submit(&self, task: Task) {
         match &self.tasks {
             None => self.runner.execute(task),

@@ -33,6 +33,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
+mod compaction;
 mod comparison;
 mod health;
 mod operation;
@@ -51,6 +52,7 @@ use std::{
 
 use self::requests::Link;
 pub use self::{
+    compaction::Compaction,
     comparison::Comparison,
     health::Health,
     operation::{AdminError, Operation},

@@ -67,6 +67,8 @@ pub(crate) enum AdminCommand {
     Promote(ServerId),
     /// Demotes a voter to a learner.
     Demote(ServerId),
+    /// Compacts the logs of all replicas on the server that executes it.
+    Compact,
 }
 
 /// A replica's result for the `Digest` entry at `index`.

@@ -1,6 +1,6 @@
 //! Formats directory reports and recovery plans for operators.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, path::Path};
 
 use super::{
     inspect::{DataDirReport, GroupDataReport},
@@ -60,6 +60,7 @@ impl DataDirReport {
         match (corruption.is_empty(), held.has_lost_entries()) {
             (false, _) => format!("corrupt: {}", corruption.join(", ")),
             (true, true) => "has lost entries".to_owned(),
+            (true, false) if held.has_state => "log intact, database not checked".to_owned(),
             (true, false) => "intact".to_owned(),
         }
     }
@@ -93,6 +94,9 @@ impl fmt::Display for RecoveryPlan {
         for loss in &self.losses() {
             write!(f, "\n  ! {loss}")?;
         }
+        for warning in self.unchecked_databases() {
+            write!(f, "\n  ! {warning}")?;
+        }
         for report in self.reports.iter().filter(|report| report.server.is_none()) {
             let directory = report.directory.display();
             write!(
@@ -119,6 +123,30 @@ impl RecoveryPlan {
         let others: BTreeSet<_> = group.sources().filter(|from| *from != first).collect();
         let name = |from: usize| self.reports[from].directory.display().to_string();
         std::iter::once(first).chain(others).map(name).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns one warning for each directory that supplies a database, which only the application can open.
+    fn unchecked_databases(&self) -> impl Iterator<Item = String> {
+        self.reports.iter().enumerate().filter_map(|(from, report)| {
+            let mut groups = self.groups.iter().filter(|plan| {
+                plan.log.snapshot_from == from && report.groups.get(&plan.group).is_some_and(|it| it.has_state)
+            });
+            let first = describe_group(&groups.next()?.name);
+            let more = Some(groups.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+            let server = report.node().map_or("an unknown server".to_owned(), |node| node.to_string());
+            let others = self.reports.iter().filter(|other| other.directory != report.directory);
+            let others: Vec<_> = others.map(|other| quoted(&other.directory)).collect();
+            let remedy = if others.is_empty() {
+                "use another server's directory or a backup".to_owned()
+            } else {
+                format!("retry without that directory: quorate recover {} --into NEW_DIRECTORY", others.join(" "))
+            };
+            Some(format!(
+                "database not checked: {first}{} from {server} in {}; if the new cluster cannot open it, {remedy}",
+                more.unwrap_or_default(),
+                report.directory.display()
+            ))
+        })
     }
 
     /// Returns one sentence for each loss that needs the operator's consent.
@@ -155,6 +183,13 @@ impl RecoveryPlan {
 /// Describes the entries after `before`, up to `last`, if there are any.
 fn entries_after(before: LogIndex, last: LogIndex) -> Option<String> {
     (last > before).then(|| describe_entries(before.0 + 1, last.0))
+}
+
+/// Formats a path as one word for a shell.
+fn quoted(path: &Path) -> String {
+    let path = path.display().to_string();
+    let is_plain = path.chars().all(|it| it.is_alphanumeric() || "/\\._-:".contains(it));
+    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 fn list(nodes: &[NodeId]) -> String {

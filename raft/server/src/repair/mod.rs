@@ -5,6 +5,8 @@
 //! but needs no leader. The [log](crate::log) knows the index and term of each corrupt entry, and any entry
 //! with the same index and term on another server is identical (§5.3).
 //!
+//! An on-disk state machine that has lost its database counts as a corrupt snapshot.
+//!
 //! A replica with a corrupt log does not start, so it neither votes nor acknowledges anything. A replica that
 //! is already running continues, because its log's indexes and terms are in memory.
 //!
@@ -175,6 +177,10 @@ impl Repairer {
             };
             let (from, fetched) = match step {
                 Step::Done => return Ok(RepairState::Repaired),
+                // The files of a lost database may still be useful, so only a peer's state replaces them.
+                Step::Wait(_) if let Some(lost) = reader.rejection() => {
+                    return Ok(RepairState::Waiting(plan::wait_for_database(&lost, &others)));
+                }
                 Step::Wait(_) if self.revert_snapshot(log, group, &reader, &others, peers) => {
                     continue;
                 }

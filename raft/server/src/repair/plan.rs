@@ -8,6 +8,7 @@ use crate::{
     group::GroupId,
     log::internals::{LogSummary, describe_entries},
     protocol::ReplicaSummary,
+    state::RECOVER_AGAIN,
     util::list,
 };
 
@@ -190,6 +191,15 @@ pub(super) fn quorum_step(
     } else {
         wait(format!("; it may be committed, so {RECOVER}"))
     }
+}
+
+/// Says what to do about a database that is `lost`, if no peer can replace it.
+pub(super) fn wait_for_database(lost: &str, others: &Summaries) -> String {
+    format!(
+        "{lost}, and {}; put the database back and restart, or start the other servers (if they have no copy \
+         either, {RECOVER}); {RECOVER_AGAIN}",
+        nobody("a usable copy", others)
+    )
 }
 
 const RECOVER: &str = "run `quorate recover` to see what can be saved; a backup may have more";

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, Resources, Runtime, Versions,
+    database::StoredState,
     failure::ApplyGuard,
     machine::{GroupState, ReplicaMachine},
     metadata_cache::ReplicaSpec,
@@ -16,9 +17,12 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::Conditions,
-    log::{DiskLog, OpenError, internals::LogRepair as _},
+    log::{
+        DiskLog, OpenError,
+        internals::{LogRepair as _, ReaderRepair as _},
+    },
     node::{
-        StartError, StateError,
+        StartError,
         internals::{HostExt as _, check_settings},
     },
     state::{InitialState, StateDirs},
@@ -105,8 +109,16 @@ impl ReplicaFactory {
         }
         self.stores.versions.register(group, slot.state_type.version);
         self.metadata.persist_skips(group, &self.stores.skips);
-        let running = match self.start_node(slot, &resources, spec) {
+        let log = resources.log.reader(group).map_err(StartError::from)?;
+        let log = log.filter(|log| log.summary().replica.is_none_or(|held| held == spec.node.0));
+        let dir = self.states.dir(group, spec.node);
+        let stored = StoredState { slot, dir, log, logger: self.conditions.logger() };
+        let running = match self.start_node(&stored, &resources, spec) {
             Ok(running) => running,
+            Err(ServerError::Node(StartError::StateLost { applied, log })) => {
+                stored.lose(&format!("ends at entry {applied}, but was synced up to entry {log}"));
+                return Ok(None);
+            }
             // The local metadata is stale: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(None),
             Err(ServerError::Log(OpenError::OtherReplica { held, .. }))
@@ -136,15 +148,15 @@ impl ReplicaFactory {
 
     fn start_node(
         &self,
-        slot: &ReplicaSlot,
+        stored: &StoredState<'_>,
         Resources { log, host, .. }: &Resources,
         spec: &ReplicaSpec,
     ) -> Result<RunningReplica, ServerError> {
+        let slot = stored.slot;
         let ReplicaSlot { group, ref name, state_type, .. } = *slot;
         self.stores.versions.require(group, spec.system.version)?;
         self.stores.versions.activate(group, spec.system.version);
-        let user = slot.open.lock()(self.states.dir(group, spec.node));
-        let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
+        let user = stored.open()?;
         remove_earlier_replica(log, group, spec.node).map_err(StartError::from)?;
         let storage = log.group(group, spec.node, spec.initial_members.clone())?;
         let last = storage.reader().last_index().unwrap_or_default();

@@ -2,6 +2,7 @@
 //! replies only as bytes, so they are compiled once instead of once per state machine type.
 
 mod config;
+mod database;
 mod digests;
 mod factory;
 pub(crate) mod failure;

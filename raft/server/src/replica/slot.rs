@@ -15,7 +15,7 @@
 use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -47,6 +47,8 @@ pub(crate) struct ReplicaSlot {
     pub(super) config: Arc<GroupConfig>,
     /// Locked only while starting a replica. The mutex is there so that the initial state need not be `Sync`.
     pub(super) open: Mutex<Box<OpenState>>,
+    /// Whether the next start must replace the [lost database](super::database).
+    pub(super) is_database_lost: AtomicBool,
     status: Mutex<SlotStatus>,
     changed: Condvar,
 }
@@ -127,6 +129,7 @@ impl ReplicaSlot {
             state_type,
             config,
             open: Mutex::new(open),
+            is_database_lost: AtomicBool::new(false),
             status: Mutex::default(),
             changed: Condvar::new(),
         }

@@ -23,6 +23,7 @@ use crate::{
 pub(super) struct StateType {
     pub(super) id: TypeId,
     pub(super) name: &'static str,
+    pub(super) is_on_disk: bool,
     /// The latest state machine version that the application supports.
     pub(super) version: u32,
     /// Returns the version that introduced an encoded command, or 1 if the command cannot be decoded.
@@ -44,6 +45,7 @@ impl StateType {
         Self {
             id: TypeId::of::<S>(),
             name: type_name::<S>(),
+            is_on_disk: S::IS_ON_DISK,
             version: S::VERSION,
             introduced_in: |command| state::decode(command).map_or(1, |command| S::introduced_in(&command)),
             query: query::<S>,

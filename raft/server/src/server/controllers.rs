@@ -71,7 +71,7 @@ impl StartingServer {
             reporter: Arc::clone(&reporter),
             verifier: Arc::clone(&verifier),
             registrar: Arc::new(Registrar::new(services, named, creates_alone)),
-            operations: Arc::new(Operations::new(services, &skipper, rebuilder, named)),
+            operations: Arc::new(Operations::new(services, &skipper, rebuilder, &watchdog, named)),
             skipper,
             backups: Backups::new(services),
         });

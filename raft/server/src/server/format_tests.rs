@@ -83,6 +83,7 @@ fn operations() -> Vec<AdminCommand> {
         AdminCommand::Skip { group: GROUP, index: 300 },
         AdminCommand::Promote(ServerId(4)),
         AdminCommand::Demote(ServerId(2)),
+        AdminCommand::Compact,
     ]
 }
 

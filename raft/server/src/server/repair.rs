@@ -71,8 +71,9 @@ impl StartingServer {
             };
             // Give up if the log itself has failed, because it cannot be repaired until it is reopened.
             log.corrupt_groups().map_err(|error| ServerError::Stopped(error.into()))?;
-            if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
-                return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
+            let is_alone = peers.is_empty() || !self.info.has_had_peers;
+            if is_alone || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
+                return Err(ServerError::NotRepaired { path: self.settings.directory.clone(), reason });
             }
             raise!(
                 repairer.conditions,

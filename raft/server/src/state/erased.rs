@@ -132,6 +132,9 @@ pub trait Database {
     /// Returns whether the next commit's record replaces all earlier records instead of being appended.
     fn replaces_records(&self) -> bool;
 
+    /// Returns whether the database has no records, although it was synced with some.
+    fn has_lost_records(&mut self) -> Result<bool, DatabaseError>;
+
     /// Returns the stored records in commit order. The database state corresponds to the last one.
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError>;
 

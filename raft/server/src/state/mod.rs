@@ -6,7 +6,7 @@
 
 pub(crate) mod erased;
 mod initial;
-mod on_disk;
+pub(crate) mod on_disk;
 mod state_dir;
 #[cfg(test)]
 mod tests;
@@ -18,6 +18,7 @@ pub use self::{
 pub(crate) use self::{
     erased::UserState,
     initial::{InitialState, StartArgument},
+    on_disk::RECOVER_AGAIN,
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{

@@ -1,7 +1,7 @@
 //! State machines that persist their own data, for example in an embedded database.
 
 mod journal;
-mod snapshot;
+pub(crate) mod snapshot;
 
 use std::{
     any::{Any, type_name},
@@ -233,7 +233,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// this is called.
     ///
     /// This is called for each read, so it must be fast. The view is used on another thread and may outlive
-    /// the state machine.
+    /// the state machine, so it must not hold the database's lock.
     ///
     /// # Errors
     /// If the database fails. The error affects only this read.
@@ -259,8 +259,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         Ok(None)
     }
 
-    /// Returns a consistent snapshot for another server or a backup. Including the metadata is optional. All
-    /// changes are committed and durable when this is called.
+    /// Returns a consistent snapshot for another server or a backup. Files must include the metadata, and a
+    /// stream need not. All changes are committed and durable when this is called.
     ///
     /// This must be fast. The snapshot is read later on another thread while commands continue to be applied.
     /// It may be read more than once and must yield the same bytes each time. It is dropped when its transfer
@@ -391,6 +391,21 @@ impl<D: OnDiskStateMachine> Erase<D::View> for OnDisk<D> {
 /// The error that all calls return once an attempt to reopen the state machine has failed.
 const NOT_OPEN: &str = "the state machine could not be reopened";
 
+/// Advice for a cluster whose only server has a damaged database.
+pub(crate) const RECOVER_AGAIN: &str = "if `quorate recover` has just created this cluster, run it again without the \
+                                        directory that supplied the database";
+
+/// Returns the error for a database that cannot be opened. The cause may as well be a bug or a missing
+/// permission, so the library does not replace the database on its own.
+fn unreadable(dir: &StateDir, cause: &dyn fmt::Display) -> DatabaseError {
+    let message = format!(
+        "cannot open the database in {}: {cause}; if it is damaged, move that directory out of the data \
+         directory and restart, and the server fetches the state from a peer; {RECOVER_AGAIN}",
+        dir.path.display()
+    );
+    message.into()
+}
+
 /// Forwards a replica's calls to an [`OnDiskStateMachine`] and manages its directory.
 struct OnDiskAdapter<D> {
     open: OnDisk<D>,
@@ -410,7 +425,7 @@ struct OnDiskAdapter<D> {
 impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     fn open(open: OnDisk<D>, dir: StateDir) -> Result<Self, DatabaseError> {
         let is_complete = dir.enter()?;
-        let state = Some(open.open(&dir.path)?);
+        let state = Some(open.open(&dir.path).map_err(|error| unreadable(&dir, &error))?);
         Ok(Self {
             open,
             dir,
@@ -459,20 +474,21 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         self.journal.is_full()
     }
 
+    fn has_lost_records(&mut self) -> Result<bool, DatabaseError> {
+        let first = self.state()?.metadata(0).map_err(|error| unreadable(&self.dir, &error))?;
+        Ok(!self.is_unfinished && first.is_none())
+    }
+
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
-        let (journal, records) = Journal::read(self.state()?)?;
+        let (journal, records) =
+            Journal::read(self.state()?).map_err(|error| unreadable(&self.dir, &error))?;
         self.journal = journal;
         if self.is_unfinished && !records.is_empty() {
             return Err(self.outside_directory());
         }
-        // Keep the files: they may be the only copy of the state.
-        if !self.is_unfinished && records.is_empty() {
-            let message = format!(
-                "the database in {} has no metadata, although it was synced with some; check that `open` \
-                 and `metadata` find what the previous build stored",
-                self.dir.path.display()
-            );
-            return Err(message.into());
+        // A replica that reopens its database must not replay the log onto unknown contents.
+        if self.has_lost_records()? {
+            return Err(unreadable(&self.dir, &"its metadata has disappeared"));
         }
         Ok(records)
     }
@@ -552,8 +568,9 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
         let snapshot = self.state.as_ref().map_or_else(|| Err(NOT_OPEN.into()), D::snapshot);
         let snapshot = snapshot.map_err(|error| error.to_string());
+        let has_metadata = !self.journal.is_empty();
         let write: WriteSnapshotFn = Box::new(move |output| {
-            snapshot.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.write(output)
+            snapshot.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.write(output, has_metadata)
         });
         if !is_backup || !D::VERIFY_BACKUPS {
             return write;

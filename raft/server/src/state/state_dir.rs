@@ -36,7 +36,7 @@ pub struct StateDirs {
 pub struct StateDir {
     pub(super) states: StateDirs,
     group: GroupId,
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     /// A marker file. While it exists, the state in the directory is incomplete.
     unfinished: PathBuf,
 }
@@ -98,19 +98,27 @@ impl StateDir {
     /// Creates the directory if it does not exist, and empties it if its state is not marked as
     /// [complete](Self::finish). Returns whether the directory holds a complete state.
     pub(super) fn enter(&self) -> io::Result<bool> {
-        let Self { states: StateDirs { files, path }, group, .. } = self;
+        let Self { states: StateDirs { files, .. }, group, .. } = self;
         files.create_directories(&self.path)?;
         // The log relies on the state in the directory, so the directory must survive a power failure.
         sync_directories_above(&**files, &self.path).map_err(|(_, error)| error)?;
         // A replica that returns to this server is a new node, and must not reuse an earlier replica's state.
         self.states.remove(*group, Some(&self.path))?;
-        let name = self.unfinished.strip_prefix(path).unwrap_or(&self.unfinished);
-        let is_marked = files.list(path)?.iter().any(|found| found == name);
-        let is_complete = !is_marked && self.has_files()?;
+        let is_complete = self.is_complete()?;
         if !is_complete {
             self.empty()?;
         }
         Ok(is_complete)
+    }
+
+    /// Returns whether the directory exists and holds a [complete](Self::finish) state.
+    pub(crate) fn is_complete(&self) -> io::Result<bool> {
+        let names = match wait_for_descriptor(|| self.states.files.list(&self.states.path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            names => names?,
+        };
+        let exists = |path: &Path| names.iter().any(|name| Some(name.as_os_str()) == path.file_name());
+        Ok(exists(&self.path) && !exists(&self.unfinished) && self.has_files()?)
     }
 
     pub(super) fn has_files(&self) -> io::Result<bool> {

@@ -26,6 +26,7 @@ mod admin;
 mod backup;
 mod bootstrap;
 mod client;
+mod compact;
 mod corruption;
 mod crashes;
 mod data_dirs;

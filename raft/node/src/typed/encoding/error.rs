@@ -31,7 +31,7 @@ pub enum EncodingError {
     /// The value is [nested too deeply](crate::typed#which-types).
     #[error(
         "the value is nested too deeply (the limit is 100 levels for a command, otherwise 128); flatten it \
-         into a list or map"
+         into a list or map, or send it as text or bytes"
     )]
     TooDeep,
     /// The value's `Serialize` implementation failed with this message.

@@ -8,14 +8,14 @@
 //! The functions in this module block. Each operation runs on its own thread.
 
 mod balance;
+mod compact;
 mod groups;
 mod preflight;
-
 mod servers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Services, Skipper};
+use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Services, Skipper, Watchdog};
 use crate::{
     admin::{AdminError, BlockedOn, Operation, RejectionCause, rejected, spawn_operation},
     env::{Instant, sync::Mutex},
@@ -23,7 +23,7 @@ use crate::{
     metadata::Placement,
     node::RejectionReason,
     protocol::{AdminCommand, ErrorResponse},
-    replica::{GroupConfig, Replicas},
+    replica::{GroupConfig, Replicas, Runtime},
 };
 
 /// Maximum number of concurrent operations, each of which uses a thread.
@@ -36,10 +36,12 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(10);
 pub(crate) struct Operations {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
+    runtime: Arc<Runtime>,
     config: Arc<GroupConfig>,
     peers: Arc<Peers>,
     skipper: Arc<Skipper>,
     rebuilder: Rebuilder,
+    watchdog: Arc<Watchdog>,
     conditions: Conditions,
     /// Operations by caller-chosen ID, each with the time it was last polled.
     begun: Mutex<BTreeMap<u64, (Operation, Instant)>>,
@@ -50,15 +52,18 @@ impl Operations {
         services: &Services,
         skipper: &Arc<Skipper>,
         rebuilder: Rebuilder,
+        watchdog: &Arc<Watchdog>,
         conditions: &Conditions,
     ) -> Self {
         Self {
             metadata: Arc::clone(&services.metadata),
             replicas: Arc::clone(&services.replicas),
+            runtime: Arc::clone(&services.runtime),
             config: Arc::clone(&services.config),
             peers: Arc::clone(&services.peers),
             skipper: Arc::clone(skipper),
             rebuilder,
+            watchdog: Arc::clone(watchdog),
             conditions: conditions.clone(),
             begun: Mutex::default(),
         }
@@ -116,6 +121,7 @@ impl Operations {
             AdminCommand::MoveReplica { group, old, new } => self.move_replica(group, old, new, blocked_on),
             AdminCommand::RemoveGroup(group) => self.remove_group(group),
             AdminCommand::Skip { group, index } => self.skipper.skip(group, index, blocked_on),
+            AdminCommand::Compact => self.compact(blocked_on),
             AdminCommand::BalanceLeaders => self.balance_leaders(),
             AdminCommand::Rebuild { group, server, from } => {
                 self.rebuilder.rebuild(id, group, server, from, blocked_on)

@@ -31,7 +31,7 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     health::{Conditions, Kind, event},
-    log::DiskUsage,
+    log::{DiskLog, DiskUsage},
     metadata::{MemberState, ServerId},
     node::{NodeStatus, internals::Call, internals::HandleExt as _},
     replica::{GroupConfig, Replica, Replicas, Runtime},
@@ -171,6 +171,13 @@ impl Watchdog {
 
     pub(super) fn disk_usage(&self) -> DiskUsage {
         self.disk.lock().usage
+    }
+
+    /// Updates the disk usage now, instead of at the next probe.
+    pub(super) fn measure_disk(&self, log: &DiskLog) {
+        if let Some(usage) = log.disk_usage() {
+            self.disk.lock().usage = usage;
+        }
     }
 
     /// Updates the conditions that no other thread can raise, and returns the unhealthy servers.

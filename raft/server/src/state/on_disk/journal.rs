@@ -57,6 +57,10 @@ impl Journal {
         Ok(Self { generation, ..Self::default() })
     }
 
+    pub(super) const fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
     /// Returns whether the next commit starts a new generation and therefore needs the full metadata.
     pub(super) const fn is_full(&self) -> bool {
         self.room == 0

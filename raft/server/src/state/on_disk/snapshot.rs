@@ -17,13 +17,19 @@ use std::{
 use super::{DatabaseError, OnDisk, OnDiskStateMachine};
 use crate::{
     consensus::WriteSnapshotFn,
+    env::file_system,
     log::{FileSystem, OpenMode},
     util::resource_errors::wait_for_descriptor,
 };
 
-// Both tags must differ from the first byte of an encoded in-memory state, which is `0x02`.
+// The tags must differ from the first byte of an encoded in-memory state, which is `0x02`.
 const STREAM: u8 = 0x01;
 const FILES: u8 = 0x46;
+/// The files of a database that has no metadata yet, such as an imported one.
+const FILES_WITHOUT_METADATA: u8 = 0x47;
+
+const FILES_NOT_FOUND: &str = "the database has no metadata after its files were restored; `snapshot` must return \
+                               all of its files, and `open` must use the same names in all builds";
 
 /// Chunk size for reading and writing files.
 const PIECE_BYTES: usize = 256 << 10;
@@ -110,11 +116,11 @@ impl SnapshotFile {
 }
 
 impl DatabaseSnapshot {
-    pub(super) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn write(&self, output: &mut dyn Write, has_metadata: bool) -> io::Result<()> {
         match self {
             Self::Stream(write) => output.write_all(&[STREAM]).and_then(|()| write(output)),
             Self::Files(files) => {
-                output.write_all(&[FILES])?;
+                output.write_all(&[if has_metadata { FILES } else { FILES_WITHOUT_METADATA }])?;
                 output.write_all(&(files.len() as u64).to_le_bytes())?;
                 files.iter().try_for_each(|file| file.write(output))
             }
@@ -122,12 +128,34 @@ impl DatabaseSnapshot {
     }
 }
 
+/// Encodes a snapshot of a database that has metadata, as a server would.
+///
+/// # Errors
+/// If the snapshot cannot be read.
+pub fn encode_snapshot(snapshot: &DatabaseSnapshot) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    snapshot.write(&mut bytes, true)?;
+    Ok(bytes)
+}
+
+/// Restores an [encoded](encode_snapshot) snapshot into the empty `directory`, as a server would.
+///
+/// # Errors
+/// If the database fails or the snapshot is invalid.
+pub fn restore_snapshot<D: OnDiskStateMachine>(
+    open: &OnDisk<D>,
+    directory: &Path,
+    mut snapshot: &[u8],
+) -> Result<D, DatabaseError> {
+    open.restore(read_format(&mut snapshot)?, &*file_system(), directory, &mut snapshot)
+}
+
 /// Reads a snapshot's first byte, which identifies its format.
 pub(super) fn read_format(input: &mut dyn Read) -> Result<u8, DatabaseError> {
     let mut format = [0];
     input.read_exact(&mut format)?;
     match format {
-        [format @ (STREAM | FILES)] => Ok(format),
+        [format @ (STREAM | FILES | FILES_WITHOUT_METADATA)] => Ok(format),
         _ => Err("not a snapshot of an on-disk state machine".into()),
     }
 }
@@ -142,14 +170,19 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
         directory: &Path,
         input: &mut dyn Read,
     ) -> Result<D, DatabaseError> {
-        if format == FILES {
-            for _ in 0..read_number(input)? {
-                restore_file(files, directory, input)?;
-            }
-            return self.open(directory);
+        if format == STREAM {
+            let mut state = self.open(directory)?;
+            state.restore(input)?;
+            return Ok(state);
         }
-        let mut state = self.open(directory)?;
-        state.restore(input)?;
+        for _ in 0..read_number(input)? {
+            restore_file(files, directory, input)?;
+        }
+        let state = self.open(directory)?;
+        // Otherwise, a build that looks for other files would silently continue with an empty database.
+        if format == FILES && state.metadata(0)?.is_none() {
+            return Err(FILES_NOT_FOUND.into());
+        }
         Ok(state)
     }
 }

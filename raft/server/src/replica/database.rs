@@ -1,0 +1,74 @@
+//! Opens a replica's state machine, and notices if an on-disk one has lost its database.
+//!
+//! A lost database is [repaired](crate::repair) like a corrupt snapshot. Its files stay untouched until a peer's
+//! snapshot is durable in the log, because they may only be misplaced, or be the last copy.
+
+use std::sync::atomic::Ordering;
+
+use slog::{Logger, warn};
+
+use super::ReplicaSlot;
+use crate::{
+    consensus::{LogIndex, Storage as _, StorageError},
+    log::{DiskReader, internals::ReaderRepair as _},
+    node::{StartError, StateError, internals::checkpoint_index},
+    state::{StateDir, UserState},
+};
+
+/// The stored data of a replica that is about to start.
+pub(super) struct StoredState<'a> {
+    pub(super) slot: &'a ReplicaSlot,
+    pub(super) dir: StateDir,
+    /// `None` if the replica is new.
+    pub(super) log: Option<DiskReader>,
+    pub(super) logger: &'a Logger,
+}
+
+impl StoredState<'_> {
+    /// Opens the state machine. The log must not be corrupt. If the database is lost, this fails and the log
+    /// counts as corrupt.
+    pub(super) fn open(&self) -> Result<Box<dyn UserState>, StartError> {
+        if self.slot.is_database_lost.load(Ordering::Relaxed) {
+            // The log now has a peer's snapshot.
+            self.dir.discard().map_err(StateError::new)?;
+            self.slot.is_database_lost.store(false, Ordering::Relaxed);
+        }
+        // Check this first, because opening would create a new database in the place of the missing one.
+        if self.slot.state_type.is_on_disk
+            && self.log_needs_database()?
+            && !self.dir.is_complete().map_err(StateError::new)?
+        {
+            return Err(self.lose("is missing"));
+        }
+        let mut user = self.slot.open.lock()(self.dir.clone()).map_err(StateError::new)?;
+        if let Some(database) = user.database()
+            && database.has_lost_records().map_err(StateError::new)?
+        {
+            return Err(self.lose(if self.log_needs_database()? {
+                "has no metadata"
+            } else {
+                "has no metadata, but is rebuilt from the log if you move that directory away and restart"
+            }));
+        }
+        Ok(user)
+    }
+
+    /// Marks the log for repair, and returns the error with which the start ends.
+    pub(super) fn lose(&self, problem: &str) -> StartError {
+        let reason =
+            format!("the database in {} {problem} (is a volume not mounted?)", self.dir.path.display());
+        if let Some(log) = &self.log {
+            warn!(self.logger, "{reason}; its replica waits for a snapshot from a peer");
+            self.slot.is_database_lost.store(true, Ordering::Relaxed);
+            log.reject_snapshot(reason.clone());
+        }
+        StateError::new(reason).into()
+    }
+
+    /// Returns whether the log has dropped commands because the database had synced them.
+    fn log_needs_database(&self) -> Result<bool, StorageError> {
+        let snapshot = self.log.as_ref().map(DiskReader::snapshot).transpose()?.flatten();
+        let synced = snapshot.as_ref().map(checkpoint_index).transpose()?.flatten();
+        Ok(synced > Some(LogIndex(0)))
+    }
+}
