@@ -91,6 +91,9 @@ counts! {
     Skips = "failed commands skipped",
     SkipsRejected = "skips rejected because a server had applied the command",
     TimersCorrected = "timer failures fixed by a new binary",
+    DatabasesLost = "databases lost while their log was intact",
+    DatabasesChecked = "databases of a workload whose contract was checked",
+    DatabasesNotChecked = "databases of a workload that no digest or query could check",
     ChangesDelivered = "changes delivered to watching clients",
 }
 

@@ -63,7 +63,9 @@ impl Failure {
         // Skip shrinking if the failure does not reproduce, because it would only exhaust the time budget.
         let repeated = (0..ATTEMPTS).find_map(|_| FailedRun::from_report(run(&original, false)));
         let is_reproduced = repeated.is_some();
-        let runs_max = if is_reproduced { RUNS } else { 0 };
+        // A broken contract does not depend on the faults of the plan.
+        let runs_max =
+            if is_reproduced && violation.guarantee != Violation::DATABASE_CONTRACT { RUNS } else { 0 };
         let activity = repeated.map(|failed| failed.activity).unwrap_or_default();
         let failed = FailedRun { violation, activity };
         let shrunk = shrink(original.clone(), failed, runs_max, |plan| {

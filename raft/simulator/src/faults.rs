@@ -97,6 +97,7 @@ impl Faults {
             | Action::Diverge { .. }
             | Action::Rebuild { .. }
             | Action::Panic { .. } => self.operators && self.processes,
+            Action::LoseDatabases { .. } => self.disks && self.processes,
             Action::LoseJoiner { delay, end, .. } => {
                 self.operators && self.processes && self.has_fault(*delay) && self.has_fault(*end)
             }

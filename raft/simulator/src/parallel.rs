@@ -13,7 +13,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{
     plan::Plan,
-    simulation::{Report, number_from_environment, run},
+    servers::ContractCheck,
+    simulation::{Report, number_from_environment, run_with},
     summary::CheckSummary,
     typed::Typed,
     violation::Violation,
@@ -21,6 +22,9 @@ use crate::{
 
 /// The environment variable that limits the number of simulations that a process runs at the same time.
 const JOBS: &str = "QUORATE_JOBS";
+
+/// For how many of the first plans the contract of a database is checked.
+const CONTRACT_CHECKS: usize = 2;
 
 /// The number of running simulations, across all tests in this process.
 static RUNNING: Mutex<u64> = Mutex::new(0);
@@ -70,13 +74,15 @@ pub(crate) fn run_all(
             Ok(())
         };
         let mut threads = VecDeque::new();
-        for plan in plans {
+        for (number, plan) in plans.enumerate() {
             let job = Job::wait();
             if has_failed.load(Ordering::Relaxed) {
                 break;
             }
             threads.push_back(scope.spawn(move || {
-                let report = run(plan.clone(), workload(), false);
+                let contract =
+                    if number < CONTRACT_CHECKS { ContractCheck::Always } else { ContractCheck::OnViolation };
+                let report = run_with(plan.clone(), Some(workload()), false, contract);
                 if report.violation.is_some() {
                     has_failed.store(true, Ordering::Relaxed);
                 }

@@ -8,7 +8,7 @@ use super::{
     faults::{Faults, broken_assumptions},
     parallel::{Job, Progress, run_all},
     plan::{Plan, Profile, check_size, draw_for_workload},
-    servers,
+    servers::{self, ContractCheck},
     summary::CheckSummary,
     trace::Trace,
     typed::Typed,
@@ -261,7 +261,10 @@ fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> B
     let _job = Job::wait();
     let progress = Progress::new();
     progress.show(&format!("seed {} failed; shrinking the plan", plan.seed));
-    let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
+    let is_contract = violation.guarantee == Violation::DATABASE_CONTRACT;
+    let contract = if is_contract { ContractCheck::Always } else { ContractCheck::Never };
+    let again =
+        |plan: &Plan, keeps_records| run_with(plan.clone(), Some(workload()), keeps_records, contract);
     let mut failure = Failure::explain(plan, violation, &again);
     failure.broken_assumptions = broken_assumptions(&failure.plan);
     Box::new(failure.keep())
@@ -331,8 +334,17 @@ pub struct Report {
 /// If `workload` is `None`, uses the simulator's built-in state machine, which tests only the library.
 #[must_use]
 pub fn run(plan: Plan, workload: impl Into<Option<Typed>>, keeps_records: bool) -> Report {
-    let workloads = workload.into().map(|workload| workload.for_groups(plan.groups.len()));
-    servers::run(plan, workloads.unwrap_or_default(), keeps_records)
+    run_with(plan, workload.into(), keeps_records, ContractCheck::Always)
+}
+
+pub(super) fn run_with(
+    plan: Plan,
+    workload: Option<Typed>,
+    keeps_records: bool,
+    contract: ContractCheck,
+) -> Report {
+    let workloads = workload.map(|workload| workload.for_groups(plan.groups.len()));
+    servers::run(plan, &workloads.unwrap_or_default(), keeps_records, contract)
 }
 
 #[cfg(test)]

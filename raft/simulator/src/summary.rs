@@ -2,7 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use super::{counts::Counts, simulation::Report};
+use super::{
+    counts::{Count, Counts},
+    simulation::Report,
+};
 
 /// Totals for a set of simulations that all passed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -32,6 +35,10 @@ impl fmt::Display for CheckSummary {
         let Self { seeds, requests, counts, .. } = self;
         let seconds = self.simulated.as_secs_f64();
         let faults = counts.faults();
-        write!(f, "{seeds} seeds, {seconds:.0} s of simulated time, {requests} requests, {faults} faults")
+        write!(f, "{seeds} seeds, {seconds:.0} s of simulated time, {requests} requests, {faults} faults")?;
+        if counts.of(Count::DatabasesNotChecked) > 0 && counts.of(Count::DatabasesChecked) == 0 {
+            f.write_str("; database not checked: implement `digest`, or send queries that show its state")?;
+        }
+        Ok(())
     }
 }

@@ -24,6 +24,9 @@ impl Violation {
     pub const NO_PANIC: &str = "absence of panics";
     /// The guarantee that is violated if a workload or its state machine is not deterministic.
     pub const DETERMINISM: &str = "determinism";
+    /// The guarantee that is violated if a database breaks a rule of
+    /// [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine).
+    pub const DATABASE_CONTRACT: &str = "the contract of `OnDiskStateMachine`";
     /// After the last fault, the cluster must recover within a time limit.
     pub(crate) const RECOVERY: &str = "recovery after all faults";
     /// Replicas that have applied the same commands must have the same state and give the same replies.

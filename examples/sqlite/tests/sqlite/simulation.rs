@@ -172,4 +172,5 @@ fn transfers_survive_faults_and_rolling_upgrade() {
     );
     println!("{checked}");
     assert!(checked.counts.executed("Fault Install") > 0, "{checked}");
+    assert!(checked.counts.of(quorate_simulator::Count::DatabasesChecked) > 0, "{checked}");
 }

@@ -227,6 +227,17 @@ pub enum Action {
         /// The interface that the operator uses.
         via: Via,
     },
+    /// Heals all faults, then stops some servers and deletes the group's database there, but not its log. They must
+    /// fetch the state from the remaining replicas.
+    LoseDatabases {
+        /// The number of databases. One always remains.
+        count: usize,
+        /// Whether their files are truncated instead of deleted.
+        truncates: bool,
+        /// When the power of one of these servers fails during its repair.
+        #[serde(with = "serde_micros")]
+        interrupt: Duration,
+    },
     /// Heals all faults, then sends a command that makes one replica diverge. The servers must detect the
     /// divergence, and a rebuild must repair it permanently.
     Diverge {
@@ -438,6 +449,7 @@ impl Action {
             | Self::SlowDisks { fsync: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
             | Self::TestBackup { lasts: time, .. }
+            | Self::LoseDatabases { interrupt: time, .. }
             | Self::Pipeline(Pipeline { latency: time, .. })
             | Self::Idle { lasts: time } => vec![time],
             Self::Corrupt(corruption) => corruption.times(),
@@ -539,6 +551,7 @@ impl fmt::Display for Action {
             Self::RestoreBackup { target } => write!(f, "a backup is restored on {target}"),
             Self::TestBackup { target, lasts } => write!(f, "a backup is tested on {target} for {lasts:?}"),
             Self::LoseSoleVoter { .. } => f.write_str("the group's only voter is down during a promotion"),
+            Self::LoseDatabases { count, .. } => write!(f, "up to {count} databases are lost"),
             Self::Diverge { target, .. } => write!(f, "a command makes {target} diverge"),
             Self::Rebuild { target } => write!(f, "rebuild the replica on {target}"),
             Self::Panic { bug, corrected, .. } => write_panic(f, *bug, *corrected),

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -53,7 +54,7 @@ pub(super) struct Contents {
     pub(super) user: Option<UserState>,
     /// Replaces `user` in a view of a user's on-disk state machine.
     #[serde(skip)]
-    pub(super) user_view: Option<UserView>,
+    pub(super) user_view: Option<Arc<UserView>>,
     pub(super) blob: Blob,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "decode_slowly")]
     values: BTreeMap<u64, Blob>,

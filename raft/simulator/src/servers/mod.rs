@@ -52,6 +52,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
+pub(crate) use self::workload::contract::ContractCheck;
 use self::{
     cluster::ServerCluster,
     scenarios::divergence,
@@ -82,8 +83,13 @@ enum Abort {
 type Step<T = ()> = Result<T, Abort>;
 
 /// Executes a plan. `workloads` holds the user's workloads in group order, and may be empty.
-pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
-    workload::adapt(&mut plan, &workloads);
+pub(crate) fn run(
+    mut plan: Plan,
+    workloads: &[Rc<dyn AnyTypedWorkload>],
+    keeps_records: bool,
+    contract: ContractCheck,
+) -> Report {
+    workload::adapt(&mut plan, workloads);
     let groups = (0..=plan.groups.len())
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
     let has_workload = !workloads.is_empty();
@@ -96,10 +102,10 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
     let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
     divergence::correct_program();
     names::reset(&plan);
-    let cluster_shared = Arc::clone(&shared);
+    let (cluster_shared, cluster_workloads) = (Arc::clone(&shared), workloads.to_vec());
     let outcome = os::run(config, move |os| {
         let context = Context { os, plan: Arc::new(plan), shared: cluster_shared };
-        workload::install(Some(context.clone()), workloads);
+        workload::install(Some(context.clone()), cluster_workloads);
         let _violated = if context.plan.bare_nodes {
             bare_nodes::run(&context)
         } else if let Some(load) = context.plan.load {
@@ -109,13 +115,23 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
         };
     });
     workload::install(None, Vec::new());
-    let Shared { mut trace, counts, violation, requests, steps, .. } = std::mem::take(&mut *shared.lock());
-    let violation = violation.or_else(|| {
+    let Shared { mut trace, mut counts, mut violation, requests, steps, scripts, .. } =
+        std::mem::take(&mut *shared.lock());
+    violation = violation.or_else(|| {
         let failure = outcome.result.err()?;
         Some(describe_failure(&failure, has_workload).seen(outcome.elapsed, name_of(0), None))
     });
     trace.fold(outcome.digest);
-    if let Some(violation) = &violation {
+    let checks_contract =
+        contract == ContractCheck::Always || (contract == ContractCheck::OnViolation && violation.is_some());
+    let broken_contract = scripts.iter().filter(|_| checks_contract).find_map(|(group, script)| {
+        let broken = workload::contract::check(&*workloads[*group], script, &mut counts).err()?;
+        Some(broken.seen(outcome.elapsed, name_of(*group), None))
+    });
+    if broken_contract.is_some() {
+        // This is the cause of any other violation, and the cluster's story does not explain it.
+        violation = broken_contract;
+    } else if let Some(violation) = &violation {
         trace.record(violation.at, None, RecordKind::Violation(violation.to_string()));
         if let Some(story) = &mut trace.story {
             story.end(violation.at, steps.explain(violation));

@@ -16,7 +16,7 @@ use super::{
     Abort,
     history::History,
     names,
-    workload::{comparison::FirstStates, steps::Steps},
+    workload::{comparison::FirstStates, contract::script::Script, steps::Steps},
 };
 use crate::{
     checker::Checker,
@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub(super) abandoned_commands: u32,
     /// The state of each group: the main group first, followed by the plan's named groups.
     pub(super) groups: Vec<GroupState>,
+    /// The calls into the user's database, by group.
+    pub(super) scripts: BTreeMap<usize, Script>,
     /// The id of the cluster, once a server has started.
     pub(super) cluster: Option<u64>,
     /// The IDs of the clusters from which the current one was restored or recovered.

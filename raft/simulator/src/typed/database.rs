@@ -3,16 +3,22 @@
 use std::{any::Any, io::Read, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
+use quorate::{
+    internals::restore_snapshot,
+    state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
+};
 
 use super::erased::{decoded, encoded};
 
-/// Opens an on-disk state machine in a real directory.
+/// Opens an on-disk state machine in a real directory. Given an encoded snapshot, restores it there.
 pub(crate) type OpenDatabase =
-    Arc<dyn Fn(&Path) -> Result<Box<dyn AnyDatabase>, DatabaseError> + Send + Sync>;
+    Arc<dyn Fn(&Path, Option<&[u8]>) -> Result<Box<dyn AnyDatabase>, DatabaseError> + Send + Sync>;
 
 /// An [`OnDiskStateMachine`] of any type.
 pub(crate) trait AnyDatabase: Send {
+    fn batches_commits(&self) -> bool;
+    /// Returns whether the command must be alone in its transaction.
+    fn needs_own_commit(&self, command: &Bytes) -> bool;
     fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError>;
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError>;
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError>;
@@ -37,7 +43,13 @@ pub(crate) trait AnyView: Send {
 }
 
 pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
-    Arc::new(move |directory| Ok(Box::new(Database { state: state.open(directory)?, may_reject: false })))
+    Arc::new(move |directory, snapshot| {
+        let state = match snapshot {
+            Some(snapshot) => restore_snapshot(&state, directory, snapshot)?,
+            None => state.open(directory)?,
+        };
+        Ok(Box::new(Database { state, may_reject: false }))
+    })
 }
 
 struct Database<D> {
@@ -47,10 +59,17 @@ struct Database<D> {
 }
 
 impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
+    fn batches_commits(&self) -> bool {
+        D::BATCH_COMMITS
+    }
+
+    fn needs_own_commit(&self, command: &Bytes) -> bool {
+        !D::BATCH_COMMITS || self.state.needs_own_commit(&decoded(command))
+    }
+
     fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError> {
-        let command = decoded(command);
-        self.may_reject = !D::BATCH_COMMITS || self.state.needs_own_commit(&command);
-        Ok(encoded(&self.state.apply(command)?))
+        self.may_reject = self.needs_own_commit(command);
+        Ok(encoded(&self.state.apply(decoded(command))?))
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {

@@ -45,12 +45,16 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 /// While the disk is full or failing, the simulator fails commits and syncs on the database's behalf.
 /// Replicas are compared by their [`digest`](OnDiskStateMachine::digest)s.
 ///
+/// After each of the first two seeds, and after any that fails, the seed's commands are also replayed directly on the
+/// database, to check [its contract](crate::Violation::DATABASE_CONTRACT): atomic commits, isolated views, complete and
+/// stable snapshots, reopening, and batch boundaries. States are compared by their digests, or else by the answers
+/// to the workload's queries. With neither, the [summary](crate::CheckSummary) says "database not checked".
+///
 /// The simulator does not intercept the database's system calls, so the following are **not simulated**:
 ///
-/// - Torn writes, errors and crashes inside a method, and a `sync` that does not persist everything. Test
-///   with real processes too.
+/// - Torn writes, errors and crashes inside a method, and a `sync` that does not fsync. Test with real
+///   processes too.
 /// - The database's background threads. Disable them, or runs may not be reproducible.
-/// - [Batches](OnDiskStateMachine::BATCH_COMMITS) of more than one command.
 /// - [Extreme arguments](crate::Simulation::extreme_arguments), which require copying an in-memory state
 ///   machine.
 ///

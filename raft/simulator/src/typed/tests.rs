@@ -1,6 +1,7 @@
 //! Tests typed workloads with a counter whose clients detect commands that are applied twice.
 
 mod clients;
+mod databases;
 mod leading;
 mod programs;
 mod releases;

@@ -122,6 +122,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::SnapshotsCorrupt,
             Count::AllCopiesReplaced,
             Count::WaitsForCopy,
+            Count::DatabasesLost,
         ],
         Profile::Nodes => {
             &[Count::MessagesLost, Count::MessagesDuplicated, Count::MessagesReordered, Count::ConfChanges]
@@ -239,6 +240,7 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     actions.extend(draw_founder_loss(profile, plan));
     actions.extend(draw_backup_test(profile, plan));
     actions.extend(draw_sole_voter_loss(profile, plan));
+    actions.extend(draw_database_loss(profile, plan));
     actions
 }
 
@@ -317,6 +319,21 @@ fn draw_sole_voter_loss(profile: Profile, plan: &Plan) -> Option<Planned> {
     let via = [Via::Server, Via::Admin][random.index(2)];
     let at = random.duration(Duration::ZERO, plan.fault_phase);
     Some(Planned { at, group: index + 1, action: Action::LoseSoleVoter { first, via } })
+}
+
+/// For most plans with on-disk state machines, generates the loss of some databases.
+fn draw_database_loss(profile: Profile, plan: &Plan) -> Option<Planned> {
+    let mut random = Random::new(plan.seed, "database loss");
+    if !matches!(profile, Profile::Corruption | Profile::Sharded) || !plan.on_disk || !random.per_mille(700) {
+        return None;
+    }
+    let action = Action::LoseDatabases {
+        count: 1 + random.index(3),
+        truncates: random.per_mille(500),
+        interrupt: random.duration(Duration::ZERO, Duration::from_millis(400)),
+    };
+    let at = random.duration(plan.fault_phase / 2, plan.fault_phase);
+    Some(Planned { at, group: random.index(plan.groups.len() + 1), action })
 }
 
 /// For some seeds, generates a failover on slow disks, with fsync latency up to the documented limit.

@@ -13,7 +13,9 @@ use quorate::{
 
 use super::corruption::places::Defect;
 use crate::{
+    counts::Count,
     disk::SimulatedFileSystem,
+    plan::PowerLoss,
     random::Random,
     servers::{
         Abort, Step,
@@ -28,6 +30,52 @@ use crate::{
         shared::ProbeKind,
     },
 };
+
+/// Deletes or truncates a group's database on up to `count` servers, which must then repair it.
+pub(super) fn lose_databases(
+    cluster: &mut ServerCluster,
+    group: usize,
+    count: usize,
+    truncates: bool,
+    interrupt: Duration,
+) -> Step {
+    require(cluster.context.is_on_disk(), "the state is in memory")?;
+    cluster.heal()?;
+    cluster.converge()?;
+    let id = cluster.hosts.statuses().find_map(|status| Some(status.group(group)?.id));
+    let prefix = format!("{}-", id.ok_or(Abort::Skipped("there is no such group"))?.0);
+    let mut victims = cluster.hosts.replica_hosts(group);
+    require(victims.len() > 1, "there is no other replica")?;
+    let mut random = Random::new(cluster.context.plan.seed, "lost databases");
+    let first = random.index(victims.len());
+    victims.rotate_left(first);
+    victims.truncate(count.clamp(1, victims.len() - 1));
+    for at in victims.iter().copied() {
+        cluster.hosts.crash(at, PowerLoss::Whole, Duration::ZERO);
+        let disk = cluster.hosts[at].machine.disk().fork(random.number());
+        let states = Path::new(DIRECTORY).join("states");
+        let names = disk.list(&states).unwrap_or_default().into_iter();
+        for directory in
+            names.filter(|name| name.to_string_lossy().starts_with(&prefix)).map(|it| states.join(it))
+        {
+            for path in disk.list(&directory).unwrap_or_default().into_iter().map(|it| directory.join(it)) {
+                let loss = if truncates {
+                    FileCorruption::Truncate { path, size: 0 }
+                } else {
+                    FileCorruption::Delete { path }
+                };
+                let _lost = loss.apply(&disk);
+            }
+        }
+        cluster.hosts[at].machine.replace_disk(disk);
+        cluster.context.count(Count::DatabasesLost);
+    }
+    cluster.hosts.disturb();
+    cluster.run_for(interrupt)?;
+    cluster.hosts.crash(victims[0], PowerLoss::Whole, Duration::ZERO);
+    cluster.heal()?;
+    cluster.converge()
+}
 
 /// Corruption of one file.
 #[derive(Debug)]

@@ -37,7 +37,10 @@ use std::time::Duration;
 use self::{
     addresses::{move_server, renumber},
     corruption::corrupt,
-    directories::{copy_directory, corrupt_directory, delete_directory, empty_directory, restore_directory},
+    directories::{
+        copy_directory, corrupt_directory, delete_directory, empty_directory, lose_databases,
+        restore_directory,
+    },
     disaster::{depose_leader, lose_disks, restore_backup, test_backup},
     divergence::{diverge, rebuild_meanwhile},
     endurance::{catch_up, congest, fail_over_on_slow_disks, sustain_fault},
@@ -114,6 +117,9 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
         Action::RestoreBackup { target } => restore_backup(cluster, *target),
         Action::TestBackup { target, lasts } => test_backup(cluster, *target, *lasts),
         Action::LoseSoleVoter { first, via } => lose_sole_voter(cluster, group, *first, *via),
+        Action::LoseDatabases { count, truncates, interrupt } => {
+            lose_databases(cluster, group, *count, *truncates, *interrupt)
+        }
         Action::Diverge { target, verifies, interrupt } => {
             diverge(cluster, group, *target, *verifies, *interrupt)
         }

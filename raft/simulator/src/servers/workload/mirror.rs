@@ -33,6 +33,9 @@ pub(super) const PREFIX: &str = "simulator-";
 const IMAGE: &str = "simulator-image";
 const MARKER: &str = "simulator-marker";
 
+/// How often files that keep changing are read again.
+const READINGS_MAX: usize = 20;
+
 /// A directory tree, as pairs of relative path and file contents. A subdirectory has `None` as its contents
 /// and is listed before its children.
 type Files = Vec<(PathBuf, Option<Bytes>)>;
@@ -78,18 +81,11 @@ impl Mirror {
         let marker =
             read(&simulated.join(MARKER))?.and_then(|marker| marker.try_into().ok()).map(u64::from_le_bytes);
         let left = marker.and_then(|marker| LEFT.with_borrow(|left| left.get(&(image, marker)).cloned()));
-        let real = tempfile::tempdir()?;
         let files = match left.or(synced) {
             Some(files) => files,
             None => files_of_snapshot(simulated)?,
         };
-        for (name, contents) in files {
-            let path = real.path().join(name);
-            match contents {
-                Some(contents) => std::fs::write(&path, contents)?,
-                None => std::fs::create_dir(&path)?,
-            }
-        }
+        let real = write_files(files)?;
         Ok(Self { simulated: simulated.to_owned(), real, image, marker: None })
     }
 
@@ -114,7 +110,7 @@ impl Mirror {
         let files = os::file_system();
         let new = self.simulated.join(IMAGE).with_extension("new");
         let number = next_number();
-        let image = state::encode(&(number, self.files()?))?;
+        let image = state::encode(&(number, read_files(self.path())?))?;
         // A crash may have left the temporary file behind.
         let _unused = files.remove(&new);
         let file = files.open(&new, OpenMode::CreateNew)?;
@@ -128,28 +124,55 @@ impl Mirror {
     /// Saves the current files for the next process. Called before the database is closed, so that the next
     /// process sees no clean shutdown.
     pub(super) fn leave(&self) {
-        if let (Some(marker), Ok(files)) = (self.marker, self.files()) {
+        if let (Some(marker), Ok(files)) = (self.marker, read_files(self.path())) {
             LEFT.with_borrow_mut(|left| left.insert((self.image, marker), files));
         }
     }
+}
 
-    fn files(&self) -> io::Result<Files> {
-        let mut files = Files::new();
-        let mut directories = vec![PathBuf::new()];
-        while let Some(directory) = directories.pop() {
-            for entry in std::fs::read_dir(self.path().join(&directory))? {
-                let name = directory.join(entry?.file_name());
-                let path = self.path().join(&name);
-                if path.is_dir() {
-                    directories.push(name.clone());
-                }
-                let contents = if path.is_file() { Some(Bytes::from(std::fs::read(&path)?)) } else { None };
-                files.push((name, contents));
-            }
+/// Reads the files of an open database. Its background threads may change them, so this waits until two
+/// consecutive readings agree.
+pub(super) fn read_files(root: &Path) -> io::Result<Files> {
+    let mut files = read_files_once(root);
+    for _ in 0..READINGS_MAX {
+        let again = read_files_once(root);
+        if files.is_ok() && files.as_ref().ok() == again.as_ref().ok() {
+            break;
         }
-        files.sort();
-        Ok(files)
+        files = again;
     }
+    files
+}
+
+fn read_files_once(root: &Path) -> io::Result<Files> {
+    let mut files = Files::new();
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(root.join(&directory))? {
+            let name = directory.join(entry?.file_name());
+            let path = root.join(&name);
+            if path.is_dir() {
+                directories.push(name.clone());
+            }
+            let contents = if path.is_file() { Some(Bytes::from(std::fs::read(&path)?)) } else { None };
+            files.push((name, contents));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Writes `files` to a new temporary directory.
+pub(super) fn write_files(files: Files) -> io::Result<TempDir> {
+    let root = tempfile::tempdir()?;
+    for (name, contents) in files {
+        let path = root.path().join(name);
+        match contents {
+            Some(contents) => std::fs::write(&path, contents)?,
+            None => std::fs::create_dir(&path)?,
+        }
+    }
+    Ok(root)
 }
 
 /// Returns the snapshot files that the library installed in a simulated directory.

@@ -4,6 +4,7 @@
 //! for each type, and subjects replies to the user's clients to the same checks as any other reply.
 
 pub(super) mod comparison;
+pub(super) mod contract;
 mod extreme_arguments;
 pub(super) mod leadership;
 mod mirror;
@@ -382,7 +383,7 @@ pub(super) fn check_workloads(cluster: &mut ServerCluster) -> Step {
         };
         let check = |state: &dyn Any| get(group).map_or(Ok(()), |workload| workload.check_end(state));
         let checked = match (user_view, user.or_else(|| UserState::new(group))) {
-            (Some(view), _) => check(view.lock().as_any()),
+            (Some(user), _) => check(user.view.lock().as_any()),
             (None, Some(user)) => check(user.state.as_any()),
             (None, None) => break,
         };

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Replica,
     comparison::{self, Cause},
+    contract::script,
     mirror::{self, Mirror},
     programs,
     snapshot_check::Input,
@@ -26,8 +27,11 @@ use crate::{
     typed::{AnyDatabase, AnyView, Initial},
 };
 
-/// A view of the user's database. It is reference-counted because [`Contents`] must be cloneable.
-pub(in crate::servers) type UserView = Arc<Mutex<Box<dyn AnyView>>>;
+/// A view of the user's database.
+pub(in crate::servers) struct UserView {
+    group: usize,
+    pub(super) view: Mutex<Box<dyn AnyView>>,
+}
 
 /// A ledger stored in the user's database. It supports the ledger versions up to `VERSION`.
 pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
@@ -63,7 +67,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
             fail("the state is not on disk")
         };
         let mirror = Mirror::open(directory)?;
-        let user = open(mirror.path())?;
+        let user = open(mirror.path(), None)?;
         let mut records = Vec::from_iter(mirror::read(&directory.join(record_file()))?);
         for key in 0.. {
             let Some(record) = user.metadata(key)? else { break };
@@ -113,7 +117,9 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     fn apply(&mut self, command: Known<VERSION>) -> Result<View, DatabaseError> {
         let command = Command::from(command);
         self.user()?;
+        let before = self.record.contents.view.digest;
         let view = self.record.contents.apply(&command);
+        script::record_command(self.group, before, &self.record.contents, &command);
         if let Command::User(.., command) = command {
             let replica = Replica::new(self.group);
             if let Some(replica) = &replica {
@@ -208,14 +214,16 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
 
     fn view(&self) -> Result<Contents, DatabaseError> {
         let mut contents = self.record.contents.clone();
-        contents.user_view = Some(Arc::new(Mutex::new(self.user.view()?)));
+        contents.user_view =
+            Some(Arc::new(UserView { group: self.group, view: Mutex::new(self.user.view()?) }));
         Ok(contents)
     }
 
     fn query(view: &Contents, KnownQuery(query): KnownQuery<VERSION>) -> Result<View, DatabaseError> {
         match (query.user_query(), &view.user_view) {
             (Some(user_query), Some(user)) => {
-                Ok(query.wrap_answer(&view.view, user.lock().query(user_query)?))
+                script::record_query(user.group, user_query);
+                Ok(query.wrap_answer(&view.view, user.view.lock().query(user_query)?))
             }
             _ => Ok(view.query(&query)),
         }
@@ -226,7 +234,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         if let Some(user) = &view.user_view
             && programs::is_comparable(&view.view)
         {
-            digest += user.lock().digest()?.unwrap_or_default();
+            digest += user.view.lock().digest()?.unwrap_or_default();
         }
         Ok(Some(digest))
     }

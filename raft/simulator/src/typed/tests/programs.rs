@@ -249,5 +249,5 @@ fn on_disk_state_survives_restart_and_disk_loss_and_a_planted_bug_is_found() {
     };
     assert_eq!(simulate(Fault::EmptyDirectory.on(target, down), false), None);
     assert_eq!(simulate(Fault::Stop.on(target, down), false), None);
-    assert_eq!(simulate(Fault::Stop.on(target, down), true), Some(Violation::EQUAL_STATES));
+    assert_eq!(simulate(Fault::Stop.on(target, down), true), Some(Violation::DATABASE_CONTRACT));
 }

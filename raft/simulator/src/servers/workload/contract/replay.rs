@@ -1,0 +1,160 @@
+//! Replays a script on a user's database, in the order in which a server may call its methods.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate::state::{DatabaseError, DatabaseSnapshot, Digest};
+use tempfile::TempDir;
+
+use super::script::{Call, Script};
+use crate::{
+    panics,
+    servers::workload::mirror::{read_files, write_files},
+    typed::{AnyDatabase, AnyTypedWorkload, AnyView, OpenDatabase},
+};
+
+/// What can be seen of a state: its digest, or else the digest of each query's answer, if the query succeeds.
+pub(super) type Observation = Vec<Option<Digest>>;
+
+/// The result of a step. The error describes the failure for the user.
+pub(super) type Checked<T = ()> = Result<T, String>;
+
+/// A user's type of database, and the script to replay on it.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) workload: &'a dyn AnyTypedWorkload,
+    pub(super) open: &'a OpenDatabase,
+    pub(super) script: &'a Script,
+}
+
+impl Subject<'_> {
+    pub(super) fn observe(self, view: &dyn AnyView) -> Checked<Observation> {
+        if let Some(digest) = attempt("digest", || view.digest())? {
+            return Ok(vec![Some(digest)]);
+        }
+        // A query may fail on a state that is older than the one that it was sent to.
+        let answer = |query| self.workload.answer_digest(&attempt("query", || view.query(query)).ok()?).ok();
+        Ok(self.script.queries.iter().map(answer).collect())
+    }
+
+    /// Describes the call at `index`.
+    pub(super) fn describe(self, index: usize) -> String {
+        self.script.calls[index].input().describe(self.workload)
+    }
+}
+
+/// An open database that has executed a prefix of the script.
+///
+/// The metadata is only the length of that prefix. It is thus equal wherever the states must be equal.
+pub(super) struct Replay<'a> {
+    subject: Subject<'a>,
+    /// An earlier view, and its position.
+    pub(super) held_view: Option<(usize, Box<dyn AnyView>)>,
+    /// An earlier snapshot, and its contents.
+    pub(super) held_snapshot: Option<(DatabaseSnapshot, Vec<u8>)>,
+    /// Declared before `directory`, so that it is closed before its files are deleted.
+    pub(super) database: Box<dyn AnyDatabase>,
+    directory: TempDir,
+    /// The number of calls executed, including uncommitted ones.
+    pub(super) position: usize,
+}
+
+impl<'a> Replay<'a> {
+    /// Creates a new database, or restores one from a `snapshot` at `position`.
+    pub(super) fn create(subject: Subject<'a>, snapshot: Option<&[u8]>, position: usize) -> Checked<Self> {
+        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let method = if snapshot.is_some() { "restore" } else { "open" };
+        let database = open(subject, method, directory.path(), snapshot)?;
+        let mut replay =
+            Self { subject, held_view: None, held_snapshot: None, database, directory, position };
+        replay.commit()?;
+        replay.sync()?;
+        Ok(replay)
+    }
+
+    /// Opens a copy of the files, as a new process would find them after a crash now. Closing the database
+    /// instead would let it tidy up.
+    pub(super) fn crash_image(&self) -> Checked<Self> {
+        let copy = read_files(self.directory.path()).and_then(write_files);
+        Self::recover(self.subject, copy.map_err(|error| error.to_string())?)
+    }
+
+    pub(super) fn reopen(self) -> Checked<Self> {
+        drop(self.database);
+        Self::recover(self.subject, self.directory)
+    }
+
+    fn recover(subject: Subject<'a>, directory: TempDir) -> Checked<Self> {
+        let database = open(subject, "open", directory.path(), None)?;
+        let metadata = attempt("metadata", || database.metadata(0))?;
+        let position = metadata.and_then(|bytes| Some(usize::from_le_bytes(bytes.try_into().ok()?)));
+        let position = position.ok_or("`metadata` does not return what was committed and synced")?;
+        Ok(Self { subject, held_view: None, held_snapshot: None, database, directory, position })
+    }
+
+    /// Returns whether the next call must be alone in its transaction.
+    pub(super) fn needs_own_commit(&self) -> Checked<bool> {
+        let Call::Command(command) = &self.subject.script.calls[self.position] else { return Ok(false) };
+        attempt("needs_own_commit", || Ok(self.database.needs_own_commit(command)))
+    }
+
+    /// Executes the next call without committing it. Returns the reply if the call is a command.
+    pub(super) fn apply(&mut self) -> Checked<Option<Bytes>> {
+        let database = &mut self.database;
+        self.position += 1;
+        match &self.subject.script.calls[self.position - 1] {
+            Call::Command(command) => attempt("apply", || database.apply(command)).map(Some),
+            Call::Time(passed) => attempt("advance_time", || database.advance_time(*passed)).map(|()| None),
+            Call::Version(new) => attempt("begin_version", || database.begin_version(*new)).map(|()| None),
+        }
+    }
+
+    /// Commits. If the database rejects the last command, commits again and returns its new reply.
+    pub(super) fn commit(&mut self) -> Checked<Option<Bytes>> {
+        let mut commit = || attempt("commit", || self.database.commit(0, &self.position.to_le_bytes()));
+        let rejection = commit()?;
+        if rejection.is_some() {
+            commit()?;
+        }
+        Ok(rejection)
+    }
+
+    /// Executes and commits the next call. Returns the reply if the call is a command.
+    pub(super) fn step(&mut self) -> Checked<Option<Bytes>> {
+        let reply = self.apply()?;
+        Ok(self.commit()?.or(reply))
+    }
+
+    pub(super) fn sync(&mut self) -> Checked {
+        attempt("sync", || self.database.sync())
+    }
+
+    pub(super) fn view(&self) -> Checked<Box<dyn AnyView>> {
+        attempt("view", || self.database.view())
+    }
+
+    pub(super) fn observe(&self) -> Checked<Observation> {
+        self.subject.observe(&*self.view()?)
+    }
+}
+
+fn open(
+    subject: Subject<'_>,
+    method: &str,
+    path: &Path,
+    snapshot: Option<&[u8]>,
+) -> Checked<Box<dyn AnyDatabase>> {
+    attempt(method, || {
+        let mut database = (subject.open)(path, snapshot)?;
+        database.set_epoch(0);
+        Ok(database)
+    })
+}
+
+/// Calls a method of the user's database, and describes any error or panic.
+pub(super) fn attempt<T>(method: &str, call: impl FnOnce() -> Result<T, DatabaseError>) -> Checked<T> {
+    match panics::listen(call) {
+        (Ok(result), _) => result.map_err(|error| format!("`{method}` fails: {error}")),
+        (Err(message), located) => Err(format!("`{method}` panics: {}", located.unwrap_or(message))),
+    }
+}
