@@ -1,27 +1,24 @@
-//! A ledger stored in the embedded database [redb](https://docs.rs/redb), so it can be larger than memory.
+//! A ledger stored in a key-value [engine](crate::engine), so it can be larger than memory.
+//!
+//! The engine has no transactions. `apply` therefore writes to an **overlay** in memory, and `commit` writes the
+//! overlay and Quorate's metadata as one batch.
 
-#[path = "file.rs"]
-mod file;
-
-use std::path::Path;
+use std::{
+    io::{self, Read},
+    mem,
+    path::Path,
+};
 
 use quorate::state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine};
-use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
-    WriteTransaction,
-};
 use serde::{Deserialize, Serialize};
 
-use file::CopyOnWriteFile;
+use crate::engine::{Batch, Engine, Snapshot};
 
-const FILE_NAME: &str = "ledger.redb";
+/// The prefix of the keys that hold Quorate's metadata, which is not part of the state.
+const METADATA: &str = "metadata/";
 
-/// All postings, keyed by sequence number.
-const POSTINGS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("postings");
-/// The balance of each account.
-const BALANCES: TableDefinition<'_, &str, i64> = TableDefinition::new("balances");
-/// Quorate's metadata, committed atomically with the ledger.
-const METADATA: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("metadata");
+/// A restore writes a batch whenever it has this many rows.
+const RESTORE_ROWS: usize = 1_000;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -46,61 +43,54 @@ pub(crate) struct Posting {
 
 /// The on-disk state machine.
 pub(crate) struct Ledger {
-    /// Uncommitted changes. Declared before `database` so that it is dropped first: dropping a database
-    /// blocks until its transactions finish.
-    transaction: Option<WriteTransaction>,
-    database: Database,
-    file: CopyOnWriteFile,
+    engine: Engine,
+    /// The changes since the last commit.
+    overlay: Batch,
 }
 
 /// A read-only view of the ledger as of one commit.
-pub(crate) struct LedgerView(ReadTransaction);
+pub(crate) struct LedgerView(Snapshot);
 
 impl Ledger {
     /// Opens the ledger in this directory, or creates a new one.
     pub(crate) fn open(directory: &Path) -> Result<Self, DatabaseError> {
-        let file = CopyOnWriteFile::open(&directory.join(FILE_NAME))?;
-        let database = Database::builder().create_with_backend(file.clone())?;
-        // Create the tables, so that read transactions find them.
-        let transaction = begin(&database)?;
-        transaction.open_table(POSTINGS)?;
-        transaction.open_table(BALANCES)?;
-        transaction.open_table(METADATA)?;
-        transaction.commit()?;
-        Ok(Self { transaction: None, database, file })
+        Ok(Self { engine: Engine::open(directory)?, overlay: Batch::new() })
     }
 
-    /// Takes the open transaction, or starts a new one.
-    fn take_transaction(&mut self) -> Result<WriteTransaction, DatabaseError> {
-        self.transaction.take().map_or_else(|| begin(&self.database), Ok)
+    /// Reads a value. A command must see the uncommitted changes of the earlier commands in its batch.
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {
+        match self.overlay.get(key) {
+            Some(value) => Ok(value.clone()),
+            None => self.engine.snapshot()?.get(key),
+        }
+    }
+
+    /// Adds `amount` to a number, and returns the sum.
+    fn add(&mut self, key: &str, amount: i64) -> Result<i64, DatabaseError> {
+        let sum = number(self.get(key.as_bytes())?)?.saturating_add(amount);
+        self.overlay.insert(key.into(), Some(state::encode(&sum)?.into()));
+        Ok(sum)
     }
 }
 
 impl LedgerView {
     /// Returns the balance of an account.
     pub(crate) fn balance(&self, account: &str) -> Result<i64, DatabaseError> {
-        Ok(self.0.open_table(BALANCES)?.get(account)?.map_or(0, |balance| balance.value()))
+        number(self.0.get(format!("balance/{account}").as_bytes())?)
+    }
+
+    /// Visits all rows except the metadata.
+    fn rows(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), DatabaseError>,
+    ) -> Result<(), DatabaseError> {
+        self.0
+            .scan(|key, value| if key.starts_with(METADATA.as_bytes()) { Ok(()) } else { visit(key, value) })
     }
 }
 
-/// Starts a transaction that commits without an fsync.
-fn begin(database: &Database) -> Result<WriteTransaction, DatabaseError> {
-    let mut transaction = database.begin_write()?;
-    transaction.set_durability(Durability::None)?;
-    Ok(transaction)
-}
-
-/// Adds a posting, and returns the new balance of its account.
-fn post(transaction: &WriteTransaction, posting: &Posting) -> Result<i64, DatabaseError> {
-    let account = posting.account.as_str();
-    let mut balances = transaction.open_table(BALANCES)?;
-    let mut balance = balances.get(account)?.map_or(0, |balance| balance.value());
-    balance = balance.saturating_add(posting.amount);
-    balances.insert(account, balance)?;
-    let mut postings = transaction.open_table(POSTINGS)?;
-    let number = postings.last()?.map_or(1, |(last, _)| last.value() + 1);
-    postings.insert(number, &*state::encode(posting)?)?;
-    Ok(balance)
+fn number(value: Option<Vec<u8>>) -> Result<i64, DatabaseError> {
+    Ok(value.map_or(Ok(0), |value| state::decode(&value))?)
 }
 
 impl OnDiskStateMachine for Ledger {
@@ -110,36 +100,31 @@ impl OnDiskStateMachine for Ledger {
     type Answer = i64;
     type View = LedgerView;
 
-    // Commands can share a transaction, because none is ever rolled back.
+    // Commands can share a batch, because none is ever rolled back.
     const BATCH_COMMITS: bool = true;
 
     fn apply(&mut self, Command::Post(posting): Command) -> Result<i64, DatabaseError> {
-        let transaction = self.take_transaction()?;
-        post(self.transaction.insert(transaction), &posting)
+        let key = format!("posting/{:020}", self.add("postings", 1)?);
+        self.overlay.insert(key.into(), Some(state::encode(&posting)?.into()));
+        self.add(&format!("balance/{}", posting.account), posting.amount)
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<i64>, DatabaseError> {
-        let transaction = self.take_transaction()?;
-        transaction.open_table(METADATA)?.insert(key, metadata)?;
-        transaction.commit()?;
+        self.overlay.insert(format!("{METADATA}{key}").into(), Some(metadata.to_vec()));
+        self.engine.write(mem::take(&mut self.overlay))?;
         Ok(Commit::Done)
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
-        let table = self.database.begin_read()?.open_table(METADATA)?;
-        Ok(table.get(key)?.map(|metadata| metadata.value().to_vec()))
+        self.get(format!("{METADATA}{key}").as_bytes())
     }
 
-    /// A durable commit also makes all earlier commits durable.
     fn sync(&mut self) -> Result<(), DatabaseError> {
-        let mut transaction = self.database.begin_write()?;
-        // Without quick repair, redb scans the whole file when recovering from a crash or opening a copy.
-        transaction.set_quick_repair(true);
-        Ok(transaction.commit()?)
+        self.engine.sync()
     }
 
     fn view(&self) -> Result<LedgerView, DatabaseError> {
-        Ok(LedgerView(self.database.begin_read()?))
+        self.engine.snapshot().map(LedgerView)
     }
 
     fn query(view: &LedgerView, query: Query) -> Result<i64, DatabaseError> {
@@ -148,20 +133,44 @@ impl OnDiskStateMachine for Ledger {
         }
     }
 
-    fn digest(LedgerView(view): &LedgerView) -> Result<Option<Digest>, DatabaseError> {
+    fn digest(view: &LedgerView) -> Result<Option<Digest>, DatabaseError> {
         let mut digest = Digest::default();
-        for row in view.open_table(POSTINGS)?.iter()? {
-            let (number, posting) = row?;
-            digest += Digest::of(&(number.value(), posting.value()))?;
-        }
-        for row in view.open_table(BALANCES)?.iter()? {
-            let (account, balance) = row?;
-            digest += Digest::of(&(account.value(), balance.value()))?;
-        }
+        view.rows(|key, value| {
+            digest += Digest::of(&(key, value))?;
+            Ok(())
+        })?;
         Ok(Some(digest))
     }
 
+    /// Streams the rows of a view, each key and value after its length. An empty key ends the stream.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        Ok(DatabaseSnapshot::Files(vec![self.file.snapshot(FILE_NAME)?]))
+        let view = self.view()?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| {
+            let mut write = |bytes: &[u8]| {
+                output.write_all(&(bytes.len() as u64).to_le_bytes())?;
+                output.write_all(bytes)
+            };
+            view.rows(|key, value| Ok(write(key).and_then(|()| write(value))?)).map_err(io::Error::other)?;
+            write(&[])
+        })))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut read = || -> io::Result<Vec<u8>> {
+            let (mut length, mut bytes) = ([0; 8], Vec::new());
+            snapshot.read_exact(&mut length)?;
+            snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        let mut batch = Batch::new();
+        while let key = read()?
+            && !key.is_empty()
+        {
+            batch.insert(key, Some(read()?));
+            if batch.len() == RESTORE_ROWS {
+                self.engine.write(mem::take(&mut batch))?;
+            }
+        }
+        self.engine.write(batch)
     }
 }

@@ -7,6 +7,7 @@
 
 #![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
+mod engine;
 mod ledger;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
@@ -24,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let server = Server::builder("target/ledger").start(OnDisk::new(Ledger::open))?;
     let posting = Posting { account: "ada".into(), amount: 10, purpose: "for the engine".into() };
     println!("Ada's balance is {}.", server.call(Command::Post(posting))?);
-    // The closure receives a read-only database transaction.
+    // The closure receives a snapshot of the database.
     println!("Bob's balance is {}.", server.read(|ledger| ledger.balance("bob").unwrap_or_default())?);
     server.stop()?;
     Ok(())

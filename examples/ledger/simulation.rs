@@ -71,4 +71,5 @@ fn postings_are_applied_exactly_once() {
     };
     let checked = Simulation::check(1..=1, short, || on_disk(Payments::default()));
     assert!(checked.counts.of(Count::BackupsRestored) > 0, "{checked}");
+    assert!(checked.counts.of(Count::DatabasesChecked) > 0, "{checked}");
 }

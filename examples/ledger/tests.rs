@@ -6,11 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    ServerBuilder, logging, recovery,
-    server::ServerError,
-    state::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
-};
+use quorate::{ServerBuilder, logging, recovery, server::ServerError};
 
 use super::{ledger::Query, *};
 
@@ -88,40 +84,7 @@ fn start_fails_if_the_ledger_file_was_lost() {
     server.stop().unwrap();
     std::fs::remove_dir_all(directory.path().join("states")).unwrap();
     let error = start(builder(directory.path())).unwrap_err().to_string();
-    assert!(error.contains("the state machine has lost data"), "{error}");
-}
-
-/// The snapshot is read only after the database has overwritten much of its file.
-#[test]
-#[cfg_attr(windows, ignore = "reads the database file while redb has it locked")]
-fn snapshot_is_unaffected_by_later_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut ledger = Ledger::open(directory.path()).unwrap();
-    let write = |ledger: &mut Ledger| {
-        for _ in 0..20 {
-            let posting = Posting { account: "ada".into(), amount: 1, purpose: "x".repeat(30_000) };
-            ledger.apply(Command::Post(posting)).unwrap();
-            assert_eq!(ledger.commit(0, b"metadata").unwrap(), Commit::Done);
-        }
-        ledger.sync().unwrap();
-    };
-    write(&mut ledger);
-    let path = directory.path().join("ledger.redb");
-    let before = std::fs::read(&path).unwrap();
-    let DatabaseSnapshot::Files(files) = ledger.snapshot().unwrap() else { panic!("expected files") };
-    for _ in 0..3 {
-        write(&mut ledger);
-    }
-    assert!(std::fs::read(&path).unwrap()[..before.len()] != before);
-    let mut copy = vec![0; before.len()];
-    for (number, piece) in copy.chunks_mut(10_000).enumerate() {
-        files[0].read_at(piece, number as u64 * 10_000).unwrap();
-    }
-    assert!(copy == before);
-    let path = directory.path().join("copy");
-    std::fs::write(&path, copy).unwrap();
-    let opened = redb::Database::builder().set_repair_callback(redb::RepairSession::abort).open(path);
-    assert!(opened.is_ok(), "the copy should open without a full repair: {opened:?}");
+    assert!(error.contains("is missing (is a volume not mounted?)"), "{error}");
 }
 
 #[test]
