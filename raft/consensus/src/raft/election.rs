@@ -235,14 +235,14 @@ impl Raft {
         self.first_veto.filter(|since| *since >= self.leader_heard)
     }
 
-    /// Starts the time limit for vetoes. Returns `false` if it is already running, or if this node leads or
-    /// is about to.
+    /// Starts the time limit for vetoes, unless this node leads. Returns whether it should campaign: the limit was
+    /// not running yet, and it is not already a candidate.
     fn begin_vetoing(&mut self) -> bool {
-        if self.vetoing_since().is_some() || matches!(self.role, Role::Candidate(_) | Role::Leader(_)) {
+        if self.vetoing_since().is_some() || self.is_leader() {
             return false;
         }
         self.first_veto = Some(self.now);
-        true
+        !matches!(self.role, Role::Candidate(_))
     }
 
     /// Whether this node requested pre-votes in the same tick as `candidate`, and wins the tie by having the

@@ -47,6 +47,17 @@ fn lost_proposals_are_retransmitted_and_applied_in_order() {
 }
 
 #[test]
+fn large_window_is_retransmitted_before_its_timeout() {
+    let mut cluster = cluster_with_leader(3);
+    for _ in 0..100 {
+        cluster.propose(3, &"x".repeat(1_000));
+    }
+    cluster.lose_in_flight();
+    cluster.pass(ELECTION);
+    assert_eq!(cluster.applied(3).len(), 100);
+}
+
+#[test]
 fn steady_load_on_a_lossy_network_loses_no_proposal() {
     for (heartbeat_ticks, command_bytes) in [(1, 16), (3, 16), (1, 40_000)] {
         let mut cluster = Cluster::with_config(3, |config| config.heartbeat_ticks = heartbeat_ticks);

@@ -4,6 +4,7 @@ use harness::Node;
 use quorate_consensus::{
     ChangeStep, ConfChange, Envelope, Membership, Message, NodeId, Proposed, RawNode, Status,
 };
+use rand::seq::SliceRandom as _;
 
 use crate::world::World;
 
@@ -59,6 +60,34 @@ impl World {
         self.expect_lost_requests_to_be_retried();
         self.oracle.check_end(self.members());
         self.expect_silence();
+        self.expect_election_under_partial_partition();
+    }
+
+    /// Cuts off the leader, and all links but those from one voter to just enough others. Someone must win an
+    /// election, whatever the priorities are.
+    fn expect_election_under_partial_partition(&mut self) {
+        let leader = self.wait_for("a leader", |world| world.leader());
+        let Status { id: leader, hard_state, membership, .. } = self.nodes[leader].status();
+        let mut voters: Vec<_> = membership.voters.nodes().filter(|voter| *voter != leader).collect();
+        if voters.len() < 2 {
+            return;
+        }
+        voters.shuffle(&mut self.random);
+        voters.truncate(voters.len().div_ceil(2) + 1);
+        let hub = voters[0];
+        for (one, other) in
+            self.nodes.iter().flat_map(|one| self.nodes.iter().map(|other| (one.id(), other.id())))
+        {
+            if !(voters.contains(&one) && voters.contains(&other) && [one, other].contains(&hub)) {
+                self.network.cut(one, other);
+            }
+        }
+        // Voters without pre-vote cannot win, but keep restarting the hub's election timer.
+        let is_elected = |_| {
+            self.calm_tick();
+            self.nodes.iter().any(|node| node.leads() && node.status().hard_state.term > hard_state.term)
+        };
+        assert!((0..10 * Self::TICKS_MAX).any(is_elected), "{hub} reaches {voters:?}, but nobody is elected");
     }
 
     /// Lets the leader remove itself, and waits for its successor. In the fault phase, the next fault would
@@ -120,15 +149,17 @@ impl World {
         assert_eq!(self.clients.unknown_outcomes(), unknown_before, "reordering dropped a proposal");
     }
 
-    /// Members propose and read while the network loses half of their first attempts. Retries must complete
-    /// all requests before they time out.
+    /// Members propose and read while the network loses half of their first attempts, or all of a large window.
+    /// Retries must complete all requests before they time out.
     fn expect_lost_requests_to_be_retried(&mut self) {
         let failures = |world: &Self| (world.clients.unknown_outcomes(), world.reads.lost());
         let before = failures(self);
-        for round in 0..12 {
-            let at = self.any_node();
+        let is_large = self.nodes[0].config().max_inflight_bytes >= 1 << 20;
+        let busy = self.any_node();
+        for round in 0..if is_large { 100 } else { 12 } {
+            let at = if is_large { busy } else { self.any_node() };
             if self.is_member(self.nodes[at].id()) {
-                self.propose(at, 1);
+                self.propose(at, if is_large { 1_000 } else { 1 });
                 // A leader may drop concurrent reads, if they exceed its `max_pending_reads`.
                 if round == 0 {
                     self.client_reads(at, false);
@@ -138,7 +169,7 @@ impl World {
         }
         for message in self.network.take(|_| true) {
             let is_request = matches!(message.message, Message::Propose { .. } | Message::ReadIndex { .. });
-            if !is_request || self.chance(50) {
+            if !is_request || (!is_large && self.chance(50)) {
                 self.network.in_flight.push_back(message);
             }
         }

@@ -134,7 +134,7 @@ impl Profile {
         }
     }
 
-    /// Picks the configuration shared by all nodes. Limits are small, so that each is reached.
+    /// Picks the configuration shared by all nodes. Most limits are small, so that each is reached.
     pub(crate) fn configure(&self, random: &mut Pcg64Mcg) -> Config {
         let mut config = Config::new(NodeId(1), 0);
         config.election_ticks = random.random_range(5..=10);
@@ -150,6 +150,10 @@ impl Profile {
         if random.random_bool(0.3) {
             config.max_applying_bytes = random.random_range(1..400);
             config.overrides.max_pending_reads = random.random_range(1..10);
+        }
+        if random.random_bool(0.1) {
+            config.max_inflight_messages = 256;
+            (config.max_inflight_bytes, config.max_uncommitted_bytes) = (1 << 20, 1 << 20);
         }
         config.max_log_bytes_in_memory = random.random_range(0..200);
         config.overrides.snapshot_ticks = Some(30);

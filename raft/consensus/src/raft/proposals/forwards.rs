@@ -165,9 +165,10 @@ impl PendingForwards {
     /// Returns the last message to the leader of `term`, if the response is overdue. If earlier messages are lost
     /// too, the leader then reports them.
     pub(crate) fn take_overdue(&mut self, config: &Config, term: Term, now: Tick) -> Option<Message> {
+        let transfer_ticks = self.response_ticks();
         let last = self.unanswered.back_mut()?;
         let is_safe = last.term == term && self.deduplicating_term == term;
-        let is_due = is_safe && self.timer.expire(now, config, Self::transfer_ticks(self.window.bytes()));
+        let is_due = is_safe && self.timer.expire(now, config, transfer_ticks);
         if is_due { Some(last.retransmit(now)) } else { None }
     }
 
@@ -187,6 +188,12 @@ impl PendingForwards {
     /// The time that a slow link needs to carry `bytes` to the leader and back.
     fn transfer_ticks(bytes: usize) -> u32 {
         u32::try_from(bytes / Self::BYTES_PER_TICK).unwrap_or(u32::MAX)
+    }
+
+    /// The time between two responses on a slow link. It extends the timeout and the retransmission delay alike, so
+    /// a retransmission always comes first. Each response restarts both, so only one message's size matters.
+    fn response_ticks(&self) -> u32 {
+        Self::transfer_ticks(self.window.largest())
     }
 
     /// Rejects all unsent proposals, which cannot be in any log.
@@ -250,8 +257,8 @@ impl PendingForwards {
     }
 
     pub(crate) fn tick(&mut self, now: Tick, election_ticks: u32) {
-        let for_size = Self::transfer_ticks(self.window.largest());
-        let timeout = election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(for_size);
+        let timeout =
+            election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(self.response_ticks());
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
             // Reject the batches queued behind the full window now. Otherwise, the last batch would wait
             // through several consecutive timeouts.

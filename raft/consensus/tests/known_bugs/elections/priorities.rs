@@ -142,6 +142,28 @@ fn veto_expires_if_the_voter_reaches_only_the_tiebreaker() {
     assert_eq!(cluster.leader(), Some(5));
 }
 
+/// Without pre-vote, n1 is always a candidate, but can never win.
+#[test]
+fn veto_of_a_candidate_expires() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::with_config(5, |config| {
+            let is_first = config.id == NodeId(1);
+            (config.election_priority, config.pre_vote) = (is_first.into(), !is_first);
+            config.seed = 8 * seed + config.id.0;
+        });
+        for one in 1..=5 {
+            for other in (one + 1..=5).filter(|other| ![(1, 2), (2, 3)].contains(&(one, *other))) {
+                cluster.network.cut(NodeId(one), NodeId(other));
+            }
+        }
+        let is_elected = |_| {
+            cluster.pass(1);
+            cluster.leads(2)
+        };
+        assert!((0..100 * ELECTION).any(is_elected), "seed {seed}");
+    }
+}
+
 #[test]
 fn veto_is_renewed_by_each_leader() {
     let mut cluster = led_by_n1(5, 5);
