@@ -9,6 +9,8 @@
 //! disagree. Each value is therefore decoded right after it is encoded, and its [`fingerprint`] is compared
 //! with the original's.
 
+#[cfg(test)]
+mod cost_tests;
 mod depth;
 mod deserializer;
 mod digest;
@@ -31,10 +33,11 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::{
     depth::Depth,
     deserializer::{Deserializer, EMPTY_VALUES},
-    digest::fingerprint,
+    digest::{Fingerprint, fingerprint},
     error::{Error, reason},
     input::{Input, Lent},
     serializer::{Overflow, serialize},
+    unknown_fields::require_known,
 };
 pub use self::{
     digest::{Digest, answer_hash},
@@ -54,8 +57,10 @@ const BYTE_LIST_TAG: u64 = 64;
 /// The size of the buffers for reading and writing snapshots.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The number of bytes that may be decoded to find the [unknown fields](unknown_fields) of a new command.
-const PROBED_BYTES_MAX: usize = 64 << 20;
+/// Finding the [unknown fields](unknown_fields) of a new command may index and decode this many times its size.
+const PROBE_FACTOR: usize = 32;
+/// Smaller commands count as having this size.
+const PROBE_FLOOR_BYTES: usize = 8 << 10;
 
 /// States larger than this are not probed for [unknown fields](unknown_fields), because probing costs many
 /// times the state's size.
@@ -107,11 +112,22 @@ fn encode_verified<T: Serialize + DeserializeOwned>(
     let original = fingerprint::<T>(value.borrow())?;
     // Drop an owned value before decoding, so that a large reply is in memory twice rather than three times.
     drop(value);
-    let decoded = decode_within::<T>(&bytes, depth).map_err(not_preserved)?;
-    if fingerprint(&decoded)? != original {
-        return Err(EncodingError::RoundTripMismatch(OTHER_VALUE.into()));
-    }
+    require_decodes_to(&bytes, original, depth)?;
     Ok(bytes)
+}
+
+fn require_decodes_to<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    original: Fingerprint<T>,
+    depth: Depth,
+) -> Result<(), EncodingError> {
+    let (decoded, _) =
+        decode_noting_ignored::<T>(bytes, depth).map_err(|error| not_preserved(error.into()))?;
+    if fingerprint(&decoded)? == original {
+        Ok(())
+    } else {
+        Err(EncodingError::RoundTripMismatch(OTHER_VALUE.into()))
+    }
 }
 
 /// Decodes a reply or a state. Fields that the type does not have are ignored, as serde does by default.
@@ -120,11 +136,7 @@ fn encode_verified<T: Serialize + DeserializeOwned>(
 /// Returns an [`EncodingError`] if the bytes do not encode a value of this type, or if there are trailing
 /// bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_within(bytes, Depth::new())
-}
-
-fn decode_within<T: DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<T, EncodingError> {
-    Ok(Deserializer::new(Input::Slice(bytes))?.with_depth(depth).read_all()?)
+    Ok(decode_noting_ignored(bytes, Depth::new())?.0)
 }
 
 /// Decodes a command. Unlike [`decode`], this rejects unknown fields: a server that ignored them would apply
@@ -133,32 +145,54 @@ fn decode_within<T: DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<T, E
 /// # Errors
 /// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_known(bytes, usize::MAX, Depth::new())
-}
-
-/// Like [`decode_command`], but for a command that is not in the log yet, with a lower nesting limit and a
-/// limit on the work that its sender can cause. Commands in the log must never be subject to these limits,
-/// because a server that cannot decode one has to stop.
-pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_known(bytes, PROBED_BYTES_MAX, Depth::NEW_COMMAND)
-}
-
-/// Like [`decode_new_command`], but with the default nesting limit, because no state stores a query.
-pub fn decode_query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_known(bytes, PROBED_BYTES_MAX, Depth::new())
-}
-
-fn decode_known<T: Serialize + DeserializeOwned>(
-    bytes: &[u8],
-    budget: usize,
-    depth: Depth,
-) -> Result<T, EncodingError> {
-    let mut deserializer = Deserializer::new(Input::Slice(bytes))?.with_depth(depth);
-    let command = deserializer.read_all()?;
-    if deserializer.may_have_ignored {
-        unknown_fields::require_known(bytes, &command, budget, &[])?;
+    let (command, may_have_ignored) = decode_noting_ignored(bytes, Depth::new())?;
+    if may_have_ignored {
+        require_known((bytes, reencode(&command).ok().as_deref()), &command, usize::MAX, &[])?;
     }
     Ok(command)
+}
+
+/// Like [`decode_command`], but for a command that is not in the log yet. It has a lower nesting limit, must
+/// round-trip, and may cause work only in proportion to its size. Commands in the log must never be subject to
+/// these limits, because a server that cannot decode one has to stop.
+pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    let (command, may_have_ignored) = decode_noting_ignored(bytes, Depth::NEW_COMMAND)?;
+    let again = reencode(&command)?;
+    if again != bytes {
+        if may_have_ignored {
+            require_known((bytes, Some(&again)), &command, probe_budget(bytes), &[])?;
+        }
+        // A foreign client can send a value that ours would refuse, and that no snapshot could store.
+        require_decodes_to::<T>(&again, fingerprint(&command)?, Depth::NEW_COMMAND)?;
+    }
+    Ok(command)
+}
+
+/// Like [`decode_command`], but may cause work only in proportion to the query's size.
+pub fn decode_query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    let (query, may_have_ignored) = decode_noting_ignored(bytes, Depth::new())?;
+    if may_have_ignored {
+        require_known((bytes, reencode(&query).ok().as_deref()), &query, probe_budget(bytes), &[])?;
+    }
+    Ok(query)
+}
+
+/// Returns the value, and whether its type may have ignored a field.
+fn decode_noting_ignored<T: DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<(T, bool), Error> {
+    #[cfg(test)]
+    cost_tests::DECODED_BYTES.set(cost_tests::DECODED_BYTES.get() + bytes.len());
+    let mut deserializer = Deserializer::new(Input::Slice(bytes))?.with_depth(depth);
+    Ok((deserializer.read_all()?, deserializer.may_have_ignored))
+}
+
+fn reencode<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::with_capacity(128);
+    serialize(value, &mut bytes, Overflow::Grow { max_bytes: usize::MAX })?;
+    Ok(bytes)
+}
+
+fn probe_budget(bytes: &[u8]) -> usize {
+    bytes.len().max(PROBE_FLOOR_BYTES).saturating_mul(PROBE_FACTOR)
 }
 
 /// Streams the encoded `value` to `output`, without holding all the bytes in memory.
@@ -206,9 +240,10 @@ pub fn read_state<T: Serialize + DeserializeOwned>(
     let mut dropped = deserializer.dropped.unwrap_or_default();
     // Only probes find the fields that serde drops inside `flatten`, `tag` and `untagged`.
     if is_whole && deserializer.may_have_ignored {
-        match unknown_fields::require_known(&beginning, &state, PROBED_BYTES_MAX, EMPTY_VALUES)
-            .map_err(Into::into)
-        {
+        let again = reencode(&state).ok();
+        let known =
+            require_known((&beginning, again.as_deref()), &state, probe_budget(&beginning), EMPTY_VALUES);
+        match known.map_err(Into::into) {
             // The probes found no lost field. The type serializes the skipped fields itself, as a struct does
             // with its `tag`.
             Ok(()) => dropped.clear(),

@@ -87,7 +87,7 @@
 //!
 //! | rejected value | consequence |
 //! |---|---|
-//! | a command | The call returns `CallError::Encoding`, and nothing is sent |
+//! | a command | The call returns `CallError::Encoding`, and nothing is sent. A server rejects such a command from any other client as unknown |
 //! | a reply | The command has taken effect. Its caller gets `CallError::ReplyNotEncoded` |
 //! | the state | Snapshots and backups fail, so the log keeps growing. A warning is logged, and [`Counters::snapshots_failed`](crate::Counters::snapshots_failed) counts the failures. Change the value with a command, or fix the type and restart |
 //!

@@ -56,18 +56,17 @@ pub(super) struct Deserializer<'de> {
 impl<'de> Deserializer<'de> {
     /// Reads the format byte at the start of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
-        let mut deserializer = Self {
-            input,
-            depth: Depth::new(),
-            may_have_ignored: false,
-            dropped: None,
-            last_text: Vec::new(),
-        };
+        let mut deserializer = Self::inside(input);
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
             other => return Err(EncodingError::UnknownFormat(other).into()),
         }
         Ok(deserializer)
+    }
+
+    /// Starts at an item inside an encoded value.
+    pub(super) fn inside(input: Input<'de>) -> Self {
+        Self { input, depth: Depth::new(), may_have_ignored: false, dropped: None, last_text: Vec::new() }
     }
 
     /// Replaces the default nesting limits.
@@ -88,7 +87,7 @@ impl<'de> Deserializer<'de> {
     }
 
     #[inline]
-    pub(super) fn peek(&mut self) -> Result<u8, Error> {
+    fn peek(&mut self) -> Result<u8, Error> {
         self.input.fill(1)?.as_ref().first().copied().ok_or_else(|| Error::custom("unexpected end of input"))
     }
 
@@ -106,7 +105,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Reads the array or map that comes next. `read` must read all of its elements.
-    pub(super) fn container<T>(
+    fn container<T>(
         &mut self,
         read: impl FnOnce(&mut Elements<'_, 'de>) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -339,8 +338,8 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 }
 
 /// The elements of an array, or the entries of a map.
-pub(super) struct Elements<'d, 'de> {
-    pub(super) deserializer: &'d mut Deserializer<'de>,
+struct Elements<'d, 'de> {
+    deserializer: &'d mut Deserializer<'de>,
     /// Number of elements remaining, or `None` for an indefinite-length container.
     left: Option<usize>,
 }
@@ -348,7 +347,7 @@ pub(super) struct Elements<'d, 'de> {
 impl Elements<'_, '_> {
     /// Returns whether another element follows. If so, the caller must read it.
     #[inline]
-    pub(super) fn has_next(&mut self) -> Result<bool, Error> {
+    fn has_next(&mut self) -> Result<bool, Error> {
         if self.left.is_none() && dec::is_break(&mut self.deserializer.input)? {
             self.left = Some(0);
         }

@@ -24,9 +24,12 @@ pub enum EncodingError {
     /// A command has a field with this name, which this application version's command type lacks.
     #[error("unknown field `{0}`, which this version does not support")]
     UnknownField(Arc<str>),
-    /// Checking a new command for unknown fields would take too long, because too many of its fields use an
-    /// `alias` or would be omitted by this application version.
-    #[error("the command has too many fields that this version encodes differently; send smaller commands")]
+    /// Checking a new command for unknown fields would take too long for its size, because too many of its fields
+    /// use an `alias` or would be omitted by this application version.
+    #[error(
+        "the command has too many fields that this version encodes differently; use their current names, and omit \
+         empty ones"
+    )]
     TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
     #[error(

@@ -9,205 +9,331 @@
 //! 2. Any other field may still be known, because it may have an `alias` or be omitted by
 //!    `skip_serializing_if`. Such a field is probed by decoding the command again with a different value in
 //!    it. If the result is unchanged, the field is ignored. A list may have thousands of such fields, so a
-//!    probe decodes only an **excerpt** of the command, in which each long list or map is truncated to one
-//!    element.
+//!    probe decodes only an **excerpt** of the command, in which each list or map is truncated to one element.
 //!
 //! The result depends only on the bytes and the type, so all servers running the same application version
 //! agree on it.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
     ops::Range,
 };
 
-use cbor4ii::core::{dec, major};
+use cbor4ii::core::{
+    dec::{self, Decode as _},
+    major, marker,
+    types::{Array, Map, Negative, Tag, UncheckedStr},
+};
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    FORMAT, decode,
+    FORMAT, SOME_TAG, decode,
     deserializer::Deserializer,
-    digest::fingerprint,
+    digest::{Fingerprint, fingerprint},
     error::{EncodingError, Error, reason},
     input::Input,
-    serializer::{Overflow, serialize},
 };
 
 /// The value used to probe a field: a byte string that is not valid UTF-8, which most types reject.
 const PROBE: &[u8] = b"\x46\xffprobe";
 
-/// Lists and maps with more elements than this are truncated in an excerpt. Tuples and structs must stay
-/// intact, but are hardly ever this long.
-const LONG: usize = 64;
-
 /// The heads of an array and of a map with one element.
 const ARRAY_OF_ONE: u8 = 0x81;
 const MAP_OF_ONE: u8 = 0xa1;
 
-/// An entry of a map, at any depth.
-struct Field {
-    /// A hash of the field's key, its enclosing keys, and its value unless that is an array or map. Array
-    /// positions are ignored, because set order is not stable.
-    id: u64,
-    key: Range<usize>,
-    value: Range<usize>,
+/// How likely it is that an array or a map is a collection. Tuples and structs look the same in CBOR, but cannot be
+/// decoded if they are truncated.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Collection {
+    /// It has more than [`NESTED`] arrays or maps as its elements, and no other ones if it is a map.
+    Likely,
+    /// It has more than [`LONG`] elements.
+    Certain,
 }
 
-/// An array or a map with more than [`LONG`] elements.
-struct LongContainer {
-    range: Range<usize>,
-    /// The container's CBOR head in an excerpt.
-    head: u8,
-    /// The start offset of each element, followed by the end offset of the last one.
-    bounds: Vec<usize>,
-}
+const NESTED: usize = 4;
+const LONG: usize = 64;
 
-/// Returns an error if `bytes` contains a field that was ignored when decoding `command`, or if probing would
-/// decode more than `budget` bytes. An ignored field is no error if its value's first byte is in `harmless`.
-pub(super) fn require_known<T>(
-    bytes: &[u8],
+/// Returns an error if `bytes` contains a field that was ignored when decoding `command`, whose own encoding is
+/// `again`. An ignored field is no error if its value's first byte is in `harmless`. Fails with
+/// [`EncodingError::TooComplex`] if the bytes to index and to decode exceed `budget`.
+pub(super) fn require_known<T: Serialize + DeserializeOwned>(
+    (bytes, again): (&[u8], Option<&[u8]>),
     command: &T,
-    mut budget: usize,
+    budget: usize,
     harmless: &[u8],
-) -> Result<(), Error>
-where
-    T: serde::Serialize + serde::de::DeserializeOwned,
-{
-    let mut again = Vec::new();
-    let again =
-        serialize(command, &mut again, Overflow::Grow { max_bytes: usize::MAX }).is_ok().then_some(again);
-    if again.as_deref() == Some(bytes) {
+) -> Result<(), Error> {
+    if again == Some(bytes) {
         return Ok(());
     }
-    let walk = Walk::of(bytes)?;
+    let mut index = Index { budget, ..Index::default() };
+    if let Some(again) = again {
+        index.count(Items(again), 1, 0, Side::Reencoded)?;
+    }
+    index.count(Items(bytes), 1, 0, Side::Original)?;
+    if !index.has_missing_field {
+        return Ok(());
+    }
+    index.collections.sort_unstable_by_key(|(range, _)| range.start);
     let whole = fingerprint(command)?;
-    let mut decoded = |bytes: &[u8]| {
-        budget = budget.checked_sub(bytes.len()).ok_or(EncodingError::TooComplex)?;
-        Ok::<_, EncodingError>(decode::<T>(bytes).ok().and_then(|value| fingerprint(&value).ok()))
+    let mut search = Search::<T> {
+        items: Items(bytes),
+        index,
+        whole,
+        harmless,
+        elements: Vec::new(),
+        known: Default::default(),
     };
-    for Field { key, value, .. } in walk.fields_missing_in(again.as_deref()) {
-        if harmless.contains(&bytes[value.start]) {
-            continue;
-        }
-        let excerpt = decoded(&walk.excerpt(value, &bytes[value.clone()]))?;
-        let is_known = excerpt.is_some() && decoded(&walk.excerpt(value, PROBE))? != excerpt;
-        // The type may depend on the truncated elements, so only the whole command can prove that a field is
-        // ignored.
-        if !is_known && decoded(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat())? == Some(whole)
-        {
-            return Err(unknown(&bytes[key.clone()]));
-        }
-    }
-    Ok(())
+    search.visit(1, 0).map(drop)
 }
 
-fn unknown(key: &[u8]) -> Error {
-    let name = decode::<String>(&[&[FORMAT], key].concat()).unwrap_or_else(|_| format!("{key:02x?}"));
-    EncodingError::UnknownField(reason(name)).into()
+/// Well-formed CBOR of limited depth. Items are identified by their offsets.
+#[derive(Clone, Copy)]
+struct Items<'a>(&'a [u8]);
+
+/// The head of an array, a map, or a `Some`, which counts as an array of one.
+struct Head {
+    is_map: bool,
+    /// The number of elements, unless a break byte ends them.
+    length: Option<usize>,
+    /// The offset after the head.
+    end: usize,
 }
 
-/// Collects the fields and the long containers of an encoded value.
-struct Walk<'a> {
-    bytes: &'a [u8],
-    fields: Vec<Field>,
-    long: Vec<LongContainer>,
-}
-
-impl<'a> Walk<'a> {
-    fn of(bytes: &'a [u8]) -> Result<Self, Error> {
-        let mut walk = Self { bytes, fields: Vec::new(), long: Vec::new() };
-        walk.item(&mut Deserializer::new(Input::Slice(bytes))?, 0)?;
-        // Sort outer fields before nested ones, so that the error names the outermost unknown field.
-        walk.fields.sort_by_key(|field| field.key.start);
-        walk.long.sort_by_key(|container| container.range.start);
-        Ok(walk)
+impl Items<'_> {
+    /// Returns the head of the item at `at`, or `None` if it contains no other items.
+    fn head(self, at: usize) -> Result<Option<Head>, Error> {
+        let mut input = Input::Slice(&self.0[at..]);
+        let (is_map, length) = match dec::if_major(self.0[at]) {
+            major::ARRAY => (false, Array::len(&mut input)?),
+            major::MAP => (true, Map::len(&mut input)?),
+            major::TAG if Tag::tag(&mut input)? == SOME_TAG => (false, Some(1)),
+            _ => return Ok(None),
+        };
+        Ok(Some(Head { is_map, length, end: self.0.len() - Deserializer::inside(input).available()? }))
     }
 
-    /// Returns the fields that occur more often in this value than in `again`, its re-encoded form.
-    fn fields_missing_in(&self, again: Option<&[u8]>) -> impl Iterator<Item = &Field> {
-        let mut surplus = BTreeMap::<u64, isize>::new();
-        for field in &self.fields {
-            *surplus.entry(field.id).or_default() += 1;
-        }
-        for field in again.and_then(|again| Walk::of(again).ok()).iter().flat_map(|walk| &walk.fields) {
-            *surplus.entry(field.id).or_default() -= 1;
-        }
-        self.fields.iter().filter(move |field| surplus[&field.id] > 0)
-    }
-
-    /// Returns the excerpt for the field whose value is at `place`, with that value replaced by `value`.
-    fn excerpt(&self, place: &Range<usize>, value: &[u8]) -> Vec<u8> {
-        let mut excerpt = Vec::new();
-        self.copy(0..self.bytes.len(), (place, value), &mut excerpt);
-        excerpt
-    }
-
-    /// Appends the excerpt of the bytes in `range` to `out`.
-    fn copy(&self, range: Range<usize>, (place, value): (&Range<usize>, &[u8]), out: &mut Vec<u8>) {
-        let mut at = range.start;
-        while at < range.end {
-            let next = self.long.get(self.long.partition_point(|container| container.range.start < at));
-            let next = next.filter(|container| container.range.start < range.end);
-            let until = next.map_or(range.end, |container| container.range.start);
-            if (at..=until).contains(&place.start) && place.end <= range.end {
-                out.extend_from_slice(&self.bytes[at..place.start]);
-                out.extend_from_slice(value);
-                at = place.end;
-                continue;
+    /// Calls `visit` with the start of each element or entry, for which it returns the end. Returns the container's end.
+    fn each(self, head: &Head, mut visit: impl FnMut(usize) -> Result<usize, Error>) -> Result<usize, Error> {
+        let Some(length) = head.length else {
+            let mut at = head.end;
+            while self.0[at] != marker::BREAK {
+                at = visit(at)?;
             }
-            out.extend_from_slice(&self.bytes[at..until]);
-            let Some(LongContainer { range, head, bounds }) = next else { return };
-            // Keep the element with the field, or else the first one.
-            let kept = bounds.partition_point(|bound| *bound <= place.start);
-            let kept = if (1..bounds.len()).contains(&kept) { kept } else { 1 };
-            out.push(*head);
-            self.copy(bounds[kept - 1]..bounds[kept], (place, value), out);
-            at = range.end;
-        }
+            return Ok(at + 1);
+        };
+        (0..length).try_fold(head.end, |at, _| visit(at))
     }
 
-    /// Reads the next item and returns whether it is an array or map. `path` is a hash of its enclosing keys.
-    fn item(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<bool, Error> {
-        let major = dec::if_major(input.peek()?);
-        if major != major::ARRAY && major != major::MAP {
-            return input.skip().map(|()| false);
-        }
-        let start = self.position(input)?;
-        let mut bounds = Vec::new();
-        input.container(|elements| {
-            bounds.push(self.position(elements.deserializer)?);
-            while elements.has_next()? {
-                if major == major::MAP {
-                    self.field(elements.deserializer, path)?;
-                } else {
-                    self.item(elements.deserializer, path)?;
-                }
-                bounds.push(self.position(elements.deserializer)?);
-            }
-            Ok(())
-        })?;
-        if bounds.len() - 1 > LONG {
-            let head = if major == major::MAP { MAP_OF_ONE } else { ARRAY_OF_ONE };
-            self.long.push(LongContainer { range: start..self.position(input)?, head, bounds });
-        }
-        Ok(true)
+    fn end(self, at: usize) -> Result<usize, Error> {
+        let mut input = Deserializer::inside(Input::Slice(&self.0[at..]));
+        input.skip()?;
+        Ok(self.0.len() - input.available()?)
     }
 
-    fn field(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<(), Error> {
-        let start = self.position(input)?;
-        // A key may be a struct, which has fields of its own.
-        let is_container = self.item(input, path)?;
-        let key = start..self.position(input)?;
-        let path = if is_container { path } else { hash((path, &self.bytes[key.clone()])) };
-        let is_container = self.item(input, path)?;
-        let value = key.end..self.position(input)?;
-        let id = if is_container { path } else { hash((path, &self.bytes[value.clone()])) };
-        self.fields.push(Field { id, key, value });
+    /// Adds the item at `at` to the hash `path`, in a way that does not depend on its encoding. Containers add nothing,
+    /// and neither do byte strings, which may be re-encoded as arrays.
+    fn extend_path(self, path: u64, at: usize) -> Result<u64, Error> {
+        let input = &mut Input::Slice(&self.0[at..]);
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "a float field accepts integers, and this is only a hash"
+        )]
+        let number = match (dec::if_major(self.0[at]), self.0[at]) {
+            (major::ARRAY | major::MAP | major::BYTES | major::TAG, _) => return Ok(path),
+            (major::STRING, _) => return Ok(hash((path, UncheckedStr::<Cow<'_, [u8]>>::decode(input)?.0))),
+            (major::UNSIGNED, _) => u64::decode(input)? as f64,
+            (major::NEGATIVE, _) => -1.0 - Negative::<u64>::decode(input)?.0 as f64,
+            (_, marker::F32) => f32::decode(input)?.into(),
+            (_, marker::F64) => f64::decode(input)?,
+            (_, other) => return Ok(hash((path, other))),
+        };
+        Ok(hash((path, number.to_bits())))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Original,
+    Reencoded,
+}
+
+/// What one pass over a command and its re-encoded form has found.
+#[derive(Default)]
+struct Index {
+    /// For each field of the re-encoded form, how much more often it occurs there than in the original. A field is
+    /// identified by a hash of its key, its enclosing keys and its value. Array positions are ignored, because set
+    /// order is not stable.
+    surplus: BTreeMap<u64, isize>,
+    has_missing_field: bool,
+    /// The collections in the original.
+    collections: Vec<(Range<usize>, Collection)>,
+    budget: usize,
+}
+
+impl Index {
+    fn spend(&mut self, bytes: usize) -> Result<(), EncodingError> {
+        self.budget = self.budget.checked_sub(bytes).ok_or(EncodingError::TooComplex)?;
         Ok(())
     }
 
-    fn position(&self, input: &mut Deserializer<'_>) -> Result<usize, Error> {
-        Ok(self.bytes.len() - input.available()?)
+    /// Counts the fields in the item at `at`, and returns its end. `path` is a hash of its enclosing keys.
+    fn count(&mut self, items: Items<'_>, at: usize, path: u64, side: Side) -> Result<usize, Error> {
+        let Some(head) = items.head(at)? else { return items.end(at) };
+        let (mut length, mut nested) = (0, 0);
+        let end = items.each(&head, |mut at| {
+            let mut path = path;
+            if head.is_map {
+                // A key may be a struct, which has fields of its own.
+                (at, path) = (self.count(items, at, path, side)?, items.extend_path(path, at)?);
+                self.count_field(items.extend_path(path, at)?, side)?;
+            }
+            length += 1;
+            nested += usize::from(matches!(dec::if_major(items.0[at]), major::ARRAY | major::MAP));
+            self.count(items, at, path, side)
+        })?;
+        let is_likely = nested > NESTED && (nested == length || !head.is_map);
+        if side == Side::Original && (is_likely || length > LONG) {
+            self.spend(size_of::<(Range<usize>, Collection)>())?;
+            self.collections
+                .push((at..end, if length > LONG { Collection::Certain } else { Collection::Likely }));
+        }
+        Ok(end)
     }
+
+    fn count_field(&mut self, id: u64, side: Side) -> Result<(), EncodingError> {
+        match (self.surplus.get_mut(&id), side) {
+            (Some(surplus), Side::Reencoded) => *surplus += 1,
+            (None, Side::Reencoded) => {
+                self.spend(size_of::<(u64, isize)>())?;
+                self.surplus.insert(id, 1);
+            }
+            (Some(surplus), Side::Original) => {
+                *surplus -= 1;
+                self.has_missing_field |= *surplus < 0;
+            }
+            (None, Side::Original) => self.has_missing_field = true,
+        }
+        Ok(())
+    }
+}
+
+/// Probes the fields that are missing in the re-encoded form, outer ones first.
+struct Search<'a, T> {
+    items: Items<'a>,
+    index: Index,
+    /// The fingerprint of the decoded command.
+    whole: Fingerprint<T>,
+    harmless: &'a [u8],
+    /// The starts of the elements that enclose the current field, and of that field.
+    elements: Vec<usize>,
+    /// For each kind of excerpt, the last one without a probe, and what it decodes to.
+    known: [(Vec<u8>, Option<Fingerprint<T>>); 2],
+}
+
+impl<T: Serialize + DeserializeOwned> Search<'_, T> {
+    /// Probes the fields in the item at `at`, and returns its end.
+    fn visit(&mut self, at: usize, path: u64) -> Result<usize, Error> {
+        let items = self.items;
+        let Some(head) = items.head(at)? else { return items.end(at) };
+        items.each(&head, |element| {
+            self.elements.push(element);
+            let (mut at, mut path) = (element, path);
+            if head.is_map {
+                (at, path) = (self.visit(element, path)?, items.extend_path(path, element)?);
+                let is_missing =
+                    self.index.surplus.get(&items.extend_path(path, at)?).is_none_or(|it| *it < 0);
+                if is_missing
+                    && !self.harmless.contains(&items.0[at])
+                    && self.is_ignored(at..items.end(at)?)?
+                {
+                    return Err(unknown(&items.0[element..at]));
+                }
+            }
+            let end = self.visit(at, path);
+            self.elements.pop();
+            end
+        })
+    }
+
+    fn is_ignored(&mut self, value: Range<usize>) -> Result<bool, Error> {
+        self.index.spend(value.len())?;
+        for truncated in [Collection::Likely, Collection::Certain] {
+            let original = self.excerpt(truncated, None)?;
+            if self.known[truncated as usize].0 != original {
+                let decoded = self.decode(&original)?;
+                self.known[truncated as usize] = (original, decoded);
+            } else if self.known[truncated as usize].1.is_none() {
+                self.index.spend(original.len())?;
+            }
+            if let Some(known) = self.known[truncated as usize].1
+                && self.decode(&self.excerpt(truncated, Some(&value))?)? != Some(known)
+            {
+                return Ok(false);
+            }
+        }
+        // The type may depend on the truncated elements, so only the whole command can prove that a field is
+        // ignored.
+        let bytes = self.items.0;
+        Ok(self.decode(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat())? == Some(self.whole))
+    }
+
+    fn decode(&mut self, bytes: &[u8]) -> Result<Option<Fingerprint<T>>, EncodingError> {
+        self.index.spend(bytes.len())?;
+        Ok(decode::<T>(bytes).ok().and_then(|value| fingerprint(&value).ok()))
+    }
+
+    /// Returns the excerpt around the current field, with the value at `probed` replaced.
+    fn excerpt(&self, truncated: Collection, probed: Option<&Range<usize>>) -> Result<Vec<u8>, Error> {
+        let mut excerpt = vec![FORMAT];
+        self.copy(1, (truncated, probed), &mut excerpt)?;
+        Ok(excerpt)
+    }
+
+    /// Appends the excerpt of the item at `at` to `out`, and returns the item's end.
+    fn copy(
+        &self,
+        at: usize,
+        how @ (truncated, probed): (Collection, Option<&Range<usize>>),
+        out: &mut Vec<u8>,
+    ) -> Result<usize, Error> {
+        let Self { items, index: Index { collections, .. }, .. } = self;
+        if let Some(probed) = probed.filter(|probed| probed.start == at) {
+            out.extend_from_slice(PROBE);
+            return Ok(probed.end);
+        }
+        let Some(head) = items.head(at)? else {
+            let end = items.end(at)?;
+            out.extend_from_slice(&items.0[at..end]);
+            return Ok(end);
+        };
+        let copy_element = |at, out: &mut Vec<u8>| {
+            let value = if head.is_map { self.copy(at, how, out)? } else { at };
+            self.copy(value, how, out)
+        };
+        let found = collections.binary_search_by_key(&at, |(range, _)| range.start).ok();
+        if let Some((range, _)) = found.map(|it| &collections[it]).filter(|(_, kind)| *kind >= truncated) {
+            // Keep the element with the field, or else the first one.
+            let kept = self.elements.iter().find(|element| (head.end..range.end).contains(element));
+            out.push(if head.is_map { MAP_OF_ONE } else { ARRAY_OF_ONE });
+            copy_element(*kept.unwrap_or(&head.end), out)?;
+            return Ok(range.end);
+        }
+        out.extend_from_slice(&items.0[at..head.end]);
+        let end = items.each(&head, |at| copy_element(at, out))?;
+        out.extend(head.length.is_none().then_some(marker::BREAK));
+        Ok(end)
+    }
+}
+
+fn unknown(key: &[u8]) -> Error {
+    let name = decode::<String>(&[&[FORMAT], key].concat());
+    EncodingError::UnknownField(reason(
+        name.unwrap_or_else(|_| format!("{:02x?}", &key[..key.len().min(LONG)])),
+    ))
+    .into()
 }
 
 fn hash(value: impl Hash) -> u64 {
