@@ -60,9 +60,11 @@ impl<T> Sender<T> {
         self.finish(Some(value))
     }
 
-    /// Returns whether the receiver was dropped or replaced by a callback.
+    /// Returns whether the receiver was dropped, without leaving a callback.
     pub fn is_abandoned(&self) -> bool {
-        self.0.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
+        self.0
+            .as_ref()
+            .is_none_or(|slot| Arc::strong_count(slot) == 1 && !matches!(*slot.lock(), State::Callback(_)))
     }
 
     /// Stores the value, or passes it to the callback. Only the first call has an effect.

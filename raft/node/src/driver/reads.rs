@@ -173,7 +173,7 @@ impl Reads {
         }
     }
 
-    /// Rejects the reads whose deadline has passed. Unless the applier is stuck, a read's deadline is
+    /// Rejects the reads whose deadline has passed, or that nobody waits for. Unless the applier is stuck, a read's deadline is
     /// extended while the committed entries that it needs are being applied, because a retry would have to
     /// wait for just as many entries.
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
@@ -190,7 +190,9 @@ impl Reads {
                     waiting.deadline = waiting.deadline.saturating_add(1);
                 }
             }
-            for waiting in reads.extract_if(.., |waiting| waiting.deadline < now || is_stuck) {
+            let is_over =
+                |it: &mut WaitingRead| it.deadline < now || is_stuck || it.read.waiter.is_abandoned();
+            for waiting in reads.extract_if(.., is_over) {
                 self.waiting -= 1;
                 waiting.read.waiter.fail(Outcome::rejected(RejectionReason::ReadTimeout, leader));
             }

@@ -274,7 +274,7 @@ impl<S> Handle<S> {
 
     fn read<T: Send + 'static>(&self, kind: ReadKind, consistency: Consistency) -> Ticket<T> {
         let (completion, ticket) = self.ticket();
-        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
+        let waiter = Waiter::separate(completion, Box::new(|_, _| {}));
         self.shared.request(Request::Read(Read { kind, consistency, waiter }));
         ticket
     }

@@ -54,6 +54,7 @@ type Record<T> = Box<dyn Fn(&Outcome<T>, usize) + Send>;
 /// A [`Batch`] with its response type erased.
 trait AnyBatch: Any + Send + Sync {
     fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
+    fn is_abandoned(&self) -> bool;
 }
 
 impl dyn AnyBatch {
@@ -130,6 +131,11 @@ impl Waiter {
         self.positions.len()
     }
 
+    /// Returns whether all tickets of a [separate](Self::separate) batch were dropped.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.batch.is_abandoned()
+    }
+
     /// Splits off the first `count` requests, or all of them if there are fewer. `self` keeps the rest.
     pub(crate) fn split_front(&mut self, count: usize) -> Self {
         let positions = self.positions.start..self.positions.start + count.min(self.count());
@@ -174,6 +180,10 @@ impl Drop for Waiter {
 impl<T: Send + 'static> AnyBatch for Mutex<Batch<T>> {
     fn fail(&self, positions: Range<usize>, outcome: &NoResponse) {
         drop(put(self, positions.map(|position| (outcome.clone().map(|never| match never {}), position))));
+    }
+
+    fn is_abandoned(&self) -> bool {
+        matches!(&*self.lock(), Batch::Separate(all, _) if all.iter().flatten().all(Completion::is_abandoned))
     }
 }
 

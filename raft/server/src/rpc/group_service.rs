@@ -191,16 +191,18 @@ impl PendingRead {
         }
         let Self { replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
-        // Use a weak reference, so that the reads are skipped if the connection closes first.
-        let own = Arc::downgrade(&permit);
         let max_bytes = max_bytes.saturating_sub(HEAD_BYTES);
         let reads: Vec<_> =
             self.reads.iter().map(|read| replica.evaluator(read.clone(), max_bytes)).collect();
+        // The replica's queues get a weak reference. If the connection closes, the bytes of the reads are freed
+        // together with their permit.
+        let request = Arc::new((reads, Arc::clone(&permit)));
+        let queued = Arc::downgrade(&request);
         let begun = Instant::now();
         let run = move |state: &dyn Any| {
             let is_due = |permit: &Permit| permit.is_first || begun.elapsed() < BACKLOG_TIMEOUT;
-            let permit = own.upgrade().filter(|permit| permit.begin_read() && is_due(permit));
-            permit.map_or(Vec::new(), |permit| evaluate(&reads, state, &permit, max_bytes))
+            let request = queued.upgrade().filter(|it| it.1.begin_read() && is_due(&it.1));
+            request.map_or(Vec::new(), |it| evaluate(&it.0, state, &it.1, max_bytes))
         };
         let cancelled = cancel_if_late(replica, self.options, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {

@@ -152,14 +152,14 @@ impl RpcService {
     ) -> NextStep {
         let thread = Arc::clone(&self.disk_thread);
         let (sender, receiver) = oneshot::channel();
-        let respond = move || {
-            let response = serve().unwrap_or_else(|error| Response::Failed(error.to_string()));
-            sender.send(response);
-        };
-        NextStep::later(async move {
+        NextStep::queued((GroupId::METADATA, RequestKind::Control), 1, |permit| async move {
             // If no thread can be spawned, the sender is dropped, which ends the wait.
-            let _started = thread.run(Box::new(respond));
-            receiver.await.unwrap_or(Response::Unknown)
+            let _started = thread.run(Box::new(move || {
+                let response = serve().unwrap_or_else(|error| Response::Failed(error.to_string()));
+                drop(permit);
+                sender.send(response);
+            }));
+            NextStep::Ready(receiver.await.unwrap_or(Response::Unknown))
         })
     }
 }

@@ -230,3 +230,24 @@ fn greedy_reads_do_not_run_while_their_replies_would_be_discarded() {
         assert_eq!(modest.query(Cost::Free).unwrap().runs, 2);
     });
 }
+
+#[test]
+fn abandoned_reads_leave_the_queue_of_the_replica() {
+    simulate(|| {
+        let (server, _client) = Costly::default().serve(|config| config.node.max_pending_requests = 256);
+        let never = [&[4][..], &[0xff; 9], &[1]].concat();
+        let reads_of_state_that_wait_for_ever = [&[1, 0, 1, 1, 32][..], &[2; 32], &never, &[0]].concat();
+        for _ in 0..20 {
+            let mut impatient = [ADDRESS; 30].map(connect);
+            impatient.iter_mut().for_each(|it| it.send(0, &reads_of_state_that_wait_for_ever).unwrap());
+            sleep(10 * MILLISECOND);
+            drop(impatient);
+            sleep(200 * MILLISECOND);
+            assert_eq!(server.status().unwrap().waiting_queries, 0);
+            let mut honest = connect(ADDRESS);
+            send(&mut honest, Load::Query, Cost::Free, 1);
+            assert!(honest.receive_load().unwrap());
+        }
+        assert_eq!(held(&server), 0);
+    });
+}
