@@ -425,7 +425,8 @@ struct OnDiskAdapter<D> {
 impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     fn open(open: OnDisk<D>, dir: StateDir) -> Result<Self, DatabaseError> {
         let is_complete = dir.enter()?;
-        let state = Some(open.open(&dir.path).map_err(|error| unreadable(&dir, &error))?);
+        let explain = |error| if is_complete { unreadable(&dir, &error) } else { error };
+        let state = Some(open.open(&dir.path).map_err(explain)?);
         Ok(Self {
             open,
             dir,

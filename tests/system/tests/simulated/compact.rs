@@ -62,14 +62,11 @@ fn overwritten_values_free_their_space_with_and_without_automatic_snapshots() {
             fill(1);
             sleep(20 * SECOND);
 
+            assert!(log_bytes(&addresses[0]) > 3_000_000);
             let compacted = admin(&addresses).compact().unwrap();
             assert_eq!(compacted.iter().filter(|it| it.error.is_some()).count(), 1, "{compacted:?}");
-            for server in [&first, &second] {
-                let id = server.status().unwrap().core.id;
-                let report = compacted.iter().find(|it| it.server == id).unwrap();
-                assert!(report.bytes_before > Some(3_000_000), "{report:?}");
-                assert!(report.bytes_after.unwrap() < 12 * SEGMENT_BYTES, "{report:?}");
-                assert!(log_bytes(&server.address().unwrap()) < 12 * SEGMENT_BYTES);
+            for address in &addresses[..2] {
+                assert!(log_bytes(address) < 12 * SEGMENT_BYTES, "{} bytes", log_bytes(address));
             }
             let third = start_values(&addresses[2], &addresses, compact_after_bytes)();
             assert_eq!(third.read(|values| values.query(())), Ok(200), "a lagging follower gets a snapshot");

@@ -74,6 +74,7 @@ const OPERATIONS: Variants = &[
     ("skip", ADMIN),
     ("promote", ADMIN),
     ("demote", ADMIN),
+    ("compact", ADMIN),
 ];
 
 const SESSION_COMMANDS: Variants =
