@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !matches!(failure, Failure::Unhealthy) {
-                eprintln!("error: {failure}");
+                eprintln!("error: {}", terminal::printable(&failure));
             }
             failure.code()
         }

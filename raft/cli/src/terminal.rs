@@ -18,10 +18,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Prints a line. Ignores a broken pipe (from `| head`, for example), so that the exit code still reflects
 /// the command's result.
 pub(crate) fn print(line: impl Display) -> Result<(), Failure> {
-    match writeln!(io::stdout(), "{line}") {
+    match writeln!(io::stdout(), "{}", printable(line)) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Escapes all control characters but line feeds, because names and messages come from files and servers.
+pub(crate) fn printable(text: impl Display) -> String {
+    text.to_string().split('\n').map(quorate::internals::escape).collect::<Vec<_>>().join("\n")
 }
 
 pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
@@ -36,6 +41,7 @@ pub(crate) fn progress_bar(template: &str) -> ProgressBar {
 
 /// Prints `consequences` and asks for confirmation. Fails if the user declines.
 pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> Result<(), Failure> {
+    let consequences = printable(consequences);
     if options.yes {
         eprintln!("{}", consequences.trim_start());
         return Ok(());
@@ -63,7 +69,7 @@ pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Fa
     loop {
         match operation.wait(timeout.saturating_sub(begin.elapsed()).min(INTERVAL)) {
             Err(AdminError::InProgress(blocker)) if begin.elapsed() < timeout => {
-                bar.set_message(blocker);
+                bar.set_message(printable(blocker));
                 bar.tick();
             }
             end => {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, util::text::escape};
 
 /// The ID of a Raft group in a cluster. IDs are never reused, even for a new group with the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub fn describe_group(name: &str) -> String {
     match name {
         MAIN_NAME => "the main group".to_owned(),
         METADATA_NAME => "the metadata group".to_owned(),
-        name => format!("the group {name}"),
+        name => format!("the group {}", escape(name)),
     }
 }
 

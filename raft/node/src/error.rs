@@ -12,7 +12,7 @@ use std::{
 use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
     options::OptionsError,
-    util::panics::panic_message,
+    util::{panics::panic_message, text::quote},
 };
 
 /// A boxed state machine error. The `?` operator converts other errors into it.
@@ -149,8 +149,9 @@ pub enum StopReason {
     /// The state machine panicked while applying a committed command. It will panic again after a restart,
     /// and on every other node that applies the command. Replicas on a `Server` do not stop for this reason.
     #[error(
-        "stopped: the state machine panicked while applying the command at index {index}: {message}; fix \
-         the state machine, because this committed command is replayed on every restart"
+        "stopped: the state machine panicked while applying the command at index {index}: {}; fix \
+         the state machine, because this committed command is replayed on every restart",
+        quote(message)
     )]
     CommandPanicked {
         /// The index of the command in the log.
@@ -168,7 +169,7 @@ pub enum StopReason {
     #[error("stopped: {0}")]
     Usage(UsageError),
     /// One of the node's components panicked.
-    #[error("stopped: {part} panicked: {message}")]
+    #[error("stopped: {part} panicked: {}", quote(message))]
     Panicked {
         /// The component that panicked.
         part: Component,
@@ -288,7 +289,7 @@ impl fmt::Display for Component {
 /// The error for a command that this version of the state machine does not recognize. See
 /// [`StateMachine::check`](crate::StateMachine::check).
 #[derive(thiserror::Error)]
-#[error("this version of the state machine does not recognize the command ({reason})")]
+#[error("this version of the state machine does not recognize the command ({})", quote(reason))]
 pub struct UnknownCommand {
     reason: BoxError,
 }
@@ -311,8 +312,9 @@ impl UnknownCommand {
 /// the log contains all later commands.
 #[derive(thiserror::Error)]
 #[error(
-    "the state machine cannot read or write its data ({reason}), but no acknowledged command is lost; \
-     check for a full or failing disk before restarting the node"
+    "the state machine cannot read or write its data ({}), but no acknowledged command is lost; \
+     check for a full or failing disk before restarting the node",
+    quote(reason)
 )]
 pub struct StateError {
     reason: BoxError,
@@ -330,8 +332,9 @@ impl StateError {
 /// The error for a snapshot that the state machine could not restore.
 #[derive(thiserror::Error)]
 #[error(
-    "the snapshot cannot be restored ({reason}); if its format is incompatible, run a version that can \
-     read it"
+    "the snapshot cannot be restored ({}); if its format is incompatible, run a version that can \
+     read it",
+    quote(reason)
 )]
 pub struct RestoreError {
     reason: BoxError,

@@ -8,7 +8,7 @@ pub use crate::{
     group_api::Sealed,
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
     state::on_disk::snapshot::{encode_snapshot, restore_snapshot},
-    util::panics::panic_message,
+    util::{panics::panic_message, text::escape},
 };
 use crate::{
     metrics::Metrics,

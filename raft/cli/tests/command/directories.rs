@@ -220,3 +220,14 @@ fn backup_timeout_leaves_only_previous_file() {
     assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 1);
     assert_eq!(std::fs::read_to_string(file).unwrap(), "earlier");
 }
+
+#[test]
+fn control_characters_in_a_group_name_are_escaped() {
+    let cluster = Cluster::of(1);
+    let _group = cluster.servers[0].group("orders\x1b[2J\r").start(()).unwrap();
+    let file = cluster.data.path().join("backup").display().to_string();
+    assert_eq!(cluster.run(&["backup", &file]).code, 0);
+    for ran in [cluster.run(&["inspect", &file]), cluster.run(&["groups"])] {
+        assert!(ran.output.contains(r"orders\u001b[2J\u000d") && !ran.output.contains('\x1b'), "{ran:?}");
+    }
+}

@@ -33,12 +33,12 @@ impl Serializer for Pairs {
     }
 }
 
-/// Formats the pairs as `key=value`, separated by spaces. Values with spaces or line feeds are quoted.
+/// Formats the pairs as `key=value`, separated by spaces. Values with spaces or control characters are quoted.
 impl fmt::Display for Pairs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (key, value)) in self.0.iter().enumerate() {
             let separator = if position == 0 { "" } else { " " };
-            if value.is_empty() || value.contains(char::is_whitespace) {
+            if value.is_empty() || value.contains(|it: char| it.is_whitespace() || it.is_control()) {
                 write!(f, "{separator}{key}={value:?}")?;
             } else {
                 write!(f, "{separator}{key}={value}")?;

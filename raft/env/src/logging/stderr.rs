@@ -8,6 +8,7 @@ use std::{
 use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::{pairs::Pairs, queue::logged_at};
+use crate::util::text::escape;
 
 /// A drain that writes to stderr without filtering.
 pub(super) struct Stderr;
@@ -29,7 +30,7 @@ fn line(record: &Record<'_>, of_logger: &OwnedKVList, now: SystemTime) -> String
     let pairs = Pairs::of(record, of_logger);
     let time = humantime::format_rfc3339_millis(now);
     // Errors from other libraries can span multiple lines.
-    let message = record.msg().to_string().replace('\n', " ");
+    let message = escape(&record.msg().to_string().replace('\n', " "));
     format!("{time} {} {message} {pairs}", record.level().as_short_str()).trim_end().to_owned() + "\n"
 }
 

@@ -12,6 +12,7 @@ pub mod panics;
 pub mod pipe;
 pub mod resource_errors;
 pub mod tap;
+pub mod text;
 
 /// Returns a duration in whole milliseconds.
 pub fn millis(duration: std::time::Duration) -> u64 {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     consensus::LogIndex,
     group::{MAIN_NAME, describe_group},
+    util::text::{escape, quote},
 };
 
 /// Why a replica on a `Server` no longer applies commands: its state machine panicked or returned an error.
@@ -75,7 +76,8 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, index, method, cause, message, .. } = self;
         let name = describe_group(group);
-        let option = if group == MAIN_NAME { String::new() } else { format!(" --group {group}") };
+        let option = if group == MAIN_NAME { String::new() } else { format!(" --group {}", escape(group)) };
+        let message = if *cause == FailureCause::Promise { escape(message) } else { quote(message) };
         write!(f, "this replica of {name} has stopped applying commands at index {index}: ")?;
         let skip = format!("last resort if all replicas failed there: `quorate skip {index}{option}`");
         match cause {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     consensus::NodeId,
     group::{GroupId, describe_group},
-    util::hexadecimal,
+    util::{hexadecimal, text::escape},
 };
 
 /// The contents of a backup. The `Display` implementation prints a line for each server and each group.
@@ -84,7 +84,11 @@ impl fmt::Display for Manifest {
         }
         let saved = groups.iter().filter(|group| group.error.is_none());
         for GroupManifest { name, index, term, state_version, bytes, .. } in saved {
-            write!(f, "\n  {name}: {bytes} bytes of version {state_version}, up to entry {index}@{term}")?;
+            write!(
+                f,
+                "\n  {}: {bytes} bytes of version {state_version}, up to entry {index}@{term}",
+                escape(name)
+            )?;
         }
         f.write_str(&self.list_missing())
     }

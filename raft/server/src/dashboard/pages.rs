@@ -9,6 +9,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::{
     history::History,
@@ -21,6 +23,7 @@ use crate::{
     health::Condition,
     metadata::OptionalAddress,
     metrics::{self, Metrics},
+    util::text::hide_quoted,
 };
 
 const JSON: &str = "application/json; charset=utf-8";
@@ -84,9 +87,7 @@ impl Pages {
         match request.path.as_str() {
             "/" => page(),
             "/view.json" => json(self.view_json()),
-            "/status.json" => {
-                json(serde_json::to_vec(&view::status(&self.reporter)).unwrap_or_default().into())
-            }
+            "/status.json" => json(public_json(&view::status(&self.reporter))),
             _ => Response::text(
                 "404 Not Found",
                 "Page not found. Available pages: /, /metrics, /status.json, /livez and /readyz.\n",
@@ -97,10 +98,10 @@ impl Pages {
     fn view_json(&mut self) -> Bytes {
         self.view_json.take_if(|(since, _)| since.elapsed() >= CACHE_TTL);
         let (_, view_json) = self.view_json.get_or_insert_with(|| {
-            let json =
-                serde_json::to_vec(&View::of(self.metadata.server.node_id(), &self.reporter, &self.history))
-                    .unwrap_or_default();
-            (Instant::now(), json.into())
+            (
+                Instant::now(),
+                public_json(&View::of(self.metadata.server.node_id(), &self.reporter, &self.history)),
+            )
         });
         view_json.clone()
     }
@@ -134,6 +135,27 @@ fn probe<'a>(failures: impl Iterator<Item = &'a Condition>) -> Response {
     } else {
         Response::text("503 Service Unavailable", String::from_iter(names))
     }
+}
+
+/// Serializes a page without the application's data, because the dashboard is not authenticated. That data appears
+/// only in a [`Failure`](crate::node::Failure), and in the quoted parts of messages.
+fn public_json(page: &impl Serialize) -> Bytes {
+    fn hide(value: &mut Value) {
+        match value {
+            Value::String(text) => hide_quoted(text),
+            Value::Array(values) => values.iter_mut().for_each(hide),
+            Value::Object(fields) => {
+                if fields.remove("command").is_some() {
+                    fields.remove("message");
+                }
+                fields.values_mut().for_each(hide);
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    let mut page = serde_json::to_value(page).unwrap_or_default();
+    hide(&mut page);
+    page.to_string().into()
 }
 
 fn json(body: Bytes) -> Response {

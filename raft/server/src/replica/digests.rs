@@ -19,7 +19,7 @@ use crate::{
     log::internals::checksum,
     protocol::{ReplicaDigest, StateHash},
     state::UserState,
-    util::{blocking_pool::BlockingPool, millis},
+    util::{blocking_pool::BlockingPool, millis, text::quote},
 };
 
 /// Maximum number of concurrent digest computations per server. Each may hold a copy of the state.
@@ -208,7 +208,7 @@ impl Digests {
                     version: state_type.version,
                     layout: digest.layout(),
                 })),
-                Err(error) => Err(format!("its digest computation failed ({error})")),
+                Err(error) => Err(format!("its digest computation failed ({})", quote(error))),
             };
             digests.finish(group, index, result, viewing + begin.elapsed());
         };

@@ -23,7 +23,7 @@ use crate::{
     health::event,
     protocol::PONG_INTERVAL,
     tcp::{Role, internals::READ_BYTES},
-    util::{oneshot, panics::panic_message},
+    util::{oneshot, panics::panic_message, text::quote},
 };
 
 /// A thread and the connections that it serves.
@@ -205,7 +205,7 @@ impl IoThread {
                 debug!(self.shared.conditions.logger(), "closing client connection: {error}");
             }
             Err(panic) => {
-                let message = panic_message(&*panic);
+                let message = quote(panic_message(&*panic));
                 error!(
                     self.shared.conditions.logger(),
                     "closing client connection because a request caused a panic: {message}"

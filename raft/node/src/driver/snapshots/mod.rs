@@ -22,6 +22,7 @@ use crate::{
         ticket::Completion,
     },
     snapshotter::{SharedSaver, SnapshotMade, SnapshotPlan, SnapshotTask},
+    util::text::quote,
 };
 
 /// Clients notice if copying the state blocks the state machine for this long.
@@ -215,7 +216,8 @@ impl Snapshots {
             raise!(
                 context.conditions,
                 Kind::SnapshotFailed,
-                "cannot create a snapshot, so the log keeps growing: {error}"
+                "cannot create a snapshot, so the log keeps growing: {}",
+                quote(error)
             );
         }
     }

@@ -72,6 +72,39 @@ fn dashboard_lists_unreachable_server() {
 }
 
 #[test]
+fn dashboard_shows_neither_commands_nor_panic_messages() {
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Logins;
+
+    impl quorate::Replicated for Logins {
+        type Command = String;
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, password: String) {
+            // Unlike `panic!`, this bypasses the panic hook, which would print the message.
+            std::panic::resume_unwind(Box::new(format!("\"wrong\" {password}\x1b[2J\r")));
+        }
+
+        fn query(&self, (): ()) {}
+    }
+
+    let (data, log) = (tempfile::tempdir().unwrap(), Log::default());
+    let server =
+        lone_server_in(data.path()).logger(log.logger()).dashboard("127.0.0.1:0").start(Logins).unwrap();
+    let page = server.dashboard_address().unwrap();
+    assert!(server.call("hunter2".to_owned()).is_err());
+    for path in ["/status.json", "/view.json"] {
+        wait_until("the failure is shown", || get(page, path).contains("state_machine_failed"));
+        let shown = get(page, path);
+        assert!(shown.contains("has stopped applying commands") && !shown.contains("hunter2"), "{shown}");
+    }
+    assert!(server.admin().status().unwrap().health.problems.concat().contains("hunter2"));
+    wait_until("the message is logged, escaped", || log.count(r"hunter2\u001b[2J\u000d") > 0);
+}
+
+#[test]
 fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
     let builder = |address: &String| {

@@ -80,7 +80,7 @@ fn storage_panic_is_attributed_to_storage() {
     for method in METHODS {
         simulate_with_panics(|| {
             let reason = fail_in(method, || panic!("it was told to")).status(N1).stopped.unwrap();
-            assert_eq!(reason.to_string(), "stopped: storage panicked: it was told to", "{method:?}");
+            assert_eq!(reason.to_string(), r#"stopped: storage panicked: "it was told to""#, "{method:?}");
         });
     }
 }
