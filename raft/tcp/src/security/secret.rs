@@ -208,12 +208,8 @@ impl SecretList {
         let text = String::from_utf8_lossy(bytes);
         let path = || path.map(Path::to_owned);
         if !Keys::appear_in(&text) {
-            // Random bytes are hardly ever valid UTF-8, so they are never mistaken for a comment.
-            let without_comments = str::from_utf8(bytes).ok().map(|text| {
-                let lines = text.trim_start_matches('\u{feff}').split_inclusive('\n');
-                lines.filter(|line| !line.trim_start().starts_with('#')).collect::<String>()
-            });
-            let bytes = without_comments.as_ref().map_or(bytes, String::as_bytes).trim_ascii();
+            let bytes = without_comments(bytes);
+            let bytes = bytes.trim_ascii();
             if bytes.len() < MIN_BYTES {
                 return Err(SecretError::TooShort { path: path(), bytes: bytes.len() });
             }
@@ -235,6 +231,15 @@ impl SecretList {
     pub(super) fn all(&self) -> impl Iterator<Item = &Keys> {
         std::iter::once(&self.own).chain(&self.others)
     }
+}
+
+/// Removes the comment lines from text in any encoding. Half of all random bytes are not ASCII, so those are hardly
+/// ever mistaken for text.
+fn without_comments(bytes: &[u8]) -> Vec<u8> {
+    let is_text =
+        str::from_utf8(bytes).is_ok() || 8 * bytes.iter().filter(|it| !it.is_ascii()).count() < bytes.len();
+    let is_comment = |line: &[u8]| is_text && line.iter().find(|it| it.is_ascii_graphic()) == Some(&b'#');
+    bytes.split_inclusive(|it| *it == b'\n').filter(|line| !is_comment(line)).flatten().copied().collect()
 }
 
 impl Credentials for SecretList {
@@ -322,6 +327,8 @@ mod tests {
         {
             assert!(in_file(placeholder.as_bytes()).unwrap_err().to_string().contains("quorate secret new"));
         }
+        let utf16 = "\u{feff}# put the cluster secret here\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        assert!(Secret::from_bytes(Vec::from_iter(utf16)).is_err());
         let exposed = |bytes: &[u8]| Secret::from_bytes(bytes).unwrap().expose();
         assert_eq!(exposed(format!("# production\n{TEXT}\n").as_bytes()), exposed(TEXT.as_bytes()));
         assert!(

@@ -88,10 +88,59 @@ fn contents_of_an_unknown_field_are_not_indexed() {
 #[test]
 fn thousands_of_aliased_and_omitted_fields_pass_in_nested_collections() {
     let leaf = json!({ "type": "Leaf", "k": 1, "ttl": null });
-    for levels in [&[(64, false), (40, false)][..], &[(20, true), (10, false), (10, true)], &[(3_000, true)]]
+    let binary = [(2, false); 11];
+    for levels in
+        [&[(64, false), (40, false)][..], &[(20, true), (10, false), (10, true)], &[(3_000, true)], &binary]
     {
         assert_eq!(admit::<Tree>(&encode(&tree(leaf.clone(), levels)).unwrap()), Ok(()), "{levels:?}");
     }
+}
+
+/// A client in another language may send every optional field.
+#[test]
+fn records_with_dozens_of_omitted_fields_pass() {
+    macro_rules! optional {
+        ($($field:ident)*) => {
+            #[derive(Serialize, Deserialize)]
+            struct Optional {
+                $(#[serde(default, skip_serializing_if = "Option::is_none")] $field: Option<u8>,)*
+            }
+            const FIELDS: &[&str] = &[$(stringify!($field)),*];
+        };
+    }
+    optional!(aa ab ac ad ae af ag ah ai aj ba bb bc bd be bf bg bh bi bj ca cb cc cd ce cf cg ch ci cj da db dc dd de df dg dh);
+    #[derive(Serialize, Deserialize)]
+    struct Record {
+        text: String,
+        #[serde(flatten)]
+        optional: Optional,
+    }
+    let record = |text: String| -> Value {
+        FIELDS.iter().map(|field| (*field, Value::Null)).chain([("text", text.into())]).collect()
+    };
+    let mut records: Vec<_> = (0..500).map(|number| record(number.to_string())).collect();
+    assert_eq!(admit::<Vec<Record>>(&encode(&records).unwrap()), Ok(()));
+    assert_eq!(admit::<Record>(&encode(&record("x".repeat(100_000))).unwrap()), Ok(()));
+    records[499]["zz"] = Value::Null;
+    assert_eq!(
+        admit::<Vec<Record>>(&encode(&records).unwrap()),
+        Err(EncodingError::UnknownField("zz".into()))
+    );
+}
+
+#[test]
+#[ignore = "known limitation: see docs/guide/limits.md"]
+fn recursive_untagged_enum_is_decoded_in_linear_time() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Chain {
+        A { next: Box<Self>, a: u8 },
+        B { next: Box<Self>, b: u8 },
+        End(u8),
+    }
+    let bytes = encode(&(0..16).fold(json!(0), |next, _| json!({ "next": next, "b": 1 }))).unwrap();
+    let allocations = allocation_counter::measure(|| drop(decode::<Chain>(&bytes))).count_total;
+    assert!(allocations <= 32 * bytes.len() as u64, "{allocations} allocations");
 }
 
 #[test]

@@ -320,10 +320,13 @@ fn unknown_field_is_found_among_thousands_of_differently_encoded_ones() {
 #[test]
 fn complexity_limit_applies_only_to_new_commands() {
     let put = json!({ "type": "Put", "name": 1 });
-    let command = json!(["x".repeat(1 << 20), { "type": "Batch", "orders": vec![put; 40] }]);
+    // An excerpt cannot truncate tuples, and they are not told apart from short lists.
+    let pairs = json!([[{ "key": 1 }, { "key": 2 }], "x".repeat(1 << 20)]);
+    let command = json!([pairs, { "type": "Batch", "orders": vec![put; 40] }]);
+    type Command = (((Target, Target), String), Order);
     let bytes = encode(&command).unwrap();
-    assert_eq!(decode_new_command::<(String, Order)>(&bytes).err(), Some(EncodingError::TooComplex));
-    assert!(decode_command::<(String, Order)>(&bytes).is_ok());
+    assert_eq!(decode_new_command::<Command>(&bytes).err(), Some(EncodingError::TooComplex));
+    assert!(decode_command::<Command>(&bytes).is_ok());
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //!    `skip_serializing_if`. Such a field is probed by decoding the command again with a different value in
 //!    it. If the result is unchanged, the field is ignored. A list may have thousands of such fields, so a
 //!    probe decodes only an **excerpt** of the command, in which each list or map is truncated to one element.
+//!    The first attempt also leaves out other omitted fields and most of each long string.
 //!
 //! The result depends only on the bytes and the type, so all servers running the same application version
 //! agree on it.
@@ -24,13 +25,13 @@ use std::{
 use cbor4ii::core::{
     dec::{self, Decode as _},
     major, marker,
-    types::{Array, Map, Negative, Tag, UncheckedStr},
+    types::{Array, Bytes, Map, Negative, Tag, UncheckedStr},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     FORMAT, SOME_TAG, decode,
-    deserializer::Deserializer,
+    deserializer::{Deserializer, EMPTY_VALUES},
     digest::{Fingerprint, fingerprint},
     error::{EncodingError, Error, reason},
     input::Input,
@@ -43,11 +44,18 @@ const PROBE: &[u8] = b"\x46\xffprobe";
 const ARRAY_OF_ONE: u8 = 0x81;
 const MAP_OF_ONE: u8 = 0xa1;
 
+/// The head of a map that a break byte ends.
+const OPEN_MAP: u8 = 0xbf;
+
+/// Stands for a long string in an excerpt.
+const SHORT_TEXT: &[u8] = b"\x61x";
+const SHORT_BYTES: &[u8] = b"\x41x";
+
 /// How likely it is that an array or a map is a collection. Tuples and structs look the same in CBOR, but cannot be
 /// decoded if they are truncated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Collection {
-    /// It has more than [`NESTED`] arrays or maps as its elements, and no other ones if it is a map.
+    /// Its elements are all arrays or maps, and more than [`NESTED`] if it is a map. In an array, that many suffice.
     Likely,
     /// It has more than [`LONG`] elements.
     Certain,
@@ -133,6 +141,18 @@ impl Items<'_> {
         Ok(self.0.len() - input.available()?)
     }
 
+    /// If the item at `at` is a long text or byte string in one piece, returns a short one and its end, in constant time.
+    fn shorten(self, at: usize) -> Option<(&'static [u8], usize)> {
+        let mut input = Input::Slice(&self.0[at..]);
+        let (short, content) = match dec::if_major(self.0[at]) {
+            major::STRING => (SHORT_TEXT, UncheckedStr::<&[u8]>::decode(&mut input).ok()?.0),
+            major::BYTES => (SHORT_BYTES, Bytes::<&[u8]>::decode(&mut input).ok()?.0),
+            _ => return None,
+        };
+        let end = self.0.len() - Deserializer::inside(input).available().ok()?;
+        (content.len() > LONG).then_some((short, end))
+    }
+
     /// Adds the item at `at` to the hash `path`, in a way that does not depend on its encoding. Containers add nothing,
     /// and neither do byte strings, which may be re-encoded as arrays.
     fn extend_path(self, path: u64, at: usize) -> Result<u64, Error> {
@@ -194,13 +214,18 @@ impl Index {
             nested += usize::from(matches!(dec::if_major(items.0[at]), major::ARRAY | major::MAP));
             self.count(items, at, path, side)
         })?;
-        let is_likely = nested > NESTED && (nested == length || !head.is_map);
+        let (is_uniform, has_many) = (nested == length && length > 1, nested > NESTED);
+        let is_likely = if head.is_map { is_uniform && has_many } else { is_uniform || has_many };
         if side == Side::Original && (is_likely || length > LONG) {
             self.spend(size_of::<(Range<usize>, Collection)>())?;
             self.collections
                 .push((at..end, if length > LONG { Collection::Certain } else { Collection::Likely }));
         }
         Ok(end)
+    }
+
+    fn is_missing(&self, id: u64) -> bool {
+        self.surplus.get(&id).is_none_or(|surplus| *surplus < 0)
     }
 
     fn count_field(&mut self, id: u64, side: Side) -> Result<(), EncodingError> {
@@ -243,8 +268,7 @@ impl<T: Serialize + DeserializeOwned> Search<'_, T> {
             let (mut at, mut path) = (element, path);
             if head.is_map {
                 (at, path) = (self.visit(element, path)?, items.extend_path(path, element)?);
-                let is_missing =
-                    self.index.surplus.get(&items.extend_path(path, at)?).is_none_or(|it| *it < 0);
+                let is_missing = self.index.is_missing(items.extend_path(path, at)?);
                 if is_missing
                     && !self.harmless.contains(&items.0[at])
                     && self.is_ignored(at..items.end(at)?)?
@@ -288,42 +312,58 @@ impl<T: Serialize + DeserializeOwned> Search<'_, T> {
     /// Returns the excerpt around the current field, with the value at `probed` replaced.
     fn excerpt(&self, truncated: Collection, probed: Option<&Range<usize>>) -> Result<Vec<u8>, Error> {
         let mut excerpt = vec![FORMAT];
-        self.copy(1, (truncated, probed), &mut excerpt)?;
+        self.copy((1, 0), (truncated, probed), &mut excerpt)?;
         Ok(excerpt)
     }
 
     /// Appends the excerpt of the item at `at` to `out`, and returns the item's end.
     fn copy(
         &self,
-        at: usize,
+        (at, path): (usize, u64),
         how @ (truncated, probed): (Collection, Option<&Range<usize>>),
         out: &mut Vec<u8>,
     ) -> Result<usize, Error> {
-        let Self { items, index: Index { collections, .. }, .. } = self;
-        if let Some(probed) = probed.filter(|probed| probed.start == at) {
-            out.extend_from_slice(PROBE);
-            return Ok(probed.end);
+        let Self { items, index, .. } = self;
+        let is_brief = truncated == Collection::Likely;
+        let probe = probed.filter(|probed| probed.start == at).map(|probed| (PROBE, probed.end));
+        if let Some((replacement, end)) = probe.or_else(|| items.shorten(at).filter(|_| is_brief)) {
+            out.extend_from_slice(replacement);
+            return Ok(end);
         }
         let Some(head) = items.head(at)? else {
             let end = items.end(at)?;
             out.extend_from_slice(&items.0[at..end]);
             return Ok(end);
         };
-        let copy_element = |at, out: &mut Vec<u8>| {
-            let value = if head.is_map { self.copy(at, how, out)? } else { at };
-            self.copy(value, how, out)
+        let copy_element = |element, may_omit: bool, out: &mut Vec<u8>| {
+            if !head.is_map {
+                return self.copy((element, path), how, out);
+            }
+            let before = out.len();
+            let value = self.copy((element, path), (Collection::Certain, probed), out)?;
+            let (key_bytes, path) = (out.len() - before, items.extend_path(path, element)?);
+            let is_empty =
+                EMPTY_VALUES.contains(&items.0[value]) && probed.is_none_or(|it| it.start != value);
+            if may_omit && is_empty && key_bytes <= LONG && index.is_missing(items.extend_path(path, value)?)
+            {
+                out.truncate(before);
+                return Ok(value + 1);
+            }
+            self.copy((value, path), how, out)
         };
-        let found = collections.binary_search_by_key(&at, |(range, _)| range.start).ok();
-        if let Some((range, _)) = found.map(|it| &collections[it]).filter(|(_, kind)| *kind >= truncated) {
+        let found = index.collections.binary_search_by_key(&at, |(range, _)| range.start).ok();
+        if let Some((range, _)) =
+            found.map(|it| &index.collections[it]).filter(|(_, kind)| *kind >= truncated)
+        {
             // Keep the element with the field, or else the first one.
             let kept = self.elements.iter().find(|element| (head.end..range.end).contains(element));
             out.push(if head.is_map { MAP_OF_ONE } else { ARRAY_OF_ONE });
-            copy_element(*kept.unwrap_or(&head.end), out)?;
+            copy_element(*kept.unwrap_or(&head.end), false, out)?;
             return Ok(range.end);
         }
-        out.extend_from_slice(&items.0[at..head.end]);
-        let end = items.each(&head, |at| copy_element(at, out))?;
-        out.extend(head.length.is_none().then_some(marker::BREAK));
+        out.extend_from_slice(if head.is_map { &[OPEN_MAP] } else { &items.0[at..head.end] });
+        let end = items.each(&head, |element| copy_element(element, is_brief, out))?;
+        out.extend((head.is_map || head.length.is_none()).then_some(marker::BREAK));
         Ok(end)
     }
 }
