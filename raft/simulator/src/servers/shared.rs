@@ -53,7 +53,7 @@ pub(crate) struct Shared {
     pub(super) scripts: BTreeMap<usize, Script>,
     /// The id of the cluster, once a server has started.
     pub(super) cluster: Option<u64>,
-    /// The IDs of the clusters from which the current one was restored or recovered.
+    /// The IDs of all earlier clusters, which a restore or a recovery has ended.
     pub(super) predecessors: BTreeSet<u64>,
     /// The server addresses that can currently be used to configure clients, by host index.
     pub(super) addresses: BTreeMap<usize, String>,

@@ -1,6 +1,6 @@
 //! Records and checks the effects of operations that reported success.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use super::{Goal, Job, Operators};
 use crate::{
@@ -84,8 +84,7 @@ impl Operators {
         let histories = histories.into_iter().zip(&shared.groups).map(|((incarnation, history), state)| {
             if state.is_wanted && state.incarnation == incarnation { history } else { History::default() }
         });
-        let clusters: BTreeSet<_> = shared.predecessors.iter().copied().chain(shared.cluster).collect();
-        self.backups.push(Backup { file, began, histories: histories.collect(), clusters });
+        self.backups.push(Backup { file, began, histories: histories.collect() });
     }
 
     /// Checks that the server statuses reflect the last operation, unless another action has since disrupted

@@ -2,7 +2,6 @@
 //! backup, following the recovery guide.
 
 use std::{
-    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -60,8 +59,6 @@ pub(in crate::servers) struct Backup {
     pub(in crate::servers) began: Duration,
     /// Each group's client history when the backup started.
     pub(in crate::servers) histories: Vec<History>,
-    /// The IDs of the backed-up cluster and its predecessors.
-    pub(in crate::servers) clusters: BTreeSet<u64>,
 }
 
 /// The host index and the disk of a stopped server.
@@ -134,11 +131,7 @@ pub(super) fn lose_disks(
         Promise::Nothing => of_none,
     };
     cluster.context.count(Count::Disasters);
-    let clusters = {
-        let shared = cluster.context.lock();
-        shared.predecessors.iter().copied().chain(shared.cluster).collect()
-    };
-    continue_on(cluster, first, histories, clusters, old)
+    continue_on(cluster, first, histories, old)
 }
 
 /// Isolates the leader while new clients send requests to it, and waits for a new leader. The longest log is
@@ -201,7 +194,7 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
     });
     restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
     cluster.context.count(Count::BackupsRestored);
-    continue_on(cluster, first, backup.histories, backup.clusters, old)
+    continue_on(cluster, first, backup.histories, old)
 }
 
 /// Tests a backup while the cluster keeps running: stops one server, and runs a cluster that is restored from the
@@ -321,7 +314,6 @@ fn continue_on(
     cluster: &mut ServerCluster,
     first: usize,
     histories: Vec<History>,
-    predecessors: BTreeSet<u64>,
     mut old: Vec<OldDisk>,
 ) -> Step {
     let earlier = cluster.context.lock().cluster;
@@ -333,7 +325,7 @@ fn continue_on(
     cluster.hosts[first].options.is_learner = false;
     {
         let mut shared = cluster.context.lock();
-        shared.predecessors = predecessors;
+        shared.predecessors.extend(earlier);
         for (state, history) in shared.groups.iter_mut().zip(histories) {
             state.history = history;
         }
@@ -367,7 +359,7 @@ fn continue_on(
     })?;
     let is_known = {
         let shared = cluster.context.lock();
-        shared.cluster == earlier || shared.cluster.is_some_and(|id| shared.predecessors.contains(&id))
+        shared.cluster.is_some_and(|id| shared.predecessors.contains(&id))
     };
     if is_known {
         return Err(cluster.context.violate(

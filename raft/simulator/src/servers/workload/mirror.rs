@@ -132,10 +132,10 @@ impl Mirror {
 
 /// Reads the files of an open database. Its background threads may change them, so this waits until two
 /// consecutive readings agree.
-pub(super) fn read_files(root: &Path) -> io::Result<Files> {
-    let mut files = read_files_once(root);
+pub(super) fn read_settled_files(root: &Path) -> io::Result<Files> {
+    let mut files = read_files(root);
     for _ in 0..READINGS_MAX {
-        let again = read_files_once(root);
+        let again = read_files(root);
         if files.is_ok() && files.as_ref().ok() == again.as_ref().ok() {
             break;
         }
@@ -144,7 +144,7 @@ pub(super) fn read_files(root: &Path) -> io::Result<Files> {
     files
 }
 
-fn read_files_once(root: &Path) -> io::Result<Files> {
+fn read_files(root: &Path) -> io::Result<Files> {
     let mut files = Files::new();
     let mut directories = vec![PathBuf::new()];
     while let Some(directory) = directories.pop() {

@@ -25,6 +25,8 @@ enum Bug {
     ForgetsNameAtOpen,
     RepliesWithCommittedSum,
     StoresCommittedSum,
+    QueriesLatestName,
+    PersistsInDrop,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -84,7 +86,8 @@ impl<const HAS_DIGEST: bool> OnDiskStateMachine for Table<HAS_DIGEST> {
     type Reply = u64;
     type Query = ();
     type Answer = Rows;
-    type View = Frozen;
+    /// What digests and queries see.
+    type View = [Frozen; 2];
 
     const BATCH_COMMITS: bool = true;
 
@@ -119,15 +122,16 @@ impl<const HAS_DIGEST: bool> OnDiskStateMachine for Table<HAS_DIGEST> {
         Ok(())
     }
 
-    fn view(&self) -> Result<Frozen, DatabaseError> {
-        Ok(self.freeze(Bug::SharesNameWithViews))
+    fn view(&self) -> Result<[Frozen; 2], DatabaseError> {
+        let leak = if self.bug == Bug::QueriesLatestName { self.bug } else { Bug::SharesNameWithViews };
+        Ok([Bug::SharesNameWithViews, leak].map(|leak| self.freeze(leak)))
     }
 
-    fn query(view: &Frozen, (): ()) -> Result<Rows, DatabaseError> {
+    fn query([_, view]: &[Frozen; 2], (): ()) -> Result<Rows, DatabaseError> {
         Ok(view.rows())
     }
 
-    fn digest(view: &Frozen) -> Result<Option<Digest>, DatabaseError> {
+    fn digest([view, _]: &[Frozen; 2]) -> Result<Option<Digest>, DatabaseError> {
         Ok(HAS_DIGEST.then_some(Digest::of(&view.rows())?))
     }
 
@@ -146,6 +150,14 @@ impl<const HAS_DIGEST: bool> OnDiskStateMachine for Table<HAS_DIGEST> {
         snapshot.read_to_end(&mut bytes)?;
         self.rows = state::decode(&bytes)?;
         Ok(())
+    }
+}
+
+impl<const HAS_DIGEST: bool> Drop for Table<HAS_DIGEST> {
+    fn drop(&mut self) {
+        if self.bug == Bug::PersistsInDrop && self.rows.name != self.committed.lock().name {
+            let _written = self.write();
+        }
     }
 }
 
@@ -179,6 +191,8 @@ fn short(simulation: Simulation) -> Simulation {
 fn expect_reports<const HAS_DIGEST: bool>() {
     let reports = [
         (Bug::PersistsInApply, "only `commit` may persist the changes of `apply`"),
+        (Bug::PersistsInDrop, "only `commit` may persist the changes of `apply`"),
+        (Bug::QueriesLatestName, if HAS_DIGEST { "`query` must read only" } else { "`view` must return" }),
         (Bug::SharesNameWithViews, "`view` must return the last commit"),
         (Bug::SharesNameWithSnapshots, "a `snapshot` must not change"),
         (Bug::OmitsNameFromSnapshots, "`snapshot` and `restore` must preserve"),
@@ -187,7 +201,7 @@ fn expect_reports<const HAS_DIGEST: bool>() {
         (Bug::StoresCommittedSum, "with `BATCH_COMMITS`"),
     ];
     for (bug, rule) in reports {
-        let workload = || on_disk(Editing::<HAS_DIGEST> { bug, queries: !HAS_DIGEST });
+        let workload = || on_disk(Editing::<HAS_DIGEST> { bug, queries: true });
         let (_, violation) = Simulation::first_violation([1], short, workload).expect(rule);
         println!("{bug:?}: {violation}");
         assert_eq!(violation.guarantee, Violation::DATABASE_CONTRACT, "{violation}");

@@ -152,7 +152,7 @@ pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
 }
 
 /// Chooses a nonzero byte in a file whose path, relative to the server's directory, starts with `prefix`. An
-/// empty prefix selects the [small files](is_small_file). Ignores temporary files and the lock file.
+/// empty prefix selects the [small files](is_small_file). Ignores temporary files.
 fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> Option<(PathBuf, u64)> {
     let start = format!("{DIRECTORY}/{prefix}");
     let mut files = disk.files();

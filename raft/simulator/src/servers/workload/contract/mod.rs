@@ -47,6 +47,7 @@ pub(crate) enum ContractCheck {
 #[derive(Clone, Copy)]
 enum Rule {
     IsolatedViews,
+    IsolatedQueries,
     CompleteReopening,
     AtomicCommits,
     CompleteSnapshots,
@@ -55,8 +56,9 @@ enum Rule {
 
 impl Rule {
     /// Each rule is tested with methods that the earlier rules have tested.
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::IsolatedViews,
+        Self::IsolatedQueries,
         Self::CompleteReopening,
         Self::AtomicCommits,
         Self::CompleteSnapshots,
@@ -66,6 +68,7 @@ impl Rule {
     const fn text(self) -> &'static str {
         match self {
             Self::IsolatedViews => "`view` must return the last commit, isolated from later changes",
+            Self::IsolatedQueries => "`query` must read only its `view`",
             Self::CompleteReopening => "`open` must recover the whole state as of the last `sync`",
             Self::AtomicCommits => {
                 "only `commit` may persist the changes of `apply`, atomically with the metadata"
@@ -209,6 +212,16 @@ impl<'a> Reference<'a> {
         let before = replay.position;
         match rule {
             Rule::IsolatedViews => self.probe_views(&mut replay)?,
+            Rule::IsolatedQueries => {
+                let view = replay.view()?;
+                let [first, second] = [(); 2].map(|()| self.subject.answers(&*view));
+                self.step(&mut replay)?;
+                // Ignore the queries whose answers change by themselves.
+                let mut answers = first.iter().zip(second).zip(self.subject.answers(&*view));
+                if answers.any(|((first, second), after)| *first == second && second != after) {
+                    return Err("its answer changes when a later call is committed".to_owned());
+                }
+            }
             Rule::CompleteReopening => {
                 self.step(&mut replay)?;
                 self.expect_state(&replay, "a call has a different effect after an earlier reopening")?;
@@ -221,21 +234,7 @@ impl<'a> Reference<'a> {
                 replay = replay.reopen()?;
                 self.expect_recovery(&replay, before + 1, "after a call, a `sync` and a clean shutdown")?;
             }
-            Rule::AtomicCommits => {
-                replay.sync()?;
-                replay.apply()?;
-                self.expect_recovery(
-                    &replay.crash_image()?,
-                    before,
-                    "after a crash between a call and its `commit`",
-                )?;
-                replay.commit()?;
-                self.expect_recovery(
-                    &replay.crash_image()?,
-                    before,
-                    "after a crash that follows a call's `commit`",
-                )?;
-            }
+            Rule::AtomicCommits => self.probe_commit(&mut replay)?,
             Rule::CompleteSnapshots => {
                 self.step(&mut replay)?;
                 self.expect_state(&replay, "a call has a different effect after an earlier restore")?;
@@ -262,7 +261,20 @@ impl<'a> Reference<'a> {
         expect(before, &*second, "an earlier view sees a later commit")?;
         let held = replay.held_view.take().filter(|(position, _)| before - position < VIEW_CALLS);
         let (position, view) = replay.held_view.insert(held.unwrap_or((before, second)));
-        expect(*position, &**view, "a view that is held for several commits sees the last of them")
+        expect(*position, &**view, "a view that is held for several commits changes")
+    }
+
+    fn probe_commit(&self, replay: &mut Replay<'a>) -> Checked {
+        let before = replay.position;
+        replay.sync()?;
+        replay.apply()?;
+        let mut image = replay.crash_image()?;
+        self.expect_recovery(&image, before, "after a crash between a call and its `commit`")?;
+        // A server drops the database with an open transaction if a later command of the batch fails.
+        image.apply()?;
+        self.expect_recovery(&image.reopen()?, before, "if it is dropped between a call and its `commit`")?;
+        replay.commit()?;
+        self.expect_recovery(&replay.crash_image()?, before, "after a crash that follows a call's `commit`")
     }
 
     fn probe_snapshot(&self, replay: &mut Replay<'a>) -> Checked {
@@ -338,7 +350,7 @@ impl<'a> Reference<'a> {
         match (reply, &self.replies[call]) {
             (Some(reply), Some(expected)) if digest(reply) != digest(expected) => {
                 let [reply, expected] = [reply, expected].map(|it| workload.reply_text(it));
-                Err(format!("a call then replies {reply} instead of {expected}"))
+                Err(format!("a call replies {reply} instead of {expected}"))
             }
             _ => Ok(()),
         }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::script::{Call, Script};
 use crate::{
     panics,
-    servers::workload::mirror::{read_files, write_files},
+    servers::workload::mirror::{read_settled_files, write_files},
     typed::{AnyDatabase, AnyTypedWorkload, AnyView, OpenDatabase},
 };
 
@@ -29,12 +29,14 @@ pub(super) struct Subject<'a> {
 
 impl Subject<'_> {
     pub(super) fn observe(self, view: &dyn AnyView) -> Checked<Observation> {
-        if let Some(digest) = attempt("digest", || view.digest())? {
-            return Ok(vec![Some(digest)]);
-        }
+        let digest = attempt("digest", || view.digest())?;
+        Ok(if digest.is_some() { vec![digest] } else { self.answers(view) })
+    }
+
+    pub(super) fn answers(self, view: &dyn AnyView) -> Observation {
         // A query may fail on a state that is older than the one that it was sent to.
         let answer = |query| self.workload.answer_digest(&attempt("query", || view.query(query)).ok()?).ok();
-        Ok(self.script.queries.iter().map(answer).collect())
+        self.script.queries.iter().map(answer).collect()
     }
 
     /// Describes the call at `index`.
@@ -75,7 +77,7 @@ impl<'a> Replay<'a> {
     /// Opens a copy of the files, as a new process would find them after a crash now. Closing the database
     /// instead would let it tidy up.
     pub(super) fn crash_image(&self) -> Checked<Self> {
-        let copy = read_files(self.directory.path()).and_then(write_files);
+        let copy = read_settled_files(self.directory.path()).and_then(write_files);
         Self::recover(self.subject, copy.map_err(|error| error.to_string())?)
     }
 
