@@ -54,7 +54,8 @@ pub(crate) fn next_steps(first: &Path) -> String {
         "\n{} is the data directory of the new cluster's first server. What to do next:\n\x20 1. Start the \
          application with `Server::builder({first:?})`, using the same address and secret as before, and a \
          `cluster` or `join` list that names another server.\n\x20 2. Start the other servers with empty \
-         directories and `.join(ADDRESS)`, where ADDRESS is the first server's address.\n\x20 3. Check the new cluster: `quorate status --server ADDRESS`.",
+         directories and `.join(ADDRESS)`, where ADDRESS is the first server's address.\n\x20 3. Check the new cluster: `quorate status --server ADDRESS`.\n\x20 4. Replace the \
+         clients, or restart their applications. A client never changes clusters.",
         first.display()
     )
 }

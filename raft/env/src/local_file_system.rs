@@ -13,9 +13,8 @@ use parking_lot::Mutex;
 
 use crate::{File, FileSystem, LocalFileSystem, OpenMode, is_out_of_descriptors, platform};
 
-/// Locked directories, kept open so that they can be fsynced even if file descriptors run
-/// out. The log can wait for a free file descriptor before it creates a file, but not between a directory
-/// change and its fsync.
+/// Locked directories, kept open so that they can be fsynced even if file descriptors run out. The log can wait
+/// for a free file descriptor before it creates a file, but not between a directory change and its fsync.
 static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new(BTreeMap::new());
 
 /// Maximum number of attempts to acquire a file lock.

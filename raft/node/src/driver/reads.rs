@@ -173,9 +173,9 @@ impl Reads {
         }
     }
 
-    /// Rejects the reads whose deadline has passed, or that nobody waits for. Unless the applier is stuck, a read's deadline is
-    /// extended while the committed entries that it needs are being applied, because a retry would have to
-    /// wait for just as many entries.
+    /// Rejects the reads whose deadline has passed, or that nobody waits for. Unless the applier is stuck, a
+    /// read's deadline is extended while the committed entries that it needs are being applied, because a retry
+    /// would have to wait for just as many entries.
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);

@@ -11,8 +11,8 @@
 //! the restored metadata has never used, so its replicas cannot be mistaken for earlier ones. The cluster
 //! stores its predecessors' IDs, so that it can tell their servers why their connections are refused.
 //!
-//! **Group IDs are never reused.** The predecessor may have created groups in entries that were lost, and
-//! clients may still use them. New group IDs therefore start after a large gap, as do fencing token epochs.
+//! **Fencing tokens keep growing.** The predecessor may have issued tokens in entries that were lost, so the new
+//! epochs start after a large gap.
 //!
 //! **A directory left incomplete by a crash cannot be used.** The `restoring` file is written first, and
 //! the `identity` file last. A server does not start in a directory that has only the first, and the next

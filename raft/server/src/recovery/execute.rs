@@ -26,7 +26,7 @@ const PORTION_ENTRIES: usize = 10_000;
 
 impl RecoveryPlan {
     /// Creates the data directory `into` for the first server of a new cluster, which starts from the old
-    /// cluster's state. The directory must be empty or not exist. The surviving servers' directories are not
+    /// cluster's state. The directory must be empty or not exist. The surviving servers' data is not
     /// modified.
     ///
     /// Calls `on_progress` with the number of completed groups and the total number of groups.

@@ -44,19 +44,18 @@ impl StoredState<'_> {
         if let Some(database) = user.database()
             && database.has_lost_records().map_err(StateError::new)?
         {
-            return Err(self.lose(if self.log_needs_database()? {
-                "has no metadata"
-            } else {
-                "has no metadata, but is rebuilt from the log if you move that directory away and restart"
-            }));
+            return Err(self.lose("has no metadata"));
         }
         Ok(user)
     }
 
     /// Marks the log for repair, and returns the error with which the start ends.
     pub(super) fn lose(&self, problem: &str) -> StartError {
-        let reason =
-            format!("the database in {} {problem} (is a volume not mounted?)", self.dir.path.display());
+        let hint = match self.log_needs_database() {
+            Ok(false) => "the log can also rebuild it, if you move that directory away and restart",
+            Ok(true) | Err(_) => "is a volume not mounted?",
+        };
+        let reason = format!("the database in {} {problem} ({hint})", self.dir.path.display());
         if let Some(log) = &self.log {
             warn!(self.logger, "{reason}; its replica waits for a snapshot from a peer");
             self.slot.is_database_lost.store(true, Ordering::Relaxed);

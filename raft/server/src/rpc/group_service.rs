@@ -201,8 +201,12 @@ impl PendingRead {
         let begun = Instant::now();
         let run = move |state: &dyn Any| {
             let is_due = |permit: &Permit| permit.is_first || begun.elapsed() < BACKLOG_TIMEOUT;
-            let request = queued.upgrade().filter(|it| it.1.begin_read() && is_due(&it.1));
-            request.map_or(Vec::new(), |it| evaluate(&it.0, state, &it.1, max_bytes))
+            match queued.upgrade().as_deref() {
+                Some((reads, permit)) if permit.begin_read() && is_due(permit) => {
+                    evaluate(reads, state, permit, max_bytes)
+                }
+                _ => Vec::new(),
+            }
         };
         let cancelled = cancel_if_late(replica, self.options, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {

@@ -71,7 +71,9 @@ impl StartingServer {
             };
             // Give up if the log itself has failed, because it cannot be repaired until it is reopened.
             log.corrupt_groups().map_err(|error| ServerError::Stopped(error.into()))?;
-            let is_alone = peers.is_empty() || !self.info.has_had_peers;
+            // Nobody can join a restored or recovered cluster before its first server has started.
+            let is_first = !self.info.has_had_peers && !self.directory.identity().restored_from.is_empty();
+            let is_alone = peers.is_empty() || is_first;
             if is_alone || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
                 return Err(ServerError::NotRepaired { path: self.settings.directory.clone(), reason });
             }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `0x01` | the stream |
 //! | `0x46` | the number of files, and for each of them: the length of its name, the name, its size, its contents |
+//! | `0x47` | the same, for a database that has no metadata yet |
 //!
 //! All numbers are 8 bytes, little-endian.
 
