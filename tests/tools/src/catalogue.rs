@@ -19,7 +19,7 @@ pub(crate) struct Mutant {
     pub(crate) file: String,
     /// A one-sentence description of the bug.
     pub(crate) wrong: String,
-    /// The ID of the known bug that the mutant reproduces, if any. `raft/consensus/tests/known_bugs/main.rs`
+    /// The ID of the known bug that the mutant reproduces, if any. `raft/consensus/tests/scenarios/main.rs`
     /// explains the IDs.
     pub(crate) known_bug: Option<String>,
     /// The check that must catch the mutant, or `None` if any check will do.

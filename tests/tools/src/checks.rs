@@ -47,7 +47,7 @@ const DURABILITY: &[&str] =
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
 const CHECKS: [Check; 20] = [
-    Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
+    Check { name: "scenarios", target: &["-p", "quorate-consensus", "--test", "scenarios"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
     Check { name: "core_unit", target: &["-p", "quorate-consensus", "--lib"], module: None },

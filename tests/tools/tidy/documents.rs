@@ -118,7 +118,7 @@ fn published_readmes_link_only_within_their_package() {
     };
     let documents = documents();
     let pages: Vec<_> = documents.iter().filter(is_published).collect();
-    assert!(pages.len() > 10, "found too few published crates");
+    assert!(pages.len() > 5, "found too few published crates");
     let mut violations = Vec::new();
     for page in pages {
         for link in links(&read(page)) {

@@ -1,6 +1,6 @@
 //! A real node with its log on a simulated disk, in simulated time. The test plays the other nodes.
 //!
-//! The following known storage bugs are tested elsewhere. `raft/consensus/tests/known_bugs/main.rs` explains
+//! The following known storage bugs are tested elsewhere. `raft/consensus/tests/scenarios/main.rs` explains
 //! the IDs.
 //!
 //! - M7: Every user of the machine could read the log, the snapshots and the backups. See

@@ -13,6 +13,12 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     [&crc32fast::hash(&rest).to_be_bytes()[..], &rest].concat()
 }
 
+/// Options with which no connection is closed merely because the machine is busy.
+fn patient() -> TcpOptions {
+    TcpOptions { timeout: 2 * REAL_TIMEOUT, ..TcpOptions::default() }
+}
+
+/// Options for the tests of the timeout itself.
 fn quick() -> TcpOptions {
     TcpOptions { timeout: 300 * MILLISECOND, ..TcpOptions::default() }
 }
@@ -28,7 +34,7 @@ fn caller(endpoint: &Endpoint) -> TcpStream {
 
 #[test]
 fn garbage_gets_no_response() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     assert!(until_closed(stranger(&endpoint, &[b'x'; 100])).is_empty());
     let request =
         b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n";
@@ -65,7 +71,7 @@ fn trickled_hello_does_not_extend_timeout() {
 
 #[test]
 fn corrupt_hello_is_rejected() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     let mut bytes = Hello::GOOD.to_bytes();
     bytes[25] ^= 1;
     assert!(until_closed(stranger(&endpoint, &bytes)).is_empty());
@@ -75,7 +81,7 @@ fn corrupt_hello_is_rejected() {
 
 #[test]
 fn oversized_frame_is_rejected_by_its_header() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     let mut socket = caller(&endpoint);
     socket.write_all(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 1]).unwrap();
     assert!(until_closed(socket).is_empty());
@@ -95,7 +101,7 @@ fn partial_frame_times_out() {
 
 #[test]
 fn invalid_frame_closes_connection() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     let mut corrupt = frame(1, b"body");
     corrupt[11] ^= 1;
     let (long_ping, long_address) =
@@ -121,7 +127,7 @@ fn invalid_frame_closes_connection() {
 
 #[test]
 fn forged_sender_or_receiver_closes_connection() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
         let mut socket = caller(&endpoint);
         let mut bytes = bytes::BytesMut::zeroed(4);
@@ -135,7 +141,7 @@ fn forged_sender_or_receiver_closes_connection() {
 
 #[test]
 fn ping_is_answered_and_nothing_else_is_sent() {
-    let endpoint = Endpoint::new(1, quick());
+    let endpoint = Endpoint::new(1, patient());
     let mut socket = caller(&endpoint);
     socket.write_all(&frame(2, b"12345678")).unwrap();
     let mut answer = vec![0; 9 + 8];

@@ -2,7 +2,7 @@
 //! machine.
 //!
 //! The following known server bugs are described here rather than on their tests.
-//! `raft/consensus/tests/known_bugs/main.rs` explains the IDs.
+//! `raft/consensus/tests/scenarios/main.rs` explains the IDs.
 //!
 //! - M1: A client sent many commands with large replies, and never acknowledged them. Every replica stored all these
 //!   replies, in memory and in snapshots. See `huge_responses_are_discarded_but_their_commands_are_not_applied_again`

@@ -1,6 +1,7 @@
-//! Regression tests for known bugs in other Raft implementations.
+//! The core's main test suite: hand-written scenarios, with one module per feature.
 //!
-//! Each bug has an ID, such as C3. The letter indicates the topic: elections (A), replication (B),
+//! Many scenarios reproduce a known bug of a Raft implementation. Each such bug has an ID, such as C3, whose number
+//! only counts the bugs of one topic. The letter indicates the topic: elections (A), replication (B),
 //! persistence (C), snapshots (D), membership changes (E), reads (F), leadership transfers (G), flow control
 //! (H), clients and the driver (I), miscellaneous later reports (J), servers in production (K), health checks
 //! (L), or sessions, logs and files (M).
