@@ -1,4 +1,5 @@
 # The long checks. All logic belongs in the scripts in .ci, which also run on a developer's machine.
+# This workflow has never been run.
 name: nightly
 
 on:
@@ -18,6 +19,12 @@ jobs:
           # `.ci/rolling-upgrade` needs the latest release.
           fetch-depth: 0
       - run: .ci/prepare-ubuntu
+      - name: Install Maelstrom
+        run: |
+          sudo apt-get install --yes --no-install-recommends default-jre-headless gnuplot-nox graphviz
+          curl --fail --location https://github.com/jepsen-io/maelstrom/releases/download/v0.2.4/maelstrom.tar.bz2 |
+            tar --extract --bzip2 --directory "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/maelstrom" >>"$GITHUB_PATH"
       # It takes several hours. GitHub ends a job after six, so stop in time to upload the failed runs.
       - run: .ci/nightly
         timeout-minutes: 330

@@ -35,7 +35,7 @@ pub struct NodeOptions {
     /// time between nodes.
     #[arg(long, value_name = "TICKS", default_value_t = 14, value_parser = clap::value_parser!(u32).range(2..))]
     pub election_ticks: u32,
-    /// Take a snapshot and compact the log after this many bytes of commands.
+    /// Take a snapshot and compact the log after this many bytes of commands. Also limits the entries kept in memory.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
     pub compact_after_bytes: usize,
     /// The log segment size in `--data-dir`. The default is small because many test nodes share one disk.
@@ -119,6 +119,8 @@ impl NodeOptions {
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.max_entry_bytes = COMMAND_BYTES_MAX;
+        // Otherwise a leader would send compacted entries from memory, and no node would restore a snapshot.
+        config.max_log_bytes_in_memory = config.max_log_bytes_in_memory.min(self.compact_after_bytes);
         config
     }
 

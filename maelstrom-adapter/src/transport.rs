@@ -283,6 +283,7 @@ impl Serialize for Body<'_> {
             | Message::TransferRequest
             | Message::TimeoutNow
             | Message::ReadIndex { .. } => {}
+            _ => {}
         }
         if let Some(target) = self.hop.target {
             body.serialize_entry("for", target)?;

@@ -121,6 +121,8 @@
 //!
 //! Byzantine faults are out of scope. A message that no correct node would send is rejected ([`StepError`]),
 //! but a peer that lies consistently can break consensus.
+//!
+//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(any(test, feature = "conformance")), no_std)]

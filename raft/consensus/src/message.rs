@@ -48,6 +48,7 @@ pub struct ForwardOrder {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[repr(u8)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Message {
     /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Does not change
     /// the receiver's state.

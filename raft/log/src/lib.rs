@@ -100,6 +100,8 @@
 //! # Limitations
 //!
 //! There is no compression and no encryption.
+//!
+//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 

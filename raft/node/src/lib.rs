@@ -39,6 +39,8 @@
 //! **Every client gets a response.** Each command and query completes with exactly one [`Outcome`], even if
 //! the state machine panics, the disk fails, or either hangs during shutdown. The node never calls a failed
 //! component again.
+//!
+//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 

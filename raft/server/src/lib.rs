@@ -45,8 +45,8 @@
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
-//! **New here?** The guide is in the repository's `docs/guide` directory. `docs/guide/getting_started.md`
-//! takes you from an empty directory to a three-machine cluster, and `docs/guide/guarantees.md` lists every
+//! **New here?** Paths that start with `docs` refer to [the documents in this package](https://docs.rs/crate/quorate/latest/source/docs/).
+//! `docs/guide/getting_started.md` takes you from an empty directory to a three-machine cluster, and `docs/guide/guarantees.md` lists every
 //! guarantee.
 //!
 //! # Main types

@@ -24,6 +24,8 @@
 //! A simulation never reads a real clock, runs on one thread, and derives all randomness from the seed, so
 //! the same calls with the same seed cause the same faults. The only exception is shrinking, whose time limit
 //! uses a real clock.
+//!
+//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
 mod checker;
 mod counts;

@@ -119,6 +119,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
@@ -340,7 +342,7 @@ impl TcpTransport {
     }
 
     /// Declares that `cluster` has been retired and that this node's cluster has taken over its state. The
-    /// old cluster's clients are accepted. Its nodes are refused like those of any other cluster, but are
+    /// old cluster's nodes are refused like those of any other cluster, but are
     /// told the reason.
     pub fn add_predecessor(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);

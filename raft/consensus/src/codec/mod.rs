@@ -2,6 +2,9 @@
 //!
 //! The features `prost` and `serde` both call `validate`, so they accept the same values.
 
+#[cfg(feature = "prost")]
+use alloc::string::String;
+
 #[cfg(feature = "serde")]
 pub(crate) mod serde;
 pub(crate) mod validate;
@@ -11,10 +14,10 @@ pub(crate) mod validate;
 #[non_exhaustive]
 #[cfg_attr(not(feature = "prost"), allow(dead_code, unreachable_pub, reason = "only `wire` exports it"))]
 pub enum WireError {
-    /// The bytes are not valid protobuf, or are incomplete.
+    /// The bytes are not valid protobuf, or are incomplete. The string describes the problem.
     #[cfg(feature = "prost")]
     #[error("malformed message: {0}")]
-    Malformed(prost::DecodeError),
+    Malformed(String),
     /// The message type is unknown, or is never sent between nodes.
     #[error("unsupported message type {0}")]
     UnknownType(i32),
@@ -46,9 +49,11 @@ crate::debug_with_message! {
 }
 
 #[cfg(feature = "prost")]
-impl From<prost::DecodeError> for WireError {
-    fn from(error: prost::DecodeError) -> Self {
-        Self::Malformed(error)
+impl WireError {
+    /// Not a `From` implementation, which would make prost's version a part of the public API.
+    #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+    pub(crate) fn malformed(error: prost::DecodeError) -> Self {
+        Self::Malformed(alloc::format!("{error}"))
     }
 }
 

@@ -101,7 +101,7 @@ fn proposal(wire: proto::Entry) -> Result<Proposal, WireError> {
 }
 
 fn single_change(data: Bytes) -> Result<ConfChange, WireError> {
-    let wire = proto::ConfChange::decode(data)?;
+    let wire = proto::ConfChange::decode(data).map_err(WireError::malformed)?;
     let step = step(wire.change_type, wire.node_id)?;
     let format = ChangeFormat::V1 { id: wire.id };
     Ok(ConfChange { context: wire.context, base: base(wire.base)?, format, ..ConfChange::single(step) })
@@ -109,7 +109,7 @@ fn single_change(data: Bytes) -> Result<ConfChange, WireError> {
 
 fn change(data: Bytes) -> Result<ConfChange, WireError> {
     use proto::ConfChangeTransition as Wire;
-    let wire = proto::ConfChangeV2::decode(data)?;
+    let wire = proto::ConfChangeV2::decode(data).map_err(WireError::malformed)?;
     let unknown = |_| WireError::UnknownChangeType(wire.transition);
     let transition = match Wire::try_from(wire.transition).map_err(unknown)? {
         Wire::Auto => Transition::Auto,

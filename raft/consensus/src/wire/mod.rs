@@ -76,7 +76,7 @@ fn append(message: &proto::Message, buffer: &mut BytesMut) {
 /// # Errors
 /// Returns a [`WireError`] if the message is invalid, or of a type that nodes do not exchange.
 pub fn decode(bytes: Bytes) -> Result<Envelope, WireError> {
-    let message = proto::Message::decode(bytes)?;
+    let message = proto::Message::decode(bytes).map_err(WireError::malformed)?;
     from_wire::envelope(message)
 }
 
@@ -90,7 +90,7 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
 /// # Errors
 /// Returns a [`WireError`] if the bytes are not an entry, or contain a malformed membership change.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
-    from_wire::entry(proto::Entry::decode(bytes)?)
+    from_wire::entry(proto::Entry::decode(bytes).map_err(WireError::malformed)?)
 }
 
 /// Encodes a hard state. The default value encodes to zero bytes.
@@ -105,7 +105,8 @@ pub fn encode_hard_state(hard_state: &HardState) -> Bytes {
 /// # Errors
 /// Returns a [`WireError`] if the bytes are not a hard state.
 pub fn decode_hard_state(bytes: Bytes) -> Result<HardState, WireError> {
-    let proto::HardState { term, vote, commit, has_lost_entries } = proto::HardState::decode(bytes)?;
+    let proto::HardState { term, vote, commit, has_lost_entries } =
+        proto::HardState::decode(bytes).map_err(WireError::malformed)?;
     let vote = validate::node(NodeId(vote)).ok();
     Ok(HardState { term: Term(term), vote, commit: LogIndex(commit), has_lost_entries })
 }
@@ -120,7 +121,9 @@ pub fn encode_membership(membership: &Membership) -> Bytes {
 /// # Errors
 /// Returns a [`WireError`] if the bytes are not a membership, or if node 0 is a member.
 pub fn decode_membership(bytes: Bytes) -> Result<Membership, WireError> {
-    validate::membership(from_wire::membership(proto::ConfState::decode(bytes)?))
+    validate::membership(from_wire::membership(
+        proto::ConfState::decode(bytes).map_err(WireError::malformed)?,
+    ))
 }
 
 /// Encodes a snapshot. This reads all of its data into memory.
@@ -137,7 +140,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Result<Bytes, StorageError> {
 /// # Errors
 /// Returns a [`WireError`] if the bytes are not a snapshot, or if the snapshot has no index or no voter.
 pub fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, WireError> {
-    from_wire::snapshot(Some(proto::Snapshot::decode(bytes)?))
+    from_wire::snapshot(Some(proto::Snapshot::decode(bytes).map_err(WireError::malformed)?))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Loggers and log destinations.
 //!
 //! A `Server` logs without any setup: it writes warnings and errors to stderr. With the `tracing` feature, it
-//! sends all messages to the `tracing` subscriber instead. Use `ServerBuilder::logger` to change this. Lower
+//! sends its messages to the `tracing` subscriber instead. Use `ServerBuilder::logger` to change this. Lower
 //! layers, such as `Node`, always require a [`Logger`].
 //!
 //! These functions create a logger:

@@ -307,7 +307,7 @@ impl<R: State> ServerBuilder<R> {
     }
 
     /// Sets the server's logger; see [`logging`](crate::logging). By default, the server prints warnings and
-    /// errors to stderr. With the `tracing` feature, it sends all messages to the `tracing` subscriber
+    /// errors to stderr. With the `tracing` feature, it sends its messages to the `tracing` subscriber
     /// instead.
     ///
     /// ```no_run

@@ -192,6 +192,7 @@ fn weight(message: &Message) -> usize {
         | Message::CommitNotice { .. }
         | Message::TransferRequest
         | Message::TimeoutNow => 0,
+        _ => 0,
     }
 }
 
