@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender};
 use quorate_consensus::{
     ChangeStep, ConfChange, Config, EntryId, EntryKind, Envelope, NodeId, Proposed, RawNode, ReadId,
     ReadOutcome, Ready, SnapshotStatus, StateRole, StorageWriter, discard_logger,
@@ -79,7 +79,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
     pub(crate) fn run(mut self, inbox: &Receiver<Input>) -> Result<u64> {
         let mut next_tick = Instant::now() + TICK;
         loop {
-            match inbox.recv_deadline(next_tick) {
+            match receive(inbox, next_tick) {
                 Ok(Input::Message(envelope)) => {
                     if let Err(error) = self.raw.step(envelope) {
                         eprintln!("{} rejected a message: {error}", self.raw.id());
@@ -91,7 +91,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
                 Ok(Input::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(self.snapshots_received),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            // Check the clock on every iteration: under steady input, `recv_deadline` never times out.
+            // Check the clock on every iteration: under steady input, `receive` never times out.
             if Instant::now() >= next_tick {
                 self.raw.tick();
                 next_tick = Instant::now() + TICK;
@@ -208,4 +208,11 @@ fn encode<'a>(pairs: impl IntoIterator<Item = (&'a u64, &'a u64)>) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> impl Iterator<Item = (u64, u64)> {
     let (pairs, _) = bytes.as_chunks().0.as_chunks();
     pairs.iter().map(|[key, value]| (u64::from_le_bytes(*key), u64::from_le_bytes(*value)))
+}
+
+/// Waits for the next input. `Receiver::recv_deadline` would first yield the CPU, which is slow on a busy host.
+fn receive(inbox: &Receiver<Input>, deadline: Instant) -> Result<Input, RecvTimeoutError> {
+    let mut select = Select::new();
+    select.recv(inbox);
+    Ok(select.select_deadline(deadline).map_err(|_| RecvTimeoutError::Timeout)?.recv(inbox)?)
 }
