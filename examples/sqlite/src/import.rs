@@ -36,7 +36,8 @@ pub fn import(source: &Path, data: &Path) -> Result<(), DatabaseError> {
         prepare(&directory.join(FILE))?;
         Database::open(directory)
     };
-    Ok(Import::new(data).create(OnDisk::new(open_copy))?)
+    // A plain SQLite database lacks the table of migrations, which version 2 adds.
+    Ok(Import::new(data).version(quorate::admin::MAIN_GROUP, 1).create(OnDisk::new(open_copy))?)
 }
 
 struct Source {
