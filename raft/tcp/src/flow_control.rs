@@ -13,6 +13,9 @@
 //! overestimated. The window can therefore be far too large when a message ends. The next message would send it
 //! in one burst, so the unused part of the window is limited to what the link has been seen to deliver in less
 //! than an election timeout.
+//!
+//! The time limits below suit the default election timeout, and grow with a longer one. That is what an operator
+//! sets for a long link, on which each TCP retransmission would otherwise look like a queue.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -37,9 +40,16 @@ const DELIVERY_PERIOD: Duration = Duration::from_millis(300);
 /// The window is reset after being idle for this long, because the link may have become slower.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
+/// The election timeout that the limits above suit.
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The limits grow at most by this factor, so that a queue stays far below the timeouts of a connection.
+const MAX_SCALE: f64 = 4.0;
+
 /// The send window of one connection. Positions are byte offsets from the start of the stream.
 pub(crate) struct FlowControl {
     initial_window: u64,
+    /// The factor for the time limits.
+    scale: f64,
     window: u64,
     /// The minimum round-trip time since the link's base latency last increased.
     pub(super) quickest: Duration,
@@ -71,9 +81,10 @@ impl FlowControl {
     /// Creates the send window for a stream that continues at `position`. The first piece is a quarter of
     /// `initial_window`, and a link that cannot carry that much within `TcpOptions::timeout` is considered
     /// broken.
-    pub(crate) fn new(initial_window: u64, position: u64) -> Self {
+    pub(crate) fn new(initial_window: u64, position: u64, election_timeout: Duration) -> Self {
         Self {
             initial_window,
+            scale: election_timeout.div_duration_f64(ELECTION_TIMEOUT).clamp(1.0, MAX_SCALE),
             window: initial_window,
             quickest: Duration::MAX,
             prompt_at: Instant::now(),
@@ -150,7 +161,7 @@ impl FlowControl {
     /// Limits how much data can be sent at once. A window that stays full is not affected, because
     /// acknowledgments already spread its data over the round trip.
     fn limit_burst(&mut self, now: Instant) {
-        let period = DELIVERY_PERIOD.max(self.quickest + MIN_DELAY_LIMIT);
+        let period = self.scaled(DELIVERY_PERIOD).max(self.quickest + self.scaled(MIN_DELAY_LIMIT));
         while self.delivered.front().is_some_and(|(sent_at, _)| now - *sent_at > period) {
             self.delivered.pop_front();
         }
@@ -165,13 +176,13 @@ impl FlowControl {
     fn on_late_answer(&mut self, bytes: u64, time: Duration, now: Instant) {
         self.was_late = true;
         let late_for = now - self.prompt_at;
-        let drain_after = DRAIN_TIME.max(self.quickest * DRAIN_ROUND_TRIPS);
+        let drain_after = self.scaled(DRAIN_TIME).max(self.quickest * DRAIN_ROUND_TRIPS);
         if late_for > drain_after {
             self.shrink(bytes / 2);
         } else if time - self.quickest > self.delay_limit() {
             self.shrink(bytes / 4);
         }
-        if self.window == self.min_window() && late_for > drain_after + FOREIGN_DELAY_TIME {
+        if self.window == self.min_window() && late_for > drain_after + self.scaled(FOREIGN_DELAY_TIME) {
             self.quickest = time;
             self.prompt_at = now;
         }
@@ -183,7 +194,11 @@ impl FlowControl {
     /// smaller window would not reduce. First, the queue of a competing TCP flow oscillates. Second, a piece
     /// waits in the socket for up to a round trip while the kernel's congestion window is growing.
     fn delay_limit(&self) -> Duration {
-        self.quickest.clamp(MIN_DELAY_LIMIT, MAX_DELAY_LIMIT)
+        self.quickest.clamp(self.scaled(MIN_DELAY_LIMIT), self.scaled(MAX_DELAY_LIMIT))
+    }
+
+    fn scaled(&self, limit: Duration) -> Duration {
+        limit.mul_f64(self.scale)
     }
 
     fn shrink(&mut self, bytes: u64) {
@@ -206,7 +221,7 @@ mod tests {
     /// Simulates a link with the given bandwidth and round-trip time `delay`, with at most `max_pieces` in
     /// flight.
     fn send(bytes_per_second: u64, delay: Duration, max_pieces: usize) -> (FlowControl, Instant) {
-        let mut flow = FlowControl::new(INITIAL_WINDOW, 0);
+        let mut flow = FlowControl::new(INITIAL_WINDOW, 0, ELECTION_TIMEOUT);
         let mut now = Instant::now();
         let mut free_at = now;
         let mut answers = VecDeque::new();
@@ -249,7 +264,7 @@ mod tests {
     /// of `base`. Returns how long the resulting window would occupy the link if it were sent in one burst.
     fn burst_after(bytes: u64, base: Duration) -> Duration {
         let transmission_time = |bytes: u64| Duration::from_micros(bytes * 1_000_000 / 1_250_000);
-        let mut flow = FlowControl::new(64 << 10, 0);
+        let mut flow = FlowControl::new(64 << 10, 0, ELECTION_TIMEOUT);
         flow.quickest = base;
         let mut now = Instant::now();
         let mut free_at = now;
@@ -284,5 +299,22 @@ mod tests {
             let burst = longest_burst(base_millis);
             assert!(burst < election_timeout - Duration::from_millis(50), "{burst:?} at {base_millis} ms");
         }
+    }
+
+    /// With 1 % loss, most round trips include a retransmission, which doubles them.
+    #[test]
+    fn retransmissions_keep_the_window_small_only_with_the_default_election_timeout() {
+        let window_with = |election_timeout| {
+            let (mut flow, mut now) = (FlowControl::new(INITIAL_WINDOW, 0, election_timeout), Instant::now());
+            for round_trip_ms in [150, 320, 320, 320].repeat(4) {
+                while flow.has_room() {
+                    flow.on_sent(flow.sent + flow.piece(), now);
+                }
+                now = now + Duration::from_millis(round_trip_ms);
+                flow.on_answer(flow.sent, now);
+            }
+            flow.window
+        };
+        assert!(window_with(4 * ELECTION_TIMEOUT) > 16 * window_with(ELECTION_TIMEOUT));
     }
 }

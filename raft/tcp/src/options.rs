@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 #[cfg(feature = "tls")]
 use super::security::tls::Tls;
 use super::security::{reload::CredentialStatus, secret::Secret};
-use crate::Role;
+use crate::{Role, flow_control::ELECTION_TIMEOUT};
 
 /// Options for a TCP transport. The defaults work for most clusters, but if you
 /// [bind](super::TcpTransport::bind) a transport yourself, you must also set
@@ -96,13 +96,15 @@ pub struct TcpOptions {
     pub overrides: Overrides,
 }
 
-/// Settings that only tests change.
+/// Settings that only tests and a `Server` change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Overrides {
     /// The maximum backoff between connection attempts. The initial backoff is 1/40 of this.
     pub max_backoff: Duration,
     /// Lets a transport run without an incarnations file. A restart can then lose acknowledged commands.
     pub incarnations_in_memory: bool,
+    /// The shortest election timeout, which determines how much queuing delay a bulk transfer may cause.
+    pub election_timeout: Duration,
 }
 
 impl Default for TcpOptions {
@@ -120,7 +122,11 @@ impl Default for TcpOptions {
             #[cfg(feature = "tls")]
             tls: None,
             insecure: false,
-            overrides: Overrides { max_backoff: Duration::from_secs(2), incarnations_in_memory: false },
+            overrides: Overrides {
+                max_backoff: Duration::from_secs(2),
+                incarnations_in_memory: false,
+                election_timeout: ELECTION_TIMEOUT,
+            },
         }
     }
 }

@@ -49,6 +49,7 @@ impl BaseDelay {
 pub(super) struct Pacer {
     transport: Weak<Shared>,
     receiver: NodeId,
+    election_timeout: Duration,
     flow_control: FlowControl,
     /// The number of bytes that were sent.
     position: u64,
@@ -62,10 +63,12 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(transport: &Arc<Shared>, receiver: NodeId) -> Self {
+        let election_timeout = transport.options.overrides.election_timeout;
         Self {
+            election_timeout,
             transport: Arc::downgrade(transport),
             receiver,
-            flow_control: FlowControl::new(INITIAL_WINDOW, 0),
+            flow_control: FlowControl::new(INITIAL_WINDOW, 0, election_timeout),
             position: 0,
             probes: VecDeque::new(),
             measured_at: Instant::now(),
@@ -133,7 +136,7 @@ impl Pacer {
 
     /// Discards all link measurements.
     fn reset(&mut self) {
-        self.flow_control = FlowControl::new(INITIAL_WINDOW, self.position);
+        self.flow_control = FlowControl::new(INITIAL_WINDOW, self.position, self.election_timeout);
         self.probes.clear();
         self.measured_at = Instant::now();
         self.is_new = true;

@@ -177,7 +177,8 @@ impl Link {
         open: OpenSocket<()>,
     ) -> io::Result<Self> {
         let Connection { reading, writing } = connection.nonblocking()?;
-        let mut writer = PeerWriter::new(writing, limits.max_message_bytes);
+        let election_timeout = shared.options.overrides.election_timeout;
+        let mut writer = PeerWriter::new(writing, limits.max_message_bytes, election_timeout);
         match &shared.options.address {
             Some(address) => writer.put(Kind::Address, address.as_bytes()),
             None => writer.put(Kind::ListenAddress, shared.local_address.to_string().as_bytes()),

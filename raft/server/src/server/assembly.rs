@@ -148,7 +148,9 @@ impl StartingServer {
         let options = self.settings.config.disk.clone();
         let log = open_log(&path, options, OnCorruption::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
-        self.settings.config.tcp.address = self.address.0.clone();
+        let config = &mut self.settings.config;
+        config.tcp.address = self.address.0.clone();
+        config.tcp.overrides.election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
         let transport =
             self.settings.listen.as_ref().map(|listen| self.listen(listen, &conditions)).transpose()?;
         if let Some(transport) = &transport

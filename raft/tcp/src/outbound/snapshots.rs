@@ -257,7 +257,8 @@ impl Stream<'_> {
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`FlowControl`].
     fn data(&mut self, source: &mut Source, backoff: &mut Backoff) -> Result<(), SendError> {
-        let mut flow_control = FlowControl::new(INITIAL_WINDOW, source.position());
+        let election_timeout = self.shared.options.overrides.election_timeout;
+        let mut flow_control = FlowControl::new(INITIAL_WINDOW, source.position(), election_timeout);
         while flow_control.arrived < source.size() {
             if self.peer.snapshot.is_superseded() {
                 return Err(SendError::Superseded);

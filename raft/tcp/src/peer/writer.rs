@@ -10,7 +10,7 @@
 //! with a ping, and the pong acknowledges it. All of this traffic shares one connection, so a link that drops
 //! large packets also stops heartbeats.
 
-use std::{collections::VecDeque, io, sync::atomic::Ordering};
+use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -64,14 +64,14 @@ pub(crate) struct TooLarge {
 }
 
 impl PeerWriter {
-    pub(crate) fn new(writing: WriteHalf, max_message_bytes: usize) -> Self {
+    pub(crate) fn new(writing: WriteHalf, max_message_bytes: usize, election_timeout: Duration) -> Self {
         Self {
             writing,
             frames: BytesMut::new(),
             position: 0,
             body: BytesMut::new(),
             rest: Bytes::new(),
-            flow_control: FlowControl::new(INITIAL_WINDOW, 0),
+            flow_control: FlowControl::new(INITIAL_WINDOW, 0, election_timeout),
             probes: VecDeque::new(),
             max_message_bytes,
         }
@@ -201,7 +201,7 @@ mod tests {
         );
         let (writing, reading) = direction(&options);
         let mut writer = peer.writer.lock();
-        *writer = Some(PeerWriter::new(writing, 1 << 20));
+        *writer = Some(PeerWriter::new(writing, 1 << 20, Duration::ZERO));
         let envelope =
             Envelope { from: NodeId(1), to: NodeId(2), term: Term(1), message: Message::TimeoutNow };
         peer.enqueue(Queued::Message(GroupMessage { group: GroupId::DEFAULT, envelope }));

@@ -106,6 +106,14 @@ fn bursts_do_not_delay_heartbeats_within_the_guaranteed_round_trip_time() {
     check(&plan);
 }
 
+/// Runs the `burst_delays_heartbeats` plan with the tick that the guide recommends for such a link.
+#[test]
+fn bursts_do_not_delay_heartbeats_with_a_long_election_timeout() {
+    let mut plan: Plan = include_str!("../../../../plans/burst_delays_heartbeats.json").parse().unwrap();
+    plan.nodes.tick = Duration::from_millis(200);
+    check(&plan);
+}
+
 /// Grows a cluster from one server to three, restarts all of them, and wipes the founding server's data
 /// directory. That server's settings are left unchanged, and the servers supply different initial states.
 fn grow_and_wipe_founder(on_disk: bool) {
