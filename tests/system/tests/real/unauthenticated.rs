@@ -147,7 +147,17 @@ fn ping_is_answered_and_nothing_else_is_sent() {
     let mut answer = vec![0; 9 + 8];
     socket.read_exact(&mut answer).unwrap();
     assert_eq!(answer, frame(3, b"12345678"));
-    assert!(until_closed(socket).is_empty(), "silence ends the connection");
+    socket.shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(until_closed(socket).is_empty());
+}
+
+#[test]
+fn silence_ends_the_connection() {
+    let endpoint = Endpoint::new(1, quick());
+    assert!(
+        until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes())).len() <= 64,
+        "only the hello is answered"
+    );
 }
 
 #[test]

@@ -84,6 +84,9 @@ pub(super) fn complete_operations(
     Ok(())
 }
 
+/// How long a promotion may wait for a group without a leader, and for its rounds of catch-up with a silent server.
+const PROMOTION_WAIT: Duration = Duration::from_secs(20);
+
 /// Stops the only voter of a group, runs the operation `first`, and promotes a read replica. The voter might
 /// never come back, so the read replica must keep its copy of the group meanwhile.
 pub(super) fn lose_sole_voter(
@@ -116,6 +119,7 @@ pub(super) fn lose_sole_voter(
         }
         cluster.run_for(DETECTION + OPERATION_WAIT)?;
     }
+    cluster.run_for(PROMOTION_WAIT)?;
     let log = read_log(&cluster.hosts[learner].machine.disk());
     if log.is_ok_and(|log| !log.groups.contains_key(&placement.id)) {
         let message =

@@ -242,7 +242,8 @@ fn abandoned_reads_leave_the_queue_of_the_replica() {
             impatient.iter_mut().for_each(|it| it.send(0, &reads_of_state_that_wait_for_ever).unwrap());
             sleep(10 * MILLISECOND);
             drop(impatient);
-            sleep(200 * MILLISECOND);
+            // The server notices a closed connection when its next pong fails.
+            sleep(SECOND);
             assert_eq!(server.status().unwrap().waiting_queries, 0);
             let mut honest = connect(ADDRESS);
             send(&mut honest, Load::Query, Cost::Free, 1);
