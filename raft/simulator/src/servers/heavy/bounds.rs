@@ -17,10 +17,6 @@ use crate::{
 
 type Checked = Result<(), BrokenGuarantee>;
 
-/// How long a ready server may take to apply a committed entry, and how long a leader may take to apply an
-/// entry that a follower has applied.
-const LAG_MAX: Duration = Duration::from_secs(15);
-
 /// How long after a server stops the other nodes may legitimately lose contact with their leader.
 const FAILOVER: Duration = Duration::from_secs(3);
 
@@ -30,9 +26,16 @@ const PROGRAM_BYTES: u64 = 6 << 20;
 /// The groups whose committed entries a ready server must have applied.
 const GROUPS: [GroupId; 2] = [GroupId::MAIN, GroupId::METADATA];
 
+/// Returns how long a ready server may take to apply a committed entry, and how long a leader may take to
+/// apply an entry that a follower has applied.
+fn lag_max(cluster: &Cluster) -> Duration {
+    let nodes = &cluster.context.plan.nodes;
+    15 * (nodes.tick * nodes.election_ticks).max(Duration::from_secs(1))
+}
+
 pub(super) struct Bounds {
     cluster: Cluster,
-    /// The samples taken within the last [`LAG_MAX`], oldest first.
+    /// The samples taken within the last [`lag_max`], oldest first.
     samples: VecDeque<Sample>,
     /// When a server was last seen stopping.
     stopped_at: Duration,
@@ -82,7 +85,7 @@ impl Bounds {
         ensure(context.now() < self.stopped_at + FAILOVER, "leader stability under load", message)
     }
 
-    /// Checks that neither a ready server nor the leader lags by more than [`LAG_MAX`].
+    /// Checks that neither a ready server nor the leader lags by more than [`lag_max`].
     fn check_lags(&mut self, hosts: &[Host]) -> Checked {
         let now = self.cluster.context.now();
         let checker = &self.cluster.context.lock().checker;
@@ -93,7 +96,7 @@ impl Bounds {
             leader,
             applied: (0..hosts.len()).map(|at| checker.applied(at, GroupId::MAIN)).collect(),
         });
-        if now < self.samples[0].at + LAG_MAX {
+        if now < self.samples[0].at + lag_max(&self.cluster) {
             return Ok(());
         }
         let Some(old) = self.samples.pop_front() else { return Ok(()) };
@@ -182,7 +185,7 @@ pub(super) fn fast_leader(cluster: &Cluster, group: usize) -> Option<(Term, Dura
     for host in fast {
         since = since.max(host.healthy_since?);
     }
-    let is_settled = cluster.context.now() >= since + LAG_MAX / 2;
+    let is_settled = cluster.context.now() >= since + lag_max(cluster) / 2;
     let shared = cluster.context.lock();
     let (leader, term) = shared.checker.leader(shared.groups[group].id.unwrap_or(GroupId::MAIN))?;
     (is_settled && fast.len() >= 2 && leader < fast.len()).then_some((term, since))
