@@ -88,6 +88,10 @@ pub struct Plan {
     /// failovers.
     #[serde(default)]
     pub watch_loop: bool,
+    /// Whether the operator restarts all failed servers at once. The guide says to restart intact servers
+    /// first, so no profile draws this.
+    #[serde(default)]
+    pub restarts_together: bool,
     /// Each client's behavior and route, by index. Any remaining clients use [`ClientBehavior::Steady`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_programs: Vec<ClientProgram>,

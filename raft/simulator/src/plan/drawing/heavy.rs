@@ -79,6 +79,7 @@ pub(super) fn draw(seed: u64, voters: u64) -> Plan {
         keeps_guard: false,
         secrets: false,
         watch_loop: false,
+        restarts_together: false,
         groups: vec![GroupSettings { voters: Vec::new(), keeps_guard: false, is_needed: false }; named],
         actions: draw_restarts(fault_phase, random),
     }

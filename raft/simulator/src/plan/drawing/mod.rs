@@ -185,6 +185,7 @@ fn draw_with(
         keeps_guard: Random::new(seed, "guards").per_mille(500),
         secrets: Random::new(seed, "secrets").per_mille(500),
         watch_loop: Random::new(seed, "watch loop").per_mille(333),
+        restarts_together: false,
         groups: draw_groups(profile, voters, &mut random),
         actions: Vec::new(),
     };

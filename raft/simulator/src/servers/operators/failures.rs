@@ -340,7 +340,7 @@ impl FailureOperator {
                 }
             });
             self.context.count(Count::TimersCorrected);
-            return restart_failed(hosts, |failure| failure.command.is_none());
+            return restart(hosts, failed_hosts(hosts, |failure| failure.command.is_none()));
         }
         let is_final = end.is_ok() || rejection.contains("has applied") || self.is_blocked_by_repair(hosts);
         let number = match number {
@@ -362,7 +362,17 @@ impl FailureOperator {
             return;
         }
         self.context.count(Count::SkipsRejected);
-        restart_failed(hosts, |failure| number_in(failure) == Some(number));
+        let is_corrected = |failure: &Failure| number_in(failure) == Some(number);
+        // The guide says to restart intact servers first. The others follow after the next rejected skip.
+        let mut first = failed_hosts(hosts, is_corrected);
+        let is_intact = |at: &usize| hosts[*at].machine.disk().corrupt_files().is_empty();
+        if !self.context.plan.restarts_together
+            && !rejection.contains("has applied")
+            && first.iter().any(is_intact)
+        {
+            first.retain(is_intact);
+        }
+        restart(hosts, first);
     }
 
     /// Returns whether skips keep failing while a server waits for a repair. A failed on-disk state machine
@@ -375,12 +385,18 @@ impl FailureOperator {
     }
 }
 
-/// Restarts each server that reports a failure for which `is_corrected` returns true.
-fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
-    for at in 0..hosts.len() {
-        if hosts[at].status().is_some_and(|status| status.failures.values().any(|it| is_corrected(it))) {
-            hosts.stop(at, STATUS_INTERVAL);
-        }
+/// Returns the hosts whose servers report a failure for which `is_corrected` returns true.
+fn failed_hosts(hosts: &Hosts, is_corrected: impl Fn(&Failure) -> bool) -> Vec<usize> {
+    (0..hosts.len())
+        .filter(|at| {
+            hosts[*at].status().is_some_and(|status| status.failures.values().any(|it| is_corrected(it)))
+        })
+        .collect()
+}
+
+fn restart(hosts: &mut Hosts, failed: Vec<usize>) {
+    for at in failed {
+        hosts.stop(at, STATUS_INTERVAL);
     }
     hosts.disturb();
 }

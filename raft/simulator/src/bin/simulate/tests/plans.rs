@@ -114,6 +114,16 @@ fn bursts_do_not_delay_heartbeats_with_a_long_election_timeout() {
     check(&plan);
 }
 
+/// Runs the `skip_waits_for_a_repair` plan, but restarts all servers at once. The corrupt majority cannot
+/// start without a snapshot, and the intact server takes none until a majority has decided on the skip.
+#[test]
+#[ignore = "known limitation: see \"A failed on-disk state machine\" in docs/guide/limits.md"]
+fn corrupt_majority_restarts_during_a_skip() {
+    let mut plan: Plan = include_str!("../../../../plans/skip_waits_for_a_repair.json").parse().unwrap();
+    plan.restarts_together = true;
+    check(&plan);
+}
+
 /// Grows a cluster from one server to three, restarts all of them, and wipes the founding server's data
 /// directory. That server's settings are left unchanged, and the servers supply different initial states.
 fn grow_and_wipe_founder(on_disk: bool) {
