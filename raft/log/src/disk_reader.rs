@@ -283,7 +283,8 @@ impl ReaderRepair for DiskReader {
 
     fn reject_snapshot(&self, reason: String) {
         let mut state = self.group.state.write();
-        (state.corrupt_snapshot, state.rejection) = (Some(state.start.snapshot), Some(reason));
+        state.corrupt_snapshot = Some(state.start.snapshot);
+        state.rejection = Some(reason);
         self.shared.may_be_corrupt.store(true, Ordering::Release);
     }
 

@@ -92,8 +92,11 @@ impl LogState {
         let mut replaced = None;
         match &frame.change {
             Change::Install(start) => {
-                let (corrupt_snapshot, rejection) = (self.corrupt_snapshot, self.rejection.take());
-                let new = Self { corrupt_snapshot, rejection, ..Self::new(start.clone()) };
+                let new = Self {
+                    corrupt_snapshot: self.corrupt_snapshot,
+                    rejection: self.rejection.take(),
+                    ..Self::new(start.clone())
+                };
                 replaced = Some(mem::replace(self, new));
             }
             Change::Compact(start) => {

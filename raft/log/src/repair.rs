@@ -395,7 +395,8 @@ impl DiskLog {
     /// Records that the snapshot up to `old` was replaced.
     fn forget_corrupt_snapshot(&self, log: &GroupLog, old: EntryId) {
         let mut state = log.state.write();
-        (state.corrupt_snapshot, state.rejection) = (None, None);
+        state.corrupt_snapshot = None;
+        state.rejection = None;
         let current = state.start.snapshot;
         drop(state);
         if old.index > current.index {

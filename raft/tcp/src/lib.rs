@@ -342,8 +342,7 @@ impl TcpTransport {
     }
 
     /// Declares that `cluster` has been retired and that this node's cluster has taken over its state. The
-    /// old cluster's nodes are refused like those of any other cluster, but are
-    /// told the reason.
+    /// old cluster's nodes are still refused, but their error says that it was retired.
     pub fn add_predecessor(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }

@@ -202,19 +202,23 @@ impl Index {
     /// Counts the fields in the item at `at`, and returns its end. `path` is a hash of its enclosing keys.
     fn count(&mut self, items: Items<'_>, at: usize, path: u64, side: Side) -> Result<usize, Error> {
         let Some(head) = items.head(at)? else { return items.end(at) };
-        let (mut length, mut nested) = (0, 0);
+        let mut length = 0;
+        let mut nested = 0;
         let end = items.each(&head, |mut at| {
             let mut path = path;
             if head.is_map {
                 // A key may be a struct, which has fields of its own.
-                (at, path) = (self.count(items, at, path, side)?, items.extend_path(path, at)?);
+                let key = at;
+                at = self.count(items, key, path, side)?;
+                path = items.extend_path(path, key)?;
                 self.count_field(items.extend_path(path, at)?, side)?;
             }
             length += 1;
             nested += usize::from(matches!(dec::if_major(items.0[at]), major::ARRAY | major::MAP));
             self.count(items, at, path, side)
         })?;
-        let (is_uniform, has_many) = (nested == length && length > 1, nested > NESTED);
+        let is_uniform = nested == length && length > 1;
+        let has_many = nested > NESTED;
         let is_likely = if head.is_map { is_uniform && has_many } else { is_uniform || has_many };
         if side == Side::Original && (is_likely || length > LONG) {
             self.spend(size_of::<(Range<usize>, Collection)>())?;
@@ -265,9 +269,11 @@ impl<T: Serialize + DeserializeOwned> Search<'_, T> {
         let Some(head) = items.head(at)? else { return items.end(at) };
         items.each(&head, |element| {
             self.elements.push(element);
-            let (mut at, mut path) = (element, path);
+            let mut at = element;
+            let mut path = path;
             if head.is_map {
-                (at, path) = (self.visit(element, path)?, items.extend_path(path, element)?);
+                at = self.visit(element, path)?;
+                path = items.extend_path(path, element)?;
                 let is_missing = self.index.is_missing(items.extend_path(path, at)?);
                 if is_missing
                     && !self.harmless.contains(&items.0[at])
@@ -341,7 +347,8 @@ impl<T: Serialize + DeserializeOwned> Search<'_, T> {
             }
             let before = out.len();
             let value = self.copy((element, path), (Collection::Certain, probed), out)?;
-            let (key_bytes, path) = (out.len() - before, items.extend_path(path, element)?);
+            let key_bytes = out.len() - before;
+            let path = items.extend_path(path, element)?;
             let is_empty =
                 EMPTY_VALUES.contains(&items.0[value]) && probed.is_none_or(|it| it.start != value);
             if may_omit && is_empty && key_bytes <= LONG && index.is_missing(items.extend_path(path, value)?)
@@ -363,7 +370,9 @@ impl<T: Serialize + DeserializeOwned> Search<'_, T> {
         }
         out.extend_from_slice(if head.is_map { &[OPEN_MAP] } else { &items.0[at..head.end] });
         let end = items.each(&head, |element| copy_element(element, is_brief, out))?;
-        out.extend((head.is_map || head.length.is_none()).then_some(marker::BREAK));
+        if head.is_map || head.length.is_none() {
+            out.push(marker::BREAK);
+        }
         Ok(end)
     }
 }
