@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     NodeId,
+    client::value_in,
     env::{self, Instant, thread},
     protocol::{AdminCommand, AdminRequest, Response},
     task::block_on,
@@ -68,8 +69,7 @@ impl Admin {
                 Ok(Response::OperationRejected(_, message)) => return Err(message),
                 Ok(Response::InProgress(_)) => progressed = Instant::now(),
                 _ if progressed.elapsed() < self.timeout => {}
-                Ok(_) => return Err("it knows no leader, or is stopping".to_owned()),
-                Err(error) => return Err(error.to_string()),
+                other => return other.and_then(value_in).map_err(|error| error.to_string()),
             }
             thread::sleep(backoff.next());
         }
