@@ -2,12 +2,12 @@
 
 use quorate_core_benches::{
     groups::Groups,
-    lockstep::{Applied, Cluster, Lockstep},
+    lockstep::{Applied, Case, Cluster, Lockstep},
 };
 
 #[test]
 fn batches_rotate_across_groups() {
-    let mut groups = Groups::new(3, || Cluster::new(3)).unwrap();
+    let mut groups = Groups::new(3, || Cluster::new(Case::of(2, 4))).unwrap();
     for _ in 0..6 {
         groups.commit(2, b"four").unwrap();
     }

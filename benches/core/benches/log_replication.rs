@@ -2,16 +2,15 @@
 
 #![expect(clippy::expect_used, reason = "a failed benchmark has nothing to measure")]
 
-use bytes::BytesMut;
 use criterion::{BenchmarkGroup, Criterion, Throughput, measurement::WallTime};
-use quorate_consensus::{NodeId, wire};
+use quorate_consensus::NodeId;
 use quorate_core_benches::{
     Failure,
     groups::Groups,
     lockstep::{Applied, Case, Cluster, Lockstep},
 };
 
-/// Entries per batch with encoding or a lagging follower.
+/// Entries per batch with a lagging follower.
 const BATCH: usize = 16;
 /// Entries that the lagging follower misses before it catches up.
 const LAG: usize = 15 * BATCH;
@@ -20,15 +19,14 @@ fn log_replication(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log_replication");
     for case in Case::ALL {
         let cluster =
-            Groups::new(case.groups, || Cluster::new(case.nodes)).expect("healthy nodes elect a leader");
+            Groups::new(case.groups, || Cluster::new(case)).expect("healthy nodes elect a leader");
         bench(&mut group, case.to_string(), case, cluster);
     }
     let case = Case::of(BATCH, 256);
-    let encoding = Scenario::new(Link::Encoding(BytesMut::new()));
-    bench(&mut group, format!("{case} encoded"), case, encoding);
+    let lagging = Lagging(Cluster::new(case).expect("healthy nodes elect a leader"));
     // One iteration is a full cycle of falling behind and catching up.
     let cycle = Case { batch: LAG + BATCH, ..case };
-    bench(&mut group, format!("{case} lag={LAG}"), cycle, Scenario::new(Link::Lagging));
+    bench(&mut group, format!("{case} lag={LAG}"), cycle, lagging);
     group.finish();
 }
 
@@ -43,58 +41,28 @@ fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: String, case: Case, mut
     });
 }
 
-/// Three nodes whose messages pass through a [`Link`].
-struct Scenario {
-    cluster: Cluster,
-    link: Link,
-}
+/// Drops messages to one follower for [`LAG`] entries. The follower then rejects the next append, and the
+/// leader retransmits the entries from storage.
+struct Lagging(Cluster);
 
-enum Link {
-    /// Encodes every message into this buffer, and decodes it again.
-    Encoding(BytesMut),
-    /// Drops messages to one follower for [`LAG`] entries. The follower then rejects the next append, and the
-    /// leader retransmits the entries from storage.
-    Lagging,
-}
-
-impl Scenario {
-    fn new(link: Link) -> Self {
-        Self { cluster: Cluster::new(3).expect("healthy nodes elect a leader"), link }
-    }
-}
-
-impl Lockstep for Scenario {
+impl Lockstep for Lagging {
     fn commit(&mut self, entries: usize, payload: &[u8]) -> Result<(), Failure> {
-        match &mut self.link {
-            Link::Encoding(buffer) => self.cluster.commit_through(entries, payload, |messages| {
-                for message in messages {
-                    wire::encode(message, buffer)?;
-                    *message = wire::decode(buffer.split().freeze())?;
-                }
-                Ok(())
-            }),
-            Link::Lagging => {
-                for _ in 0..LAG / BATCH {
-                    self.cluster.commit_through(BATCH, payload, |messages| {
-                        messages.retain(|message| message.to != NodeId(3));
-                        Ok(())
-                    })?;
-                }
-                self.cluster.commit(entries - LAG, payload)
-            }
+        for _ in 0..LAG / BATCH {
+            self.0.commit_through(BATCH, payload, |messages| messages.retain(|it| it.to != NodeId(3)))?;
         }
+        self.0.commit(entries - LAG, payload)
     }
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {
-        self.cluster.compact(keep)
+        self.0.compact(keep)
     }
 
     fn lend_to(&mut self, next: &mut Self) {
-        self.cluster.lend_to(&mut next.cluster);
+        self.0.lend_to(&mut next.0);
     }
 
     fn applied(&self) -> Vec<Applied> {
-        self.cluster.applied()
+        self.0.applied()
     }
 }
 

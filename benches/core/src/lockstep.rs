@@ -13,8 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::{Bytes, BytesMut};
 use quorate_consensus::{
-    Bytes, Config, Envelope, MemStorage, NodeId, RawNode, StateRole, StorageWriter, discard_logger,
+    Config, Envelope, MemStorage, NodeId, RawNode, StateRole, StorageWriter, discard_logger, wire,
 };
 
 use crate::Failure;
@@ -79,14 +80,23 @@ pub struct Case {
     pub batch: usize,
     /// The size of each entry in bytes.
     pub size: usize,
+    /// Whether every message is encoded as protobuf and decoded again, as between machines. Otherwise, the
+    /// nodes may share the memory of their entries.
+    pub is_encoded: bool,
 }
 
 impl Case {
     /// Three nodes whose logs are compacted regularly.
-    const USUAL: Self = Self { groups: 1, nodes: 3, log: 0, batch: 16, size: 256 };
+    const USUAL: Self = Self { groups: 1, nodes: 3, log: 0, batch: 16, size: 256, is_encoded: false };
 
-    /// All cases: several batch sizes and entry sizes, and then larger clusters, longer logs, and many clusters.
-    pub const ALL: [Self; 17] = [
+    /// All cases: several batch sizes and entry sizes, with and without encoding, and then larger clusters,
+    /// longer logs, and many clusters.
+    pub const ALL: [Self; 22] = [
+        Self { is_encoded: true, ..Self::of(1, 256) },
+        Self { is_encoded: true, ..Self::of(16, 16) },
+        Self { is_encoded: true, ..Self::of(16, 256) },
+        Self { is_encoded: true, ..Self::of(16, 4096) },
+        Self { is_encoded: true, ..Self::of(256, 256) },
         Self::of(1, 16),
         Self::of(1, 256),
         Self::of(1, 4096),
@@ -197,7 +207,7 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { groups, nodes, log, batch, size } = self;
+        let Self { groups, nodes, log, batch, size, is_encoded } = self;
         write!(f, "batch={batch} size={size}")?;
         if *nodes != Self::USUAL.nodes {
             write!(f, " nodes={nodes}")?;
@@ -208,6 +218,9 @@ impl fmt::Display for Case {
         if *groups != Self::USUAL.groups {
             write!(f, " groups={groups}")?;
         }
+        if *is_encoded {
+            write!(f, " encoded")?;
+        }
         Ok(())
     }
 }
@@ -216,6 +229,8 @@ impl fmt::Display for Case {
 pub struct Cluster<S = MemStorage> {
     nodes: Vec<Node<S>>,
     network: Vec<Envelope>,
+    /// The buffer for encoding messages, if the case requires it.
+    encoded: Option<BytesMut>,
 }
 
 struct Node<S> {
@@ -225,45 +240,46 @@ struct Node<S> {
 }
 
 impl Cluster {
-    /// Creates a cluster of `nodes` nodes with in-memory logs, and elects a leader.
+    /// Creates a cluster for `case` with in-memory logs, and elects a leader.
     ///
     /// # Errors
     /// Fails if no leader is elected.
-    pub fn new(nodes: usize) -> Result<Self, Failure> {
-        Self::with_storage(nodes, |_, voters| Ok(MemStorage::with_voters(voters.iter().copied())))
+    pub fn new(case: Case) -> Result<Self, Failure> {
+        Self::with_storage(case, |_, voters| Ok(MemStorage::with_voters(voters.iter().copied())))
     }
 }
 
 impl<S: StorageWriter> Cluster<S> {
-    /// Creates a cluster of `nodes` nodes and elects a leader. `open` receives each node's ID and the voters,
+    /// Creates a cluster for `case` and elects a leader. `open` receives each node's ID and the voters,
     /// and returns new storage initialized with those voters.
     ///
     /// # Errors
     /// Returns the error of `open`. Also fails if no leader is elected.
     pub fn with_storage(
-        nodes: usize,
+        case: Case,
         mut open: impl FnMut(NodeId, &[NodeId]) -> Result<S, Failure>,
     ) -> Result<Self, Failure> {
-        let ids: Vec<_> = (1..).take(nodes).map(NodeId).collect();
+        let ids: Vec<_> = (1..).take(case.nodes).map(NodeId).collect();
         let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, open(*id, &ids)?)).collect();
-        let mut cluster = Self { nodes: nodes?, network: Vec::new() };
+        let encoded = case.is_encoded.then(BytesMut::new);
+        let mut cluster = Self { nodes: nodes?, network: Vec::new(), encoded };
         cluster.nodes[0].raw.campaign()?;
-        cluster.settle(|_| Ok(()))?;
+        cluster.settle(|_| ())?;
         if cluster.nodes[0].raw.role() != StateRole::Leader {
             return Err("the first node was not elected".into());
         }
         Ok(cluster)
     }
 
-    /// Like [`Lockstep::commit`], but lets `link` transform or drop each round of messages before delivery.
+    /// Like [`Lockstep::commit`], but lets `link` drop messages from each round before delivery.
     ///
     /// # Errors
-    /// Returns any error from a node or from `link`.
+    /// Returns any error from a node.
     pub fn commit_through(
         &mut self,
         batch: usize,
         payload: &[u8],
-        link: impl FnMut(&mut Vec<Envelope>) -> Result<(), Failure>,
+        link: impl FnMut(&mut Vec<Envelope>),
     ) -> Result<(), Failure> {
         for _ in 0..batch {
             self.nodes[0].raw.propose(Bytes::copy_from_slice(payload))?;
@@ -274,7 +290,7 @@ impl<S: StorageWriter> Cluster<S> {
     /// Handles every node's `Ready` and delivers all messages until the cluster is idle.
     fn settle(
         &mut self,
-        mut link: impl FnMut(&mut Vec<Envelope>) -> Result<(), Failure>,
+        mut link: impl FnMut(&mut Vec<Envelope>),
     ) -> Result<(), Failure> {
         loop {
             let mut is_quiet = true;
@@ -287,7 +303,13 @@ impl<S: StorageWriter> Cluster<S> {
             if is_quiet {
                 return Ok(());
             }
-            link(&mut self.network)?;
+            link(&mut self.network);
+            if let Some(buffer) = &mut self.encoded {
+                for envelope in &mut self.network {
+                    wire::encode(envelope, buffer)?;
+                    *envelope = wire::decode(buffer.split().freeze())?;
+                }
+            }
             for envelope in self.network.drain(..) {
                 let position = position_of(envelope.to.0);
                 self.nodes[position].raw.step(envelope)?;
@@ -333,7 +355,7 @@ pub fn config(id: u64) -> Config {
 
 impl<S: StorageWriter> Lockstep for Cluster<S> {
     fn commit(&mut self, batch: usize, payload: &[u8]) -> Result<(), Failure> {
-        self.commit_through(batch, payload, |_| Ok(()))
+        self.commit_through(batch, payload, |_| ())
     }
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {

@@ -131,11 +131,11 @@ fn allocations(case: Case) -> Result<f64, Failure> {
         let so_far = ALLOCATOR.stats();
         so_far.allocations + so_far.reallocations
     };
-    case.allocations_per_entry(&mut Cluster::new(case.nodes)?, calls)
+    case.allocations_per_entry(&mut Cluster::new(case)?, calls)
 }
 
 fn commit(case: Case) -> Result<(), Failure> {
-    case.time(&mut Cluster::new(case.nodes)?, batches(case))?;
+    case.time(&mut Cluster::new(case)?, batches(case))?;
     Ok(())
 }
 

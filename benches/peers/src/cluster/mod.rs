@@ -37,12 +37,12 @@ impl Cluster {
     pub fn new(library: Library, case: Case) -> Result<Self, Failure> {
         Ok(Self(match library {
             Library::Quorate => {
-                let mut cluster = Groups::new(case.groups, || lockstep::Cluster::new(case.nodes))?;
+                let mut cluster = Groups::new(case.groups, || lockstep::Cluster::new(case))?;
                 case.prepare(&mut cluster)?;
                 Kind::Quorate(cluster)
             }
             Library::RaftRs => {
-                let mut cluster = Groups::new(case.groups, || raft_rs::Cluster::new(case.nodes))?;
+                let mut cluster = Groups::new(case.groups, || raft_rs::Cluster::new(case))?;
                 case.prepare(&mut cluster)?;
                 Kind::RaftRs(cluster)
             }

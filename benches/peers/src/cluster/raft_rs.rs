@@ -1,7 +1,9 @@
 //! The `raft` crate (raft-rs), driven as in its own examples.
 
+use bytes::Bytes;
+use protobuf::Message as _;
 use quorate_core_benches::lockstep::{
-    Applied, Lockstep, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, position_of,
+    Applied, Case, Lockstep, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, position_of,
 };
 use raft::{
     Config, RawNode, StateRole,
@@ -16,6 +18,7 @@ use crate::Failure;
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     network: Vec<Message>,
+    is_encoded: bool,
 }
 
 struct Node {
@@ -26,14 +29,14 @@ struct Node {
 }
 
 impl Cluster {
-    /// Creates a cluster of `nodes` nodes and elects a leader.
+    /// Creates a cluster for `case` and elects a leader.
     ///
     /// # Errors
     /// Fails if a node cannot be created or the first node is not elected.
-    pub(crate) fn new(nodes: usize) -> Result<Self, Failure> {
-        let ids: Vec<_> = (1..).take(nodes).collect();
+    pub(crate) fn new(case: Case) -> Result<Self, Failure> {
+        let ids: Vec<_> = (1..).take(case.nodes).collect();
         let nodes: Result<_, Failure> = ids.iter().map(|id| Node::new(*id, &ids)).collect();
-        let mut cluster = Self { nodes: nodes?, network: Vec::new() };
+        let mut cluster = Self { nodes: nodes?, network: Vec::new(), is_encoded: case.is_encoded };
         cluster.nodes[0].raw.campaign()?;
         cluster.settle()?;
         if cluster.nodes[0].raw.raft.state != StateRole::Leader {
@@ -54,6 +57,12 @@ impl Cluster {
             }
             if is_quiet {
                 return Ok(());
+            }
+            if self.is_encoded {
+                for message in &mut self.network {
+                    // This way of decoding does not copy the entries' data.
+                    *message = Message::parse_from_carllerche_bytes(&Bytes::from(message.write_to_bytes()?))?;
+                }
             }
             for message in self.network.drain(..) {
                 let position = position_of(message.to);

@@ -3,7 +3,7 @@
 
 use std::{env, path::Path};
 
-use clap::{Args, ValueEnum};
+use clap::{ArgAction, Args, ValueEnum};
 use quorate_core_benches::{callgrind, lockstep::Case};
 
 use crate::{
@@ -29,6 +29,8 @@ pub struct Workload {
     size: usize,
     #[arg(long)]
     batches: usize,
+    #[arg(long, action = ArgAction::Set)]
+    encoded: bool,
 }
 
 impl Workload {
@@ -38,7 +40,7 @@ impl Workload {
     /// Returns any error from the library.
     pub fn run(&self) -> Result<(), Failure> {
         let Self { nodes, log, batch, size, .. } = *self;
-        let case = Case { nodes, log, ..Case::of(batch, size) };
+        let case = Case { nodes, log, is_encoded: self.encoded, ..Case::of(batch, size) };
         Cluster::new(self.library, case)?.time(case, self.batches)?;
         Ok(())
     }
@@ -66,15 +68,16 @@ fn per_entry(program: &Path, library: Library, case: Case) -> Result<f64, Failur
     // Enough batches to amortize the warm-up cost.
     let batches = (ENTRIES / case.batch).max(64);
     let name = library.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-    let numbers = [
+    let options = [
         ("--nodes", case.nodes.to_string()),
         ("--log", case.log.to_string()),
         ("--batch", case.batch.to_string()),
         ("--size", case.size.to_string()),
         ("--batches", batches.to_string()),
+        ("--encoded", case.is_encoded.to_string()),
     ];
-    let numbers = numbers.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
-    let arguments = ["work".to_owned(), name].into_iter().chain(numbers);
+    let options = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
+    let arguments = ["work".to_owned(), name].into_iter().chain(options);
     let instructions = callgrind::count(program, arguments, Case::MEASURED_FUNCTION)?;
     Ok(instructions as f64 / (batches * case.batch) as f64)
 }
