@@ -18,8 +18,7 @@ const LAG: usize = 15 * BATCH;
 fn log_replication(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log_replication");
     for case in Case::ALL {
-        let cluster =
-            Groups::new(case.groups, || Cluster::new(case)).expect("healthy nodes elect a leader");
+        let cluster = Groups::new(case.groups, || Cluster::new(case)).expect("healthy nodes elect a leader");
         bench(&mut group, case.to_string(), case, cluster);
     }
     let case = Case::of(BATCH, 256);

@@ -288,10 +288,7 @@ impl<S: StorageWriter> Cluster<S> {
     }
 
     /// Handles every node's `Ready` and delivers all messages until the cluster is idle.
-    fn settle(
-        &mut self,
-        mut link: impl FnMut(&mut Vec<Envelope>),
-    ) -> Result<(), Failure> {
+    fn settle(&mut self, mut link: impl FnMut(&mut Vec<Envelope>)) -> Result<(), Failure> {
         loop {
             let mut is_quiet = true;
             for node in &mut self.nodes {

@@ -1,4 +1,4 @@
-//! A wrapper around the real file system that records all modifications and can inject failures.
+//! A file system wrapper that records all modifications and can inject failures.
 //!
 //! Fsyncs are recorded but not executed. Unit tests cannot cut a real disk's power, so they cannot tell the
 //! difference, and on a busy disk they would spend most of their time in fsync. The tests in
@@ -23,10 +23,17 @@ use std::{
 use parking_lot::Mutex;
 use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode};
 
-/// Clones share their records.
-#[derive(Clone, Default)]
+/// Wraps the real file system by default. Clones share their records.
+#[derive(Clone)]
 pub struct Observed {
+    files: Arc<dyn FileSystem>,
     inner: Arc<Mutex<Observations>>,
+}
+
+impl Default for Observed {
+    fn default() -> Self {
+        Self::new(Arc::new(LocalFileSystem))
+    }
 }
 
 #[derive(Default)]
@@ -51,6 +58,10 @@ struct Failure {
 }
 
 impl Observed {
+    pub fn new(files: Arc<dyn FileSystem>) -> Self {
+        Self { files, inner: Arc::default() }
+    }
+
     /// Returns the changes since the last call of this method, as `verb file`.
     pub fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.inner.lock().calls)
@@ -117,18 +128,22 @@ impl Observed {
 
 impl FileSystem for Observed {
     fn create_directories(&self, path: &Path) -> io::Result<()> {
-        LocalFileSystem.create_directories(path)
+        self.files.create_directories(path)
+    }
+
+    fn check_writable(&self, directory: &Path) -> io::Result<()> {
+        self.record("check", directory)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        LocalFileSystem.list(directory)
+        self.files.list(directory)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         if mode == OpenMode::CreateNew {
             self.record("create", path)?;
         }
-        let file = LocalFileSystem.open(path, mode)?;
+        let file = self.files.open(path, mode)?;
         let path = Arc::new(Mutex::new(path.to_owned()));
         self.inner.lock().open.push(Arc::downgrade(&path));
         Ok(Box::new(ObservedFile { file, path, observed: self.clone() }))
@@ -136,7 +151,7 @@ impl FileSystem for Observed {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.record("rename to", to)?;
-        LocalFileSystem.rename(from, to)?;
+        self.files.rename(from, to)?;
         for path in self.inner.lock().open.iter().filter_map(Weak::upgrade) {
             let mut path = path.lock();
             if *path == from {
@@ -148,21 +163,21 @@ impl FileSystem for Observed {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.record("remove", path)?;
-        LocalFileSystem.remove(path)
+        self.files.remove(path)
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        assert!(path.is_dir(), "{} is no directory", path.display());
+        assert!(self.files.list(path).is_ok(), "{} is no directory", path.display());
         self.record("sync directory", Path::new("."))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        LocalFileSystem.lock(path)
+        self.files.lock(path)
     }
 
     fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
         let told = self.inner.lock().free_bytes;
-        told.map_or_else(|| LocalFileSystem.free_bytes(directory), Ok)
+        told.map_or_else(|| self.files.free_bytes(directory), Ok)
     }
 }
 

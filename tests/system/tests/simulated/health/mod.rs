@@ -1,18 +1,17 @@
 //! Tests that a server that makes no progress is never reported as healthy.
 
-mod disk;
 mod operations;
 mod warnings;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{io::ErrorKind::PermissionDenied, sync::Arc};
 
+use observed_files::Observed;
 use quorate::{
     Consistency, NodeId, Server,
     admin::{Admin, ConditionKind, Health},
 };
-use quorate_simulator::os::Process;
+use quorate_simulator::os::{Process, file_system};
 
-use self::disk::Disk;
 use super::failures::assert_rejected;
 use crate::support::*;
 
@@ -126,10 +125,11 @@ fn backup_names_the_state_machine_that_is_stuck() {
 #[test]
 fn permission_error_is_not_reported_as_full_disk() {
     simulate(|| {
-        let ([address], disk) = (addresses(), Arc::new(Disk::default()));
+        let ([address], disk) = (addresses(), Arc::new(Observed::new(file_system())));
         let builder = server(&address).configure(|config| config.disk.file_system = disk.clone());
         let server = builder.start(Words::default()).unwrap();
-        disk.is_protected.store(true, Ordering::Relaxed);
+        disk.fail_always("create", PermissionDenied);
+        disk.fail_always("check log", PermissionDenied);
         // No command is sent yet, so only the probe can find it.
         await_health(&admin(&[address]), None, &["cannot create files in"]);
         for _ in 0..6 {
@@ -219,12 +219,12 @@ fn unstarted_groups_are_not_reported_without_quorum() {
 #[test]
 fn snapshot_that_cannot_be_created_does_not_stop_the_server() {
     simulate(|| {
-        let disk = Arc::new(Disk::default());
+        let disk = Arc::new(Observed::new(file_system()));
         let server = start_one(lone_server().configure(|config| {
             config.disk.file_system = disk.clone();
             config.node.compact_after_bytes = 500;
         }));
-        disk.is_protected.store(true, Ordering::Relaxed);
+        disk.fail_always("create", PermissionDenied);
         server.call(add(&"x".repeat(1000))).unwrap();
         wait_until("a snapshot fails", || server.status().unwrap().counters.snapshots_failed > 0);
         assert_eq!(server.call(add("a")), Ok(1));
