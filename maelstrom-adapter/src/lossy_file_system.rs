@@ -140,15 +140,7 @@ impl FileSystem for LossyFileSystem {
 impl BufferedFile {
     fn new(on_disk: Box<dyn File>, device: Arc<Device>) -> io::Result<Self> {
         let mut bytes = vec![0; usize::try_from(on_disk.size()?).map_err(io::Error::other)?];
-        let mut read = 0;
-        while read < bytes.len() {
-            match on_disk.read_at(&mut bytes[read..], read as u64) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => read += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
+        on_disk.read_exact_at(&mut bytes, 0)?;
         Ok(Self {
             on_disk,
             content: Mutex::new(Content { bytes, synced: None, unsynced: Vec::new() }),
@@ -159,16 +151,7 @@ impl BufferedFile {
     fn write_page(&self, content: &Content, page: usize) -> io::Result<()> {
         let start = page * PAGE_BYTES;
         let end = (start + PAGE_BYTES).min(content.bytes.len());
-        let mut written = start;
-        while written < end {
-            match self.on_disk.write_at(&content.bytes[written..end], written as u64) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => written += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        self.on_disk.write_all_at(&content.bytes[start..end], start as u64)
     }
 
     /// Writes the dirty pages in reverse order, so that a kill can leave the end of a frame on disk with a

@@ -3,65 +3,39 @@
 mod page;
 mod servers;
 
-use std::io::Read;
-
-use bytes::Bytes;
 use quorate::{
     NodeId,
-    consensus::{Config, EntryId, MemStorage, WriteSnapshotFn},
+    consensus::{Config, MemStorage},
     metrics::{Encoder, Histogram, MetricSource},
-    node::{BoxError, Handle, Node, Options, StateMachine},
+    node::{Handle, Node, Options},
     tcp::{Identity, TcpOptions, TcpTransport},
     transport::{MemNetwork, Transport},
 };
 
 use self::page::Page;
-use crate::support::*;
+use crate::support::{nodes::Journal, *};
 
-/// A state machine that does nothing.
-struct Nothing;
-
-impl StateMachine for Nothing {
-    type Response = ();
-    type Query = ();
-    type Answer = ();
-
-    fn apply(&mut self, _: EntryId, _command: &Bytes) -> Result<(), BoxError> {
-        Ok(())
-    }
-
-    fn query(&self, (): ()) {}
-
-    fn snapshot(&self) -> WriteSnapshotFn {
-        Box::new(|_| Ok(()))
-    }
-
-    fn restore(&mut self, _last: EntryId, _snapshot: &mut dyn Read) -> Result<(), BoxError> {
-        Ok(())
-    }
-}
-
-fn start(network: &MemNetwork, id: NodeId, voters: &[NodeId]) -> Node<Nothing> {
+fn start(network: &MemNetwork, id: NodeId, voters: &[NodeId]) -> Node<Journal> {
     let mut config = Config::new(id, id.0);
     config.max_entry_bytes = 1_000;
     start_with(config, network, voters)
 }
 
-fn start_with(config: Config, network: &MemNetwork, voters: &[NodeId]) -> Node<Nothing> {
+fn start_with(config: Config, network: &MemNetwork, voters: &[NodeId]) -> Node<Journal> {
     let id = config.id;
     let node = start_over(network.transport(id), config, voters);
     network.attach(id, node.handle());
     node
 }
 
-fn start_over(transport: impl Transport + 'static, config: Config, voters: &[NodeId]) -> Node<Nothing> {
+fn start_over(transport: impl Transport + 'static, config: Config, voters: &[NodeId]) -> Node<Journal> {
     let storage = MemStorage::with_voters(voters.to_vec());
-    Node::start(config, Options::default(), Nothing, storage, transport, log::to_trace()).unwrap()
+    Node::start(config, Options::default(), Journal::default(), storage, transport, log::to_trace()).unwrap()
 }
 
 /// Renders pages until one is as it should be.
 #[track_caller]
-fn page_with(handle: &Handle<Nothing>, is_right: impl Fn(&Page) -> bool) -> Page {
+fn page_with(handle: &Handle<Journal>, is_right: impl Fn(&Page) -> bool) -> Page {
     eventually("the page is right", || Some(Page::parse(&handle.metrics().render())).filter(&is_right))
 }
 
