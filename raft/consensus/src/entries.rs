@@ -318,6 +318,13 @@ mod tests {
     }
 
     #[test]
+    fn runs_are_compared_by_their_entries() {
+        let entries = run(&[(1, 5), (1, 6)]).unwrap();
+        assert_eq!(entries.slice(LogIndex(6), LogIndex(6)), run(&[(1, 6)]).unwrap());
+        assert_ne!(entries, run(&[(1, 5), (2, 6)]).unwrap());
+    }
+
+    #[test]
     fn prefix_holds_at_least_one_entry() {
         let entries = run(&[(1, 5), (1, 6), (2, 7)]).unwrap();
         let one = Entry::OVERHEAD + 1;

@@ -273,13 +273,10 @@ impl Log {
     }
 
     /// Advances the commit index to `index`. It never decreases (Figure 2: "increases monotonically").
-    /// Returns whether it has advanced.
-    pub(super) fn commit_to(&mut self, index: LogIndex) -> bool {
+    pub(super) fn commit_to(&mut self, index: LogIndex) {
         let last = self.last_index();
         assert!(index <= last, "the commit index {index} is beyond the last entry {last}");
-        let advanced = index > self.committed;
         self.committed = self.committed.max(index);
-        advanced
     }
 
     /// Replaces the log with `snapshot`, which must be ahead of the commit index.

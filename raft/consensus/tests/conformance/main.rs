@@ -37,6 +37,14 @@ fn storage_without_flaw_conforms() {
     check_durable(with_flaw(Flaw::None)).unwrap();
 }
 
+#[test]
+fn volatile_storage_with_a_flaw_does_not_conform() {
+    let new = |members: Membership| {
+        Flawed::open(MemStorage::with_membership(members.clone()), Flaw::LastIsExcluded, members, true)
+    };
+    assert!(check(new).is_err());
+}
+
 fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
     let broken = check_durable(with_flaw(flaw)).err();
     broken.iter().flat_map(Violations::rules).map(|violation| violation.rule).collect()

@@ -182,6 +182,8 @@ fn node_never_sends_to_itself() {
     let mut cluster = Cluster::of(3);
     cluster.step(envelope(1, 1, 1, Message::VoteResponse { granted: true, committed: None }));
     assert!(matches!(cluster.rejected.pop(), Some(StepError::Misdirected { .. })));
+    cluster.step(envelope(2, 1, u64::MAX, Message::TimeoutNow));
+    assert!(matches!(cluster.rejected.pop(), Some(StepError::TermOverflow { .. })));
 }
 
 /// J25: A leader computed a command from its current state. Before the command was appended, another node led

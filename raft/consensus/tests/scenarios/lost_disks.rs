@@ -316,3 +316,16 @@ fn loss_of_an_uncommitted_entry_is_noticed_by_both_sides() {
     assert!(!cluster.status(2).hard_state.has_lost_entries);
     assert_eq!(cluster.applied(2), ["a", "b"]);
 }
+
+#[test]
+fn node_with_an_uncommitted_entry_does_not_report_it_lost() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.propose(1, "acknowledged");
+    cluster.deliver(|message| message.to == NodeId(2));
+    cluster.lose_in_flight();
+    assert_eq!((cluster.last_on_disk(2), cluster.committed(2)), (EntryId::new(1, 2), 1));
+    cluster.step(envelope(1, 2, 1, Message::VerifyMatch { matched: EntryId::new(1, 2), losses: 0 }));
+    assert_eq!(cluster.take_sent(), [""; 0]);
+    assert!(!cluster.status(2).hard_state.has_lost_entries, "it could not vote any more");
+}

@@ -81,6 +81,19 @@ fn failed_snapshot_is_retried_despite_newer_one() {
     assert_eq!(progress.covered(), LogIndex(3), "the log goes on from there");
 }
 
+#[test]
+fn failed_snapshot_is_replaced_once_the_log_is_compacted_past_it() {
+    let mut cluster = n3_needs_a_snapshot();
+    cluster.lose("snapshot_request");
+    cluster.pass(5);
+    cluster.propose(1, "c");
+    cluster.settle();
+    cluster.node(1).compact(0);
+    cluster.on(1, |raw| raw.report_snapshot(NodeId(3), SnapshotStatus::Failure));
+    cluster.pass(2);
+    assert_eq!(cluster.progress(1, 3).covered(), LogIndex(4));
+}
+
 /// D2: A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower
 /// was up to date, and kept probing it.
 /// <https://github.com/etcd-io/etcd/issues/10308>

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -41,6 +41,8 @@ struct Reader {
     /// Whether it always returns all of its entries, whatever it was asked for.
     is_generous: bool,
     has_lost_snapshot: bool,
+    /// The error that the next read of entries or of the snapshot returns.
+    next_error: Arc<Mutex<Option<StorageError>>>,
     /// The index that it reports for its snapshot, instead of the true one.
     snapshot_index: Option<LogIndex>,
 }
@@ -52,6 +54,7 @@ impl Reader {
             reads_left: Arc::new(usize::MAX.into()),
             is_generous: false,
             has_lost_snapshot: false,
+            next_error: Arc::default(),
             snapshot_index: None,
         }
     }
@@ -72,6 +75,7 @@ impl Storage for Reader {
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         self.count()?;
+        self.next_error.lock().unwrap().take().map_or(Ok(()), Err)?;
         let (last, max_bytes) =
             if self.is_generous { (LogIndex::MAX, usize::MAX) } else { (last, max_bytes) };
         self.disk.entries(first, last, max_bytes)
@@ -91,6 +95,7 @@ impl Storage for Reader {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        self.next_error.lock().unwrap().take().map_or(Ok(()), Err)?;
         Ok(self.disk.snapshot()?.filter(|_| !self.has_lost_snapshot))
     }
 }
@@ -188,6 +193,48 @@ fn failed_read_is_not_treated_as_empty() {
         // If a hint for another node cannot be read, it is left out. All other errors are returned.
         assert!(failures <= 1, "read {reads} failed");
     }
+}
+
+/// Returns the leader n1, which has just heard that the log of n2 is empty. Its next read fails with `error`.
+fn leader_of_an_empty_follower(mut disk: MemStorage, error: StorageError) -> RawNode {
+    let reader = Reader::new(&disk);
+    let next_error = Arc::clone(&reader.next_error);
+    let mut node = RawNode::new(config(), reader, logger()).unwrap();
+    node.campaign().unwrap();
+    for answer in [
+        Message::VoteResponse { granted: true, committed: None },
+        Message::AppendRejected { rejected: LogIndex(6), hint: EntryId::ZERO },
+    ] {
+        while node.has_ready() {
+            let mut ready = node.ready().unwrap();
+            disk.write(&ready).unwrap();
+            ready.restore = None;
+            node.advance(ready);
+        }
+        node.step(envelope(2, 1, 2, answer)).unwrap();
+    }
+    *next_error.lock().unwrap() = Some(error);
+    node
+}
+
+#[test]
+fn unavailable_entries_are_read_again_at_the_next_tick() {
+    let mut node = leader_of_an_empty_follower(disk(&[1; 6], 1, 3), StorageError::LogTemporarilyUnavailable);
+    let ready = node.ready().unwrap();
+    node.advance(ready);
+    assert!(!node.has_ready(), "the loop would spin while the entries are fetched");
+    node.tick();
+    let has_entries =
+        |it: &Envelope| matches!(&it.message, Message::AppendRequest { entries, .. } if entries.len() == 2);
+    assert!(node.ready().unwrap().messages.iter().any(has_entries));
+}
+
+#[test]
+fn permanently_unreadable_snapshot_is_reported() {
+    let disk = disk(&[1; 6], 1, 3);
+    compact(&disk, EntryId::new(1, 3));
+    let mut node = leader_of_an_empty_follower(disk, std::io::Error::other("bad sector").into());
+    assert!(node.ready().is_err(), "the follower would wait forever");
 }
 
 /// C5: The storage returned one entry more than requested. As a result, the next batch of committed entries

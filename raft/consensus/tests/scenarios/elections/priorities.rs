@@ -1,6 +1,6 @@
 //! Elections with a tiebreaker: a voter whose priority is lower than that of all others.
 
-use harness::Cluster;
+use harness::{Cluster, kind};
 use quorate_consensus::{NodeId, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
@@ -162,6 +162,20 @@ fn veto_of_a_candidate_expires() {
         };
         assert!((0..100 * ELECTION).any(is_elected), "seed {seed}");
     }
+}
+
+#[test]
+fn repeated_requests_do_not_prolong_a_veto() {
+    let mut cluster = led_by_n1(3, 3);
+    lose_n1(&mut cluster);
+    for _ in 0..=ELECTION {
+        cluster.on(3, RawNode::campaign).unwrap();
+        // The requests of n2 are lost, so it cannot win in place of n3.
+        while cluster.deliver(|message| message.from.0 == 3 || kind(message).ends_with("response")) > 0 {}
+        cluster.lose_in_flight();
+        cluster.tick(2, 1);
+    }
+    assert_eq!(cluster.leader(), Some(3));
 }
 
 #[test]
