@@ -111,7 +111,8 @@ pub struct Config {
     #[doc(alias = "max_uncommitted_size")]
     pub max_uncommitted_bytes: usize,
 
-    /// The maximum size of a proposal, in bytes. Larger proposals are rejected. Default: 8 MiB.
+    /// The maximum [size of a proposal](crate::Proposal::size), in bytes. Larger proposals are rejected. The
+    /// size exceeds the command's by 16 bytes, and by 33 if a follower forwards it. Default: 8 MiB.
     pub max_entry_bytes: usize,
 
     /// The maximum size in bytes of entries dispatched to the state machine but not yet applied. Above this

@@ -196,8 +196,8 @@ impl RawNode {
     /// Handles a message from another node.
     ///
     /// # Errors
-    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. It is safe
-    /// to log the error and continue.
+    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. The node
+    /// can continue, but log the error: some, such as [`StepError::CommittedLogDiverged`], need an operator.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
         let copy = if self.is_traced() { Some(envelope.clone()) } else { None };

@@ -216,3 +216,15 @@ fn command_waits_for_leader_until_timeout() {
     cluster.restart(1);
     assert_eq!(stopped.try_take(), Some(rejected(RejectionReason::Stopped, None)));
 }
+
+#[test]
+fn pause_reports_the_commit_index_in_time_despite_undecided_commands() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.is_lost = |envelope| matches!(envelope.message, Message::AppendRequest { .. });
+    let _undecided = cluster.propose(1, "a");
+    let ((client, mut ticket), node) = (Completion::ticket(), cluster.node(1));
+    node.proposals.pause(20 * options().tick, client, &node.raw, &node.context);
+    assert_eq!(ticket.try_take(), None);
+    cluster.tick(19);
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(LogIndex(1))));
+}

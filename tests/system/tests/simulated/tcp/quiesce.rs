@@ -51,6 +51,8 @@ fn quiesced_groups_do_not_tick_until_they_are_used() {
 fn groups_wake_up_when_a_server_dies_and_when_it_comes_back() {
     simulate(|| {
         let mut groups = quiesced(ELECTION_TIMEOUT);
+        // The heartbeats of the next process have lower numbers for this long, and must count nevertheless.
+        sleep(30 * SECOND);
         stop_site(&mut groups, N2);
         groups.iter().for_each(|nodes| nodes.apply_everywhere("without it"));
         wait_until_quiesced(&groups);
@@ -64,7 +66,7 @@ fn groups_wake_up_when_a_server_dies_and_when_it_comes_back() {
             assert_eq!(nodes.agree()[0], "without it");
             nodes.leader();
         }
-        wait_until_quiesced(&groups);
+        takes(Duration::ZERO..10 * SECOND, || wait_until_quiesced(&groups));
     });
 }
 
