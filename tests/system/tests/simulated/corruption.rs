@@ -1,9 +1,14 @@
 //! Tests servers whose data is corrupt, conflicts with the leader's, or cannot be saved.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use observed_files::Observed;
 use quorate::{LocalGroup, Replicated, Server, ServerBuilder, recovery::RecoveryPlan};
-use quorate_simulator::os::Process;
+use quorate_simulator::os::{Process, file_system};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -124,6 +129,32 @@ fn running_replica_gets_past_a_corrupt_entry_that_others_compacted() {
         drop((one, two));
         let _one = start(0);
         assert_eq!(start(1).read(|words| words.counts.values().sum::<u64>()), Ok(21));
+    });
+}
+
+#[test]
+fn running_server_retries_a_failed_repair() {
+    simulate(|| {
+        let ([first, second], disk) = (addresses(), Observed::new(file_system()));
+        let _intact = start_one(growable(&first));
+        let corrupt = start_one(server(&second).join(&first).configure(|config| {
+            config.disk.file_system = Arc::new(disk.clone());
+            config.scrub_interval = Some(SECOND);
+            config.scrub_bytes_per_second = 256 << 10;
+        }));
+        for number in 0..100 {
+            corrupt.call(add(&long(number))).unwrap();
+        }
+        sleep(10 * SECOND);
+        let (segment, at) = files::find_in_log(&directory(&second), "<2>");
+        let write = format!("write {}", segment.file_name().unwrap().display());
+        // The scrubber is still reading later segments when the repair fails, which delays the retry.
+        Process::current().machine().set_read_time(300 * MILLISECOND);
+        disk.take_calls();
+        disk.fail_once(&write, ErrorKind::StorageFull);
+        Process::current().machine().disk().flip_bit(&segment, at as u64, 0).unwrap();
+        wait_until("it is repaired", || corrupt.metrics().render().contains("event=\"data_repaired\""));
+        assert!(disk.take_calls().iter().filter(|call| **call == write).count() > 1);
     });
 }
 

@@ -58,6 +58,19 @@ fn second_restored_server_does_not_start_and_keeps_its_directory() {
 }
 
 #[test]
+fn restored_server_that_has_only_run_alone_still_checks_for_a_rival() {
+    simulate(|| {
+        let addresses = restored_everywhere();
+        let _first = start_one(server(&addresses[0]).cluster(&addresses));
+        let alone = start_one(server(&addresses[1]).cluster(&addresses[1..]));
+        sleep(5 * SECOND);
+        drop(alone);
+        let error = start_error(server(&addresses[1]).cluster(&addresses));
+        assert_contains(&error, &format!("{} already belongs to cluster", addresses[0]));
+    });
+}
+
+#[test]
 fn restored_servers_that_start_together_are_unhealthy_until_one_is_left() {
     simulate(|| {
         let addresses = restored_everywhere();
