@@ -22,7 +22,7 @@ fn log_replication(criterion: &mut Criterion) {
         bench(&mut group, case.to_string(), case, cluster);
     }
     let case = Case::of(BATCH, 256);
-    let lagging = Lagging(Cluster::new(case).expect("healthy nodes elect a leader"));
+    let lagging = ClusterWithLaggingFollower(Cluster::new(case).expect("healthy nodes elect a leader"));
     // One iteration is a full cycle of falling behind and catching up.
     let cycle = Case { batch: LAG + BATCH, ..case };
     bench(&mut group, format!("{case} lag={LAG}"), cycle, lagging);
@@ -42,9 +42,9 @@ fn bench(group: &mut BenchmarkGroup<'_, WallTime>, name: String, case: Case, mut
 
 /// Drops messages to one follower for [`LAG`] entries. The follower then rejects the next append, and the
 /// leader retransmits the entries from storage.
-struct Lagging(Cluster);
+struct ClusterWithLaggingFollower(Cluster);
 
-impl Lockstep for Lagging {
+impl Lockstep for ClusterWithLaggingFollower {
     fn commit(&mut self, entries: usize, payload: &[u8]) -> Result<(), Failure> {
         for _ in 0..LAG / BATCH {
             self.0.commit_through(BATCH, payload, |messages| messages.retain(|it| it.to != NodeId(3)))?;

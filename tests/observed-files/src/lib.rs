@@ -132,7 +132,8 @@ impl FileSystem for Observed {
     }
 
     fn check_writable(&self, directory: &Path) -> io::Result<()> {
-        self.record("check", directory)
+        self.record("check", directory)?;
+        self.files.check_writable(directory)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {

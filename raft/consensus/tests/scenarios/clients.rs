@@ -182,8 +182,24 @@ fn node_never_sends_to_itself() {
     let mut cluster = Cluster::of(3);
     cluster.step(envelope(1, 1, 1, Message::VoteResponse { granted: true, committed: None }));
     assert!(matches!(cluster.rejected.pop(), Some(StepError::Misdirected { .. })));
+}
+
+#[test]
+fn term_beyond_the_maximum_is_rejected() {
+    let mut cluster = Cluster::of(3);
     cluster.step(envelope(2, 1, u64::MAX, Message::TimeoutNow));
     assert!(matches!(cluster.rejected.pop(), Some(StepError::TermOverflow { .. })));
+}
+
+#[test]
+fn size_limit_includes_the_documented_overhead() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    for (id, overhead) in [(1, 16), (2, 33)] {
+        let largest = cluster.node(id).config().max_entry_bytes - overhead;
+        assert!(cluster.on(id, |raw| raw.propose(vec![0; largest + 1])).is_err(), "n{id}");
+        assert!(cluster.on(id, |raw| raw.propose(vec![0; largest])).is_ok(), "n{id}");
+    }
 }
 
 /// J25: A leader computed a command from its current state. Before the command was appended, another node led
