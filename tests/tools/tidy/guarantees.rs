@@ -1,43 +1,43 @@
-//! Checks that each guarantee in the guide names a mutant and the check that caught it.
+//! Checks that each guarantee in the guide names a test, and that the test exists.
 
 use std::fs;
 
 use super::{expect_none, source::repository};
 
-const MUTANT: &str = "- Mutant ";
+/// The start of a line that names a test. The rest of the line is a link from the test's name to its file.
+const TEST: &str = "- Test: ";
 
-fn read(path: &str) -> String {
-    fs::read_to_string(repository().join(path)).unwrap()
+fn page() -> String {
+    fs::read_to_string(repository().join("docs/guide/guarantees.md")).unwrap()
+}
+
+/// Returns whether `link` names a function in the linked file that is a test and is not ignored.
+fn is_link_to_test(link: &str) -> bool {
+    let Some((name, path)) = link.split_once("](") else { return false };
+    let name = name.trim_matches(['[', '`']);
+    let path = repository().join("docs/guide").join(path.trim_end_matches(')'));
+    let Ok(code) = fs::read_to_string(path) else { return false };
+    let Some((before, _)) = code.split_once(&format!("fn {name}(")) else { return false };
+    let lines_above = before.trim_end().lines().rev().map(str::trim);
+    let attributes: Vec<_> = lines_above.take_while(|line| line.starts_with("#[")).collect();
+    attributes.contains(&"#[test]") && !attributes.iter().any(|line| line.starts_with("#[ignore"))
 }
 
 #[test]
-fn every_guarantee_names_a_mutant() {
-    let page = read("docs/guide/guarantees.md");
+fn every_guarantee_names_a_test() {
+    let page = page();
     // Each guarantee is a paragraph that begins with a bold sentence.
     let guarantees: Vec<_> = page.split("\n\n**").skip(1).collect();
     assert!(guarantees.len() > 20, "cannot parse the guarantees in guarantees.md");
-    let unchecked = guarantees.into_iter().filter(|text| !text.lines().any(|line| line.starts_with(MUTANT)));
+    let unchecked = guarantees.into_iter().filter(|text| !text.lines().any(|line| line.starts_with(TEST)));
     let violations: Vec<_> = unchecked.map(|text| text.lines().next().unwrap().to_owned()).collect();
-    expect_none(&violations, "name a mutant that breaks each of these guarantees");
+    expect_none(&violations, "name a test that checks each of these guarantees");
 }
 
 #[test]
-fn every_mutant_of_a_guarantee_exists_and_was_caught_by_its_check() {
-    let (page, caught_by) = (read("docs/guide/guarantees.md"), read("tests/tools/mutants/caught_by.txt"));
-    let topics = fs::read_dir(repository().join("tests/tools/mutants/catalogue")).unwrap();
-    let catalogue: String = topics.map(|topic| fs::read_to_string(topic.unwrap().path()).unwrap()).collect();
-    let violation = |line: &str| {
-        let quoted: Vec<_> = line.split('`').skip(1).step_by(2).collect();
-        let [mutant, check] = quoted[..] else {
-            return Some(format!("{line}: expected a mutant and a check"));
-        };
-        if !catalogue.contains(&format!("\nname = \"{mutant}\"\n")) {
-            return Some(format!("{mutant} is not in the catalog"));
-        }
-        let is_caught = caught_by.lines().any(|line| line.split(' ').take(2).eq([mutant, check]));
-        (!is_caught).then(|| format!("caught_by.txt has no record of {check} catching {mutant}"))
-    };
-    let violations: Vec<_> =
-        page.lines().filter(|line| line.starts_with(MUTANT)).filter_map(violation).collect();
-    expect_none(&violations, "guarantees.md does not match the results of `cargo mutants-check`");
+fn every_test_of_a_guarantee_exists() {
+    let page = page();
+    let links = page.lines().filter_map(|line| line.strip_prefix(TEST));
+    let violations: Vec<_> = links.filter(|link| !is_link_to_test(link)).map(str::to_owned).collect();
+    expect_none(&violations, "these tests are missing or ignored; update docs/guide/guarantees.md");
 }
