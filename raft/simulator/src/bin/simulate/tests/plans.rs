@@ -1,7 +1,6 @@
 //! Regression plans: each once caused a violation that random seeds rarely trigger.
 //!
-//! A plan reproduces its bug only as long as the thread schedule stays the same. If the bug has a mutant,
-//! `cargo mutants-check` reports when the plan stops reproducing it.
+//! A plan reproduces its bug only as long as the thread schedule stays the same.
 
 use std::time::Duration;
 

@@ -1,11 +1,6 @@
 //! Tests that every profile runs without violations and that each seed is deterministic.
-//! `QUORATE_CASE=clients:7` runs a single seed of one profile, and `QUORATE_CASE=clients` runs a single
-//! profile.
 
 use std::{
-    env,
-    io::{self, Write as _},
-    ops::RangeInclusive,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -37,8 +32,6 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
     let report = attempt(simulate, &plan, times, false);
     if let Some(violation) = &report.violation {
         has_failed.store(true, Ordering::Relaxed);
-        // Unlike `eprintln!`, this bypasses output capture. `cargo mutants-check` records the line.
-        let _ = writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed);
         panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
     }
     report
@@ -59,32 +52,9 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
     }
 }
 
-/// Runs the given seeds of one profile on all cores, stopping at the first failure.
-fn attempt_seeds(profile: Profile, seeds: RangeInclusive<u64>, has_failed: &AtomicBool) {
-    let seeds = Mutex::new(seeds.take_while(|_| !has_failed.load(Ordering::Relaxed)));
-    let next = || seeds.lock().expect("it is only locked to take a seed").next();
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some(seed) = next() {
-                    attempt_one(Case { seed, profile, voters: None }, has_failed);
-                }
-            });
-        }
-    });
-}
-
 #[test]
 fn no_guarantee_is_violated() {
     let (summary, has_failed) = (Mutex::new(Summary::new()), AtomicBool::new(false));
-    if let Ok(case) = env::var("QUORATE_CASE") {
-        let (profile, seed) =
-            case.split_once(':').map_or((&*case, None), |(profile, seed)| (profile, Some(seed)));
-        let all = 1..=number_of_seeds(SEEDS) * Profile::ALL.len() as u64;
-        let seeds = seed.map(|seed| seed.parse().unwrap()).map_or(all, |seed| seed..=seed);
-        attempt_seeds(profile.parse().unwrap(), seeds, &has_failed);
-        return;
-    }
     // Each simulation uses one core.
     thread::scope(|scope| {
         for profile in Profile::ALL {
