@@ -23,7 +23,7 @@ APPLIED, READ_RESULT, TOPOLOGY_RESULT, REJECTED, UNKNOWN, FAILED, NO_MEMBER, NO_
 PERMANENT_RESPONSES = {6: "not understood", 15: "group removed", 16: "forbidden"}
 SESSION_APPLIED, SESSION_OPENED, SESSION_REJECTED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
-PERMANENT_REASONS = {2: "too large", 3: "unknown command"}
+PERMANENT_REASONS = {2: "too large", 3: "unknown command (the server's log says why)"}
 STATE_MACHINE_FAILED = 12
 UNKNOWN_QUERY, READ_FAILED = 2, 3
 

@@ -85,6 +85,10 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         Typed::<S>::check(command)
     }
 
+    fn check_forwarded(command: &Bytes) -> Result<(), UnknownCommand> {
+        Typed::<S>::check_forwarded(command)
+    }
+
     fn query(&self, query: Bytes) -> Self::Answer {
         let query =
             decode(&query).map_err(|error| Error::new(ErrorCode::MalformedRequest, error.to_string()))?;

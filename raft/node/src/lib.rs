@@ -105,8 +105,8 @@ pub use self::{
 pub mod internals {
     pub use crate::typed::{
         encoding::{
-            answer_hash, decode_new_command, decode_query, encode_new_command, encode_to_vec, encode_within,
-            read_state,
+            answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
+            encode_within, read_state,
         },
         state_machine::write_state,
         verify::write_and_verify,

@@ -7,7 +7,8 @@ use quorate::{
     internals::{RawClient, Verdict},
     tcp::{Role, Secret, TcpOptions},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::choices::Choices;
@@ -29,13 +30,26 @@ struct Recorder {
     epoch: u64,
 }
 
+/// A recursive command. Its fields are buffered, omitted, or decoded by a function that swallows errors.
+#[derive(Serialize, Deserialize)]
+struct Command {
+    #[serde(default, deserialize_with = "or_none")]
+    n: Option<Vec<Self>>,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    v: Value,
+}
+
+fn or_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Command>>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or_default())
+}
+
 impl Replicated for Recorder {
-    type Command = Option<String>;
+    type Command = Option<Command>;
     type Reply = ();
     type Query = ();
     type Answer = ();
 
-    fn apply(&mut self, _command: Option<String>) {}
+    fn apply(&mut self, _command: Option<Command>) {}
 
     fn advance_time(&mut self, passed: Duration) {
         self.time = self.time.saturating_add(passed);
@@ -153,7 +167,7 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
             let payload = match choices.below(4) {
                 0 => Vec::new(),
                 1 => vec![2, 0xf6],
-                2 => [&[2][..], &choices.bytes(20)].concat(),
+                2 => value(choices),
                 _ => [vec![0xd1, 1, choices.byte() % 10], self::fields(choices)].concat(),
             };
             let command = [&[kind][..], &timestamp, &fields, &payload].concat();
@@ -161,6 +175,21 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
             propose(choices.of_these(&[&[0][..], &[0], &[0], &[3, 4]]), group(choices), &command)
         }
     }
+}
+
+/// Returns an encoded value that resembles a [`Command`]. Random bytes would seldom be nested up to a depth limit.
+fn value(choices: &mut Choices<'_>) -> Vec<u8> {
+    let mut value = vec![2];
+    for _ in 0..choices.count(4) {
+        let level =
+            choices.of_these(&[&b"\xa1\x61n\x81"[..], b"\xa1\x61v", b"\xa2\x61x\x00\x61n", b"\x81", b"\x9f"]);
+        value.extend(level.repeat(choices.of_these(&[1, 1, 49, 60, 110, 10_000])));
+    }
+    if choices.coin() {
+        value.push(0xa0);
+    }
+    value.extend(choices.bytes(20));
+    value
 }
 
 /// Returns the id of the main group, of the named one, of one that does not exist, or sometimes of the metadata.

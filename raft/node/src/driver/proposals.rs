@@ -16,7 +16,7 @@ use crate::{
         StateRole, Term,
     },
     error::Component,
-    extension::Check,
+    extension::Checks,
     health::event,
     request::{
         batch::Waiter,
@@ -54,7 +54,7 @@ pub(crate) struct Proposals {
     largest: LargestCommand,
     pause: Option<Pause>,
     pub(crate) budget: MemoryBudget,
-    pub(crate) check: Check,
+    pub(crate) checks: Checks,
     /// Number of forwarded commands that the state machine did not recognize.
     unknown: u64,
 }
@@ -77,7 +77,7 @@ struct Pause {
 
 impl Proposals {
     /// `committed` is the state machine's last applied entry at startup.
-    pub(super) fn new(committed: EntryId, check: Check) -> Self {
+    pub(super) fn new(committed: EntryId, checks: Checks) -> Self {
         let pending = PendingProposals::new(committed);
         let budget = MemoryBudget::of(usize::MAX);
         Self {
@@ -88,7 +88,7 @@ impl Proposals {
             largest: LargestCommand::default(),
             pause: None,
             budget,
-            check,
+            checks,
             unknown: 0,
         }
     }
@@ -258,7 +258,7 @@ impl Proposals {
         let mut sequences = Vec::new();
         for batch in consensus::Proposal::batches(&std::mem::take(proposals)) {
             let mut commands = batch.iter().filter(|proposal| proposal.kind == EntryKind::Normal);
-            let check = || commands.try_for_each(|command| (self.check)(&command.data));
+            let check = || commands.try_for_each(|command| (self.checks.forwarded)(&command.data));
             let Err(error) = Component::StateMachine.call(check) else {
                 proposals.extend_from_slice(batch);
                 continue;

@@ -36,7 +36,7 @@ use crate::{
     request::{
         batch::{Outcomes, Waiter},
         consistency::Consistency,
-        outcome::{Outcome, RejectionReason},
+        outcome::Outcome,
         ticket::{Completion, Ticket},
     },
     state_machine::StateMachine,
@@ -71,7 +71,7 @@ impl<S: StateMachine> Handle<S> {
     /// Batching is cheaper than calling [`propose`](Self::propose) repeatedly. A leader accepts either all of
     /// the commands or none. If it then loses leadership, only a prefix might be applied: see
     /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards the batch in one message,
-    /// and rejects it if it is [too large](RejectionReason::TooLarge).
+    /// and rejects it if it is [too large](crate::RejectionReason::TooLarge).
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
@@ -80,7 +80,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Proposes a command only if this node is the leader in `term`. Otherwise the command is rejected with
-    /// [`NotLeaderInTerm`](RejectionReason::NotLeaderInTerm) and never enters any log. It is never forwarded
+    /// [`NotLeaderInTerm`](crate::RejectionReason::NotLeaderInTerm) and never enters any log. It is never forwarded
     /// to another leader.
     ///
     /// Use this in a service whose leader derives commands from the state it reads, such as a scheduler.
@@ -195,7 +195,7 @@ impl<S> Handle<S> {
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this request. The outcome is
     /// `Applied` once `to` is the leader. If that takes longer than an election timeout, the transfer
-    /// [fails](RejectionReason::NotTransferred). Commands may be rejected briefly during the transfer. If
+    /// [fails](crate::RejectionReason::NotTransferred). Commands may be rejected briefly during the transfer. If
     /// `to` is already the leader, any node accepts the request and confirms this with a quorum.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         self.request(|completion| Request::TransferLeader(to, completion))
@@ -420,13 +420,12 @@ impl<S> HandleExt<S> for Handle<S> {
         let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
         // Check the commands here rather than in the main loop. Checking may require decoding, which client
         // threads can do in parallel.
-        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
+        let checked = commands.iter().try_for_each(|command| self.shared.check(command));
         let Some(waiter) = waiter else { return ticket };
         let request = Request::Propose(Proposal { commands, term, waiter });
-        if is_known {
-            self.shared.request(request);
-        } else {
-            self.shared.reject(request, RejectionReason::UnknownCommand);
+        match checked {
+            Ok(()) => self.shared.request(request),
+            Err(reason) => self.shared.reject(request, reason),
         }
         ticket
     }

@@ -15,7 +15,8 @@ use crate::{
     driver::{Driver, proposals::Proposal},
     env::{Instant, sync::Mutex},
     error::StopReason,
-    extension::Check,
+    extension::Checks,
+    health::{Conditions, event},
     leadership::guard::SharedGuard,
     main_loop::event::{Event, LoopSender, OpenProposal, Request},
     metrics::{AddedSources, node::NodeMetrics},
@@ -41,7 +42,8 @@ pub(crate) struct Shared {
     open: Mutex<Weak<OpenProposal>>,
     max_open_commands: usize,
     pub(crate) messages: QueueLimit,
-    pub(crate) check: Check,
+    checks: Checks,
+    conditions: Conditions,
     pub(crate) clock: SystemClock,
     pub(crate) tick: Duration,
     pub(crate) election_ticks: u64,
@@ -103,7 +105,8 @@ impl Shared {
             open: Mutex::default(),
             max_open_commands: options.overrides.max_events_per_iteration,
             messages: QueueLimit::new(options.overrides.max_pending_messages),
-            check: driver.proposals.check,
+            checks: driver.proposals.checks,
+            conditions: driver.context.conditions.clone(),
             clock,
             tick: options.tick,
             election_ticks: driver.context.election_ticks,
@@ -116,6 +119,13 @@ impl Shared {
             metrics,
             metric_sources: OnceLock::new(),
         }
+    }
+
+    /// Checks that the state machine recognizes a client's command, and logs the reason if it does not.
+    pub(crate) fn check(&self, command: &Bytes) -> Result<(), RejectionReason> {
+        let Err(error) = (self.checks.new)(command) else { return Ok(()) };
+        event!(self.conditions, "command_unknown", "rejected a client's command: {error}");
+        Err(RejectionReason::UnknownCommand)
     }
 
     /// Reserves a queue slot for a request.
@@ -143,8 +153,7 @@ impl Shared {
     /// Adds a command to the open batch if the loop has not taken it yet, or else sends a new batch. Rejects
     /// the command if it cannot be admitted.
     pub(crate) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
-        let known = (self.check)(&command).map_err(|_| RejectionReason::UnknownCommand);
-        if let Err(reason) = known.and_then(|()| self.admit()) {
+        if let Err(reason) = self.check(&command).and_then(|()| self.admit()) {
             return self.reject(Request::ProposeEach(self.proposal(command, completion)), reason);
         }
         let latest = self.open.lock().upgrade();

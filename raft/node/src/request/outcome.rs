@@ -76,7 +76,8 @@ pub enum RejectionReason {
     /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its timeout,
     /// because the servers may be upgraded in the meantime.
     #[error(
-        "the server does not recognize this command or query; upgrade all servers to the client's version"
+        "the server does not recognize this command or query (its log says why); upgrade all servers to the client's \
+         version"
     )]
     UnknownCommand,
     /// Too many requests are pending. Reduce the request rate.

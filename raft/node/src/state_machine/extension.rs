@@ -16,9 +16,14 @@ use crate::{
     consensus::{Entry, WriteSnapshotFn},
 };
 
-/// Checks whether a state machine recognizes a command. See
-/// [`StateMachine::check`](super::StateMachine::check).
-pub type Check = fn(&Bytes) -> Result<(), UnknownCommand>;
+/// The functions that check whether a state machine recognizes a command.
+#[derive(Clone, Copy)]
+pub struct Checks {
+    /// See [`StateMachine::check`](super::StateMachine::check).
+    pub new: fn(&Bytes) -> Result<(), UnknownCommand>,
+    /// See [`StateMachine::check_forwarded`](super::StateMachine::check_forwarded).
+    pub forwarded: fn(&Bytes) -> Result<(), UnknownCommand>,
+}
 
 /// The [extension](super::StateMachine::extension) of a state machine.
 pub trait Extension {
@@ -55,9 +60,9 @@ pub trait Extension {
 /// How the node treats commands before they are in the log.
 #[derive(Default)]
 pub struct Setup {
-    /// Overrides [`StateMachine::check`](super::StateMachine::check). That function has no `self`, so use
-    /// this if the check depends on the state machine instance.
-    pub check: Option<Check>,
+    /// Overrides the state machine's checks. Those functions have no `self`, so use this if the checks depend on the
+    /// state machine instance.
+    pub checks: Option<Checks>,
     /// The clock that a leader uses to timestamp commands, if the state machine measures time.
     pub clock: Option<LogClock>,
 }

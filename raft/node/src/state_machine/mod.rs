@@ -132,7 +132,7 @@ pub trait StateMachine: Send + 'static {
     /// client that is newer than the servers gets an error. Otherwise the command would be committed and
     /// would stop the servers.
     ///
-    /// Commands from clients in the node's own process are checked on the client's thread.
+    /// The check runs on the thread that proposes the command, and the node logs why it failed.
     ///
     /// # Errors
     /// Returns [`UnknownCommand`] if the state machine does not recognize the command.
@@ -141,6 +141,19 @@ pub trait StateMachine: Send + 'static {
         Self: Sized,
     {
         Ok(())
+    }
+
+    /// Like [`check`](Self::check), but for a command that a follower has checked and forwarded. The leader calls this
+    /// on its main loop. Override it to skip expensive work that does not depend on the application version, but keep
+    /// rejecting unknown commands, because the follower may be newer.
+    ///
+    /// # Errors
+    /// Returns [`UnknownCommand`] if the state machine does not recognize the command.
+    fn check_forwarded(command: &Bytes) -> Result<(), UnknownCommand>
+    where
+        Self: Sized,
+    {
+        Self::check(command)
     }
 
     /// Finishes a restore or a (possibly empty) batch of commands. The node calls this before it sends any of

@@ -9,13 +9,13 @@
 //! disagree. Each value is therefore decoded right after it is encoded, and its [`fingerprint`] is compared
 //! with the original's.
 
-#[cfg(test)]
-mod cost_tests;
 mod depth;
 mod deserializer;
 mod digest;
 mod error;
 mod input;
+#[cfg(test)]
+mod request_tests;
 mod serializer;
 #[cfg(test)]
 mod tests;
@@ -23,16 +23,19 @@ mod unknown_fields;
 
 use std::{
     borrow::Borrow,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, BufReader, Read, Write},
 };
 
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use self::{
     depth::Depth,
-    deserializer::{Deserializer, EMPTY_VALUES},
+    deserializer::Deserializer,
     digest::{Fingerprint, fingerprint},
     error::{Error, reason},
     input::{Input, Lent},
@@ -56,15 +59,6 @@ const BYTE_LIST_TAG: u64 = 64;
 
 /// The size of the buffers for reading and writing snapshots.
 const BUFFER_BYTES: usize = 64 * 1024;
-
-/// Finding the [unknown fields](unknown_fields) of a new command may index and decode this many times its size.
-const PROBE_FACTOR: usize = 32;
-/// Smaller commands count as having this size.
-const PROBE_FLOOR_BYTES: usize = 8 << 10;
-
-/// States larger than this are not probed for [unknown fields](unknown_fields), because probing costs many
-/// times the state's size.
-const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason given in [`EncodingError::RoundTripMismatch`] when decoding succeeds but yields another value.
 const OTHER_VALUE: &str = "it decodes to a different value";
@@ -139,48 +133,44 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     Ok(decode_noting_ignored(bytes, Depth::new())?.0)
 }
 
-/// Decodes a command. Unlike [`decode`], this rejects unknown fields: a server that ignored them would apply
-/// the command differently from what its sender and the other servers expect.
+/// Decodes a command or a query. Unlike [`decode`], this rejects [unknown fields](super#unknown-fields): a server
+/// that ignored them would apply the command differently from what its sender and the other servers expect.
 ///
 /// # Errors
 /// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    let (command, may_have_ignored) = decode_noting_ignored(bytes, Depth::new())?;
-    if may_have_ignored {
-        require_known((bytes, reencode(&command).ok().as_deref()), &command, usize::MAX, &[])?;
-    }
-    Ok(command)
+    decode_request(bytes, Depth::new())
 }
 
-/// Like [`decode_command`], but for a command that is not in the log yet. It has a lower nesting limit, must
-/// round-trip, and may cause work only in proportion to its size. Commands in the log must never be subject to
-/// these limits, because a server that cannot decode one has to stop.
+/// Like [`decode_command`], with the lower nesting limit of a command that is not in the log yet. Commands in the log
+/// must never be subject to that limit, because a server that cannot decode one has to stop.
+pub fn decode_forwarded_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_request(bytes, Depth::NEW_COMMAND)
+}
+
+/// Like [`decode_forwarded_command`], but for a command from a client, which must also round-trip. A foreign client
+/// can send a value that ours would reject, and that no snapshot could store.
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    let (command, may_have_ignored) = decode_noting_ignored(bytes, Depth::NEW_COMMAND)?;
-    let again = reencode(&command)?;
-    if again != bytes {
-        if may_have_ignored {
-            require_known((bytes, Some(&again)), &command, probe_budget(bytes), &[])?;
-        }
-        // A foreign client can send a value that ours would refuse, and that no snapshot could store.
-        require_decodes_to::<T>(&again, fingerprint(&command)?, Depth::NEW_COMMAND)?;
+    let command = decode_forwarded_command(bytes)?;
+    let reencoded = reencode(&command)?;
+    if reencoded != bytes {
+        require_decodes_to::<T>(&reencoded, fingerprint(&command)?, Depth::NEW_COMMAND)?;
     }
     Ok(command)
 }
 
-/// Like [`decode_command`], but may cause work only in proportion to the query's size.
-pub fn decode_query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    let (query, may_have_ignored) = decode_noting_ignored(bytes, Depth::new())?;
+fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<T, EncodingError> {
+    // The application's type may swallow errors, so it cannot be relied on to reject malformed input.
+    decode_noting_ignored::<IgnoredAny>(bytes, depth)?;
+    let (request, may_have_ignored) = decode_noting_ignored(bytes, depth)?;
     if may_have_ignored {
-        require_known((bytes, reencode(&query).ok().as_deref()), &query, probe_budget(bytes), &[])?;
+        require_known(bytes, &reencode(&request)?)?;
     }
-    Ok(query)
+    Ok(request)
 }
 
 /// Returns the value, and whether its type may have ignored a field.
 fn decode_noting_ignored<T: DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<(T, bool), Error> {
-    #[cfg(test)]
-    cost_tests::DECODED_BYTES.set(cost_tests::DECODED_BYTES.get() + bytes.len());
     let mut deserializer = Deserializer::new(Input::Slice(bytes))?.with_depth(depth);
     Ok((deserializer.read_all()?, deserializer.may_have_ignored))
 }
@@ -189,10 +179,6 @@ fn reencode<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::with_capacity(128);
     serialize(value, &mut bytes, Overflow::Grow { max_bytes: usize::MAX })?;
     Ok(bytes)
-}
-
-fn probe_budget(bytes: &[u8]) -> usize {
-    bytes.len().max(PROBE_FLOOR_BYTES).saturating_mul(PROBE_FACTOR)
 }
 
 /// Streams the encoded `value` to `output`, without holding all the bytes in memory.
@@ -224,36 +210,32 @@ pub(super) fn read<T: DeserializeOwned>(source: &mut dyn Read) -> Result<T, Erro
     Deserializer::new(Input::Stream { stream, last_lent: &lent })?.read_all()
 }
 
-/// Decodes a snapshot from a stream. Also returns the names of the fields whose data the type dropped.
-pub fn read_state<T: Serialize + DeserializeOwned>(
+/// Decodes a snapshot from a stream. Also returns the names of the fields whose data the type dropped, except inside
+/// `flatten`, `tag` and `untagged`, where serde does not reveal them.
+pub fn read_state<T: Serialize + DeserializeOwned + 'static>(
     source: &mut dyn Read,
 ) -> io::Result<(T, BTreeSet<String>)> {
-    let mut beginning = Vec::new();
-    let is_whole =
-        io::copy(&mut source.take(PROBED_STATE_BYTES_MAX), &mut beginning)? < PROBED_STATE_BYTES_MAX;
-    let mut source = beginning.chain(source);
-    let lent = Lent::default();
-    let stream = BufReader::with_capacity(BUFFER_BYTES, &mut source as _);
-    let mut deserializer = Deserializer::new(Input::Stream { stream, last_lent: &lent })?;
-    deserializer.dropped = Some(BTreeSet::new());
-    let state = deserializer.read_all()?;
-    let mut dropped = deserializer.dropped.unwrap_or_default();
-    // Only probes find the fields that serde drops inside `flatten`, `tag` and `untagged`.
-    if is_whole && deserializer.may_have_ignored {
-        let again = reencode(&state).ok();
-        let known =
-            require_known((&beginning, again.as_deref()), &state, probe_budget(&beginning), EMPTY_VALUES);
-        match known.map_err(Into::into) {
-            // The probes found no lost field. The type serializes the skipped fields itself, as a struct does
-            // with its `tag`.
-            Ok(()) => dropped.clear(),
-            Err(EncodingError::UnknownField(name)) => {
-                dropped.insert(name.to_string());
-            }
-            Err(_) => {}
+    let (state, mut ignored) = read_noting_ignored::<T>(source)?;
+    ignored.retain(|_, has_data| *has_data);
+    if !ignored.is_empty() {
+        // A type may ignore a field that it writes itself, as a struct does with its `tag`.
+        let read_back: fn(&mut dyn Read) -> _ = |source| read_noting_ignored::<T>(source).map(|(_, own)| own);
+        if let Ok(Ok(own)) = write_and_verify(&mut io::sink(), |output| write(&state, output), read_back) {
+            ignored.retain(|name, _| !own.contains_key(name));
         }
     }
-    Ok((state, dropped))
+    Ok((state, ignored.into_keys().collect()))
+}
+
+/// Like [`read`], but also returns the [ignored fields](Deserializer::ignored).
+fn read_noting_ignored<T: DeserializeOwned>(
+    source: &mut dyn Read,
+) -> Result<(T, BTreeMap<String, bool>), Error> {
+    let lent = Lent::default();
+    let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
+    let mut deserializer = Deserializer::new(Input::Stream { stream, last_lent: &lent })?;
+    deserializer.ignored = Some(BTreeMap::new());
+    Ok((deserializer.read_all()?, deserializer.ignored.unwrap_or_default()))
 }
 
 /// Returns the error for a value whose own encoding could not be decoded.

@@ -95,6 +95,20 @@
 //! that a nested untagged enum has two variants that serialize identically (a `String` and a `PathBuf`), or
 //! that a flattened `None` is decoded as a `Some` with all its fields omitted.
 //!
+//! # Unknown fields
+//! A server rejects a command or query with a field that it does not know, unless the field's value is null. It never
+//! applies a command without one of its fields.
+//!
+//! Serde does not reveal what it ignores inside `tag`, `untagged`, `flatten` or a `serde_json::Value`. If a command
+//! contains any of these, the server encodes it again, and **every key must reappear, unless its value is null**. Keys are
+//! counted per path, regardless of array positions. The same rule holds for new commands and for those in the log.
+//!
+//! Whatever a Rust client with the same types sends passes. Other clients, and earlier releases, must not use any of the
+//! following anywhere in such a command:
+//!
+//! - an `alias`, a duplicate key, or a key that the type normalizes, for example to lower case;
+//! - an explicit value such as `[]`, `0` or `false` for a field that `skip_serializing_if` then omits.
+//!
 //! # Changing the types
 //! The log and the client sessions contain values encoded by earlier versions of the application, and old and
 //! new servers run side by side during a rolling upgrade. A `Server` switches to a new
@@ -105,9 +119,10 @@
 //!   old name on the wire with `#[serde(rename)]`. Tuple fields have no names, so never reorder them.
 //! - **Give a new field `#[serde(default)]`**, so that earlier commands, replies and snapshots can still be
 //!   decoded.
-//! - **A server treats a command with an unknown field as an unknown command**, just like one with a new
-//!   variant. It never applies the command without that field, so never remove a field from a command. Also
-//!   give a new field `skip_serializing_if`, so that older servers accept commands that do not use it.
+//! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
+//!   `skip_serializing_if`, so that older servers accept commands that do not use it.
+//! - In a command with `tag`, `untagged`, `flatten` or a `Value`, **never add `alias` or `skip_serializing_if` to an
+//!   existing field**. The commands in the log would have unknown fields.
 //! - Do not use `#[serde(other)]` in commands. An older server would apply a new variant as the fallback
 //!   variant.
 //! - The same rules apply to queries. A server rejects a query that it does not know, and keeps running.

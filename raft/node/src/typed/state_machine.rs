@@ -10,7 +10,10 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::{
     Replicated,
-    encoding::{EncodingError, decode_command, decode_new_command, read, write, write_verified},
+    encoding::{
+        EncodingError, decode_command, decode_forwarded_command, decode_new_command, read, write,
+        write_verified,
+    },
 };
 use crate::{
     BoxError, Options, StartError, StateMachine, UnknownCommand,
@@ -145,12 +148,11 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        let command = decode_new_command(command).map_err(UnknownCommand::new)?;
-        if R::introduced_in(&command) > 1 {
-            Err(UnknownCommand::new("it requires a later version"))
-        } else {
-            Ok(())
-        }
+        require_first_version::<R>(&decode_new_command(command).map_err(UnknownCommand::new)?)
+    }
+
+    fn check_forwarded(command: &Bytes) -> Result<(), UnknownCommand> {
+        require_first_version::<R>(&decode_forwarded_command(command).map_err(UnknownCommand::new)?)
     }
 
     fn may_block(&self) -> bool {
@@ -169,7 +171,7 @@ impl<R: Replicated> Extension for Typed<R> {
         }
         let epoch = options.epoch;
         let stamp = move |command: Bytes, time| Header { time, epoch }.before(&command);
-        Ok(Setup { check: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
+        Ok(Setup { checks: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {
@@ -182,6 +184,14 @@ impl<R: Replicated> Extension for Typed<R> {
             epoch: self.header.unwrap_or_default().epoch,
             time_until_deadline: self.state.time_until_deadline(),
         }
+    }
+}
+
+fn require_first_version<R: Replicated>(command: &R::Command) -> Result<(), UnknownCommand> {
+    if R::introduced_in(command) > 1 {
+        Err(UnknownCommand::new("it requires a later version"))
+    } else {
+        Ok(())
     }
 }
 

@@ -202,6 +202,7 @@ impl ReplicaFactory {
             versions: Arc::clone(&self.stores.versions),
             failures: Arc::clone(&self.stores.failures),
             read_threads: Arc::clone(&self.stores.read_threads),
+            conditions,
             has_initial_state,
             latest_call: Mutex::default(),
             session_usage,

@@ -574,7 +574,7 @@ impl Extension for ReplicaMachine {
         let clock = (self.state.group != GroupId::METADATA).then(|| {
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         });
-        Ok(Setup { check: Some(self.state.state_type.check), clock })
+        Ok(Setup { checks: Some(self.state.state_type.checks), clock })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, DatabaseError> {

@@ -43,6 +43,7 @@ use crate::{
     consensus::{LogIndex, NodeId, StateRole},
     env::{Instant, sync::Mutex},
     group::GroupId,
+    health::{Conditions, event},
     node::{
         Consistency, Handle, NodeStatus, Outcome, RejectionReason, Ticket, internals::HandleExt as _,
         internals::Outcomes,
@@ -50,7 +51,7 @@ use crate::{
     protocol::{Read, ReadResult, Replies},
     sessions::{SessionResponse, SessionUsage},
     task::{sleep, until},
-    util::blocking_pool::BlockingPool,
+    util::{blocking_pool::BlockingPool, text::quote},
 };
 
 /// A running replica of a group.
@@ -61,6 +62,7 @@ pub(crate) struct Replica {
     versions: Arc<Versions>,
     failures: Arc<Failures>,
     read_threads: Arc<BlockingPool>,
+    conditions: Conditions,
     /// Whether the state machine is known to hold the group's initial state until it applies the first entry.
     has_initial_state: bool,
     /// The [progress](Handle::current_call) of the state machine, and when it was first seen.
@@ -221,10 +223,17 @@ impl Replica {
     /// read if the result far exceeds `max_bytes`.
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
         let StateType { query, encode, .. } = self.state_type;
+        let conditions = self.conditions.clone();
+        let answer = move |state: &dyn Any, bytes: &[u8]| {
+            query(state, bytes, max_bytes).unwrap_or_else(|error| {
+                event!(conditions, "query_unknown", "rejected a client's query: {}", quote(error));
+                ReadResult::UnknownQuery
+            })
+        };
         move |state| match &read {
-            Read::Query(bytes) => query(state, bytes, max_bytes),
+            Read::Query(bytes) => answer(state, bytes),
             Read::Watch { query: bytes, seen } => {
-                let result = query(state, bytes, max_bytes);
+                let result = answer(state, bytes);
                 if matches!(&result, ReadResult::Value(value) if value == seen) {
                     ReadResult::Unchanged
                 } else {

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use super::failure::TEXT_BYTES;
 use crate::{
     metadata::MetadataCommand,
-    node::{UnknownCommand, extension::Check},
+    node::{UnknownCommand, extension::Checks},
     protocol::{ReadResult, VersionSupport},
     sessions::{FormatError, SessionCommand, SystemCommand},
-    state::{self, DatabaseError, Digest, State},
+    state::{self, DatabaseError, Digest, EncodingError, State},
     util::codec,
 };
 
@@ -28,14 +28,15 @@ pub(super) struct StateType {
     pub(super) version: u32,
     /// Returns the version that introduced an encoded command, or 1 if the command cannot be decoded.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Answers an encoded query. The last argument is the size limit for [`state::encode_within`].
-    pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
+    /// Answers an encoded query. The last argument is the size limit for [`state::encode_within`]. Fails if the query
+    /// cannot be decoded.
+    pub(super) query: fn(&dyn Any, &[u8], usize) -> Result<ReadResult, EncodingError>,
     /// Encodes the whole state, subject to a size limit.
     pub(super) encode: fn(&dyn Any, usize) -> ReadResult,
     /// Returns the digest of a view.
     pub(super) digest: fn(&dyn Any) -> Result<Option<Digest>, DatabaseError>,
     /// Checks that the application recognizes a session command.
-    pub(super) check: Check,
+    pub(super) checks: Checks,
     /// Formats a session command's application payload as JSON, falling back to hexadecimal.
     pub(super) show: fn(&Bytes) -> String,
 }
@@ -47,11 +48,16 @@ impl StateType {
             name: type_name::<S>(),
             is_on_disk: S::IS_ON_DISK,
             version: S::VERSION,
-            introduced_in: |command| state::decode(command).map_or(1, |command| S::introduced_in(&command)),
+            introduced_in: |command| {
+                state::decode_command(command).map_or(1, |command| S::introduced_in(&command))
+            },
             query: query::<S>,
             encode: encode::<S>,
             digest: |view| view.downcast_ref().map_or(Ok(None), S::digest),
-            check: check::<S>,
+            checks: Checks {
+                new: |command| check::<S>(command, state::decode_new_command),
+                forwarded: |command| check::<S>(command, state::decode_forwarded_command),
+            },
             show: show::<S>,
         }
     }
@@ -67,7 +73,7 @@ impl StateType {
                 .map(drop)
                 .map_err(UnknownCommand::new)
         };
-        Self { check, ..Self::of::<()>() }
+        Self { checks: Checks { new: check, forwarded: check }, ..Self::of::<()>() }
     }
 }
 
@@ -77,15 +83,14 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
     command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None))).cloned()
 }
 
-fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> ReadResult {
-    let (Some(state), Ok(query)) = (state.downcast_ref(), state::decode_query(query)) else {
-        return ReadResult::UnknownQuery;
-    };
-    match S::query(state, query).map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {
+fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> Result<ReadResult, EncodingError> {
+    let Some(state) = state.downcast_ref() else { return Ok(ReadResult::UnknownQuery) };
+    let answer = S::query(state, state::decode_command(query)?);
+    Ok(match answer.map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {
         Ok(Ok(answer)) => ReadResult::Value(answer),
         Ok(Err(error)) => ReadResult::Failed(format!("cannot send the answer: {error}")),
         Err(error) => ReadResult::Failed(format!("the database cannot be read: {error}")),
-    }
+    })
 }
 
 fn encode<S: State>(state: &dyn Any, max_bytes: usize) -> ReadResult {
@@ -96,7 +101,10 @@ fn encode<S: State>(state: &dyn Any, max_bytes: usize) -> ReadResult {
     }
 }
 
-fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
+fn check<S: State>(
+    command: &Bytes,
+    decode: fn(&[u8]) -> Result<S::Command, EncodingError>,
+) -> Result<(), UnknownCommand> {
     let command = match SessionCommand::decode(command) {
         Ok(command) => command,
         Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error)),
@@ -109,7 +117,7 @@ fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
             VersionSupport { known: S::VERSION, needed }.check().map_err(UnknownCommand::new)
         }
         Some(_) => Ok(()),
-        None => state::decode_new_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new),
+        None => decode(command).map(drop).map_err(UnknownCommand::new),
     }
 }
 

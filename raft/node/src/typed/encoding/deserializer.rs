@@ -3,7 +3,7 @@
 //! The input is untrusted, so the nesting [depth](super::depth) is limited and length prefixes are not relied
 //! on: memory for a string is allocated only as its bytes arrive.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, collections::BTreeMap};
 
 use cbor4ii::core::{
     dec::{self, Decode, Read as _, Reference},
@@ -34,21 +34,21 @@ const SHORT_TEXT_FIRST: u8 = 0x60;
 const SHORT_TEXT_LAST: u8 = 0x77;
 
 /// The encodings of 0, `false`, null, and an empty byte string, text string, array and map.
-pub(super) const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
+const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
 
-/// Limits on how many dropped fields are reported, and on the length of each name.
-const DROPPED_MAX: usize = 20;
+/// Limits on how many ignored fields are collected, and on the length of each name.
+const IGNORED_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 100;
 
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
     depth: Depth,
-    /// Whether the type skipped an item or read one through `deserialize_any`. Serde uses `deserialize_any`
-    /// to buffer items, and may later drop them unnoticed.
+    /// Whether the type skipped an item other than null, or read one through `deserialize_any`. Serde uses
+    /// `deserialize_any` to buffer items, and may later drop them unnoticed.
     pub(super) may_have_ignored: bool,
-    /// Names of the non-empty fields that the type skipped, if the caller collects them. Requires stream
-    /// input.
-    pub(super) dropped: Option<BTreeSet<String>>,
+    /// The names of the fields that the type skipped, if the caller collects them, and whether each had a non-empty
+    /// value. Requires stream input.
+    pub(super) ignored: Option<BTreeMap<String, bool>>,
     /// The last string read from a stream. Just before a field's value, this is the field name.
     last_text: Vec<u8>,
 }
@@ -56,17 +56,18 @@ pub(super) struct Deserializer<'de> {
 impl<'de> Deserializer<'de> {
     /// Reads the format byte at the start of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
-        let mut deserializer = Self::inside(input);
+        let mut deserializer = Self {
+            input,
+            depth: Depth::new(),
+            may_have_ignored: false,
+            ignored: None,
+            last_text: Vec::new(),
+        };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
             other => return Err(EncodingError::UnknownFormat(other).into()),
         }
         Ok(deserializer)
-    }
-
-    /// Starts at an item inside an encoded value.
-    pub(super) fn inside(input: Input<'de>) -> Self {
-        Self { input, depth: Depth::new(), may_have_ignored: false, dropped: None, last_text: Vec::new() }
     }
 
     /// Replaces the default nesting limits.
@@ -76,24 +77,33 @@ impl<'de> Deserializer<'de> {
 
     /// Decodes a value that must span the rest of the input.
     pub(super) fn read_all<T: de::Deserialize<'de>>(&mut self) -> Result<T, Error> {
-        let value = T::deserialize(&mut *self)?;
-        if self.available()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
-    }
-
-    /// Returns the number of bytes that can be read without blocking. For a slice, that is the whole
-    /// remainder.
-    pub(super) fn available(&mut self) -> Result<usize, Error> {
-        Ok(self.input.fill(1)?.as_ref().len())
+        let value = T::deserialize(&mut *self);
+        // The type may have swallowed this error. Its value would then depend on the limit, which is not the same
+        // when a command is admitted and when it is applied.
+        if self.depth.was_exceeded() {
+            return Err(EncodingError::TooDeep.into());
+        }
+        let value = value?;
+        if self.input.fill(1)?.as_ref().is_empty() {
+            Ok(value)
+        } else {
+            Err(EncodingError::TrailingBytes.into())
+        }
     }
 
     #[inline]
-    fn peek(&mut self) -> Result<u8, Error> {
+    pub(super) fn peek(&mut self) -> Result<u8, Error> {
         self.input.fill(1)?.as_ref().first().copied().ok_or_else(|| Error::custom("unexpected end of input"))
     }
 
     #[inline]
-    fn take<T: Decode<'de>>(&mut self) -> Result<T, Error> {
+    pub(super) fn take<T: Decode<'de>>(&mut self) -> Result<T, Error> {
         Ok(T::decode(&mut self.input)?)
+    }
+
+    /// Reads a tag's number, but not the item after it.
+    pub(super) fn take_tag(&mut self) -> Result<u64, Error> {
+        Ok(Tag::tag(&mut self.input)?)
     }
 
     /// Reads the value inside a `Some` or a newtype struct.
@@ -116,6 +126,19 @@ impl<'de> Deserializer<'de> {
             return Err(Error::custom("too many elements for the type"));
         }
         value
+    }
+
+    /// Calls `read` for each element of the array that comes next, or for each entry of the map.
+    pub(super) fn for_each_element(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.container(|elements| {
+            while elements.has_next()? {
+                read(elements.deserializer)?;
+            }
+            Ok(())
+        })
     }
 
     #[inline]
@@ -154,7 +177,7 @@ impl<'de> Deserializer<'de> {
             }
             Reference::Long(_) | Reference::Short(_) => {
                 let UncheckedStr::<Cow<'_, [u8]>>(text) = self.take()?;
-                if self.dropped.is_some() {
+                if self.ignored.is_some() {
                     text[..text.len().min(NAME_BYTES_MAX)].clone_into(&mut self.last_text);
                 }
                 return visit_text(text, visitor);
@@ -188,7 +211,7 @@ impl<'de> Deserializer<'de> {
     }
 
     fn tagged<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        match Tag::tag(&mut self.input)? {
+        match self.take_tag()? {
             SOME_TAG => self.wrapped(|inner| visitor.visit_some(inner)),
             BYTE_LIST_TAG => {
                 let Bytes::<Cow<'_, [u8]>>(bytes) = self.take()?;
@@ -258,16 +281,16 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        // Take the set temporarily, so that items nested inside this one are not recorded.
-        let mut dropped = self.dropped.take();
-        if let Some(names) = &mut dropped
-            && names.len() < DROPPED_MAX
-            && !EMPTY_VALUES.contains(&self.peek()?)
-        {
-            names.insert(String::from_utf8_lossy(&self.last_text).into());
+        let first = self.peek()?;
+        self.may_have_ignored |= first != marker::NULL;
+        // Take the names temporarily, so that items nested inside this one are not recorded.
+        let Some(mut names) = self.ignored.take() else { return self.item(visitor) };
+        if names.len() < IGNORED_MAX {
+            let has_data = names.entry(String::from_utf8_lossy(&self.last_text).into()).or_default();
+            *has_data |= !EMPTY_VALUES.contains(&first);
         }
-        let value = self.deserialize_any(visitor);
-        self.dropped = dropped;
+        let value = self.item(visitor);
+        self.ignored = Some(names);
         value
     }
 
@@ -315,7 +338,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             }
             // Only `SOME_TAG` has this head. Other known tags have a shorter one and belong to the inner
             // value.
-            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => Err(Error::custom("unknown CBOR tag")),
+            SOME_TAG_HEAD if self.take_tag()? != SOME_TAG => Err(Error::custom("unknown CBOR tag")),
             _ => self.wrapped(|inner| visitor.visit_some(inner)),
         }
     }

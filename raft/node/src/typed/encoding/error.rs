@@ -21,16 +21,10 @@ pub enum EncodingError {
     /// There are trailing bytes after the value.
     #[error("trailing bytes after the value, which may be from another version")]
     TrailingBytes,
-    /// A command has a field with this name, which this application version's command type lacks.
-    #[error("unknown field `{0}`, which this version does not support")]
+    /// A command or query has an [unknown field](crate::typed#unknown-fields). The string is its path: the enclosing
+    /// keys and its own, joined by dots.
+    #[error("unknown field `{0}`: this version ignores it, or encodes the value without that key")]
     UnknownField(Arc<str>),
-    /// Checking a new command for unknown fields would take too long for its size, because too many of its fields
-    /// use an `alias` or would be omitted by this application version.
-    #[error(
-        "the command has too many fields that this version encodes differently; use their current names, and omit \
-         empty ones"
-    )]
-    TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
     #[error(
         "the value is nested too deeply (the limit is 100 levels for a command, otherwise 128); flatten it \
@@ -66,7 +60,7 @@ pub enum EncodingError {
 }
 
 quorate_consensus::debug_with_message! {
-    EncodingError: UnknownFormat, TypeMismatch, TrailingBytes, UnknownField, TooComplex, TooDeep, NotSerialized,
+    EncodingError: UnknownFormat, TypeMismatch, TrailingBytes, UnknownField, TooDeep, NotSerialized,
     RoundTripMismatch, StaysOnDisk, TooLarge
 }
 

@@ -1,5 +1,4 @@
-//! Tests that values are either preserved or rejected, that unknown fields are detected, and that no input
-//! exhausts the stack or memory.
+//! Tests that values are either preserved or rejected, and that no input exhausts the stack or memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -164,6 +163,15 @@ proptest! {
     }
 
     #[test]
+    fn whatever_a_rust_client_sends_is_admitted(values in collection::vec(any_value(true), 1..4)) {
+        // The server encodes a `HashMap` in another order, so it has to compare the keys.
+        let command: HashMap<usize, Any> = values.into_iter().enumerate().collect();
+        if let Ok(bytes) = encode_new_command(&command) {
+            prop_assert_eq!(decode_new_command::<HashMap<usize, Any>>(&bytes).err(), None);
+        }
+    }
+
+    #[test]
     fn any_value_is_preserved_or_rejected(value in any_value(true)) {
         is_preserved(&value);
     }
@@ -228,112 +236,13 @@ fn large_values_and_hash_collections_are_preserved() {
     assert_eq!(encode(&vec![200_u8; 1_000]).unwrap().len(), 1_006, "one byte per element");
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(tag = "type")]
-enum Order {
-    Clear,
-    Put {
-        #[serde(alias = "name")]
-        key: u8,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        ttl: Option<u8>,
-        #[serde(default)]
-        tags: HashSet<u8>,
-    },
-    Delete {
-        #[serde(flatten)]
-        target: Target,
-    },
-    Batch {
-        orders: Vec<Self>,
-    },
-}
-
-#[derive(Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct Target {
-    key: u8,
-}
-
-/// Returns the field of `command` that `T` does not know.
-fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
-    let bytes = encode(command).unwrap();
-    assert!(decode::<T>(&bytes).is_ok(), "replies and states may have unknown fields");
-    decode_command::<T>(&bytes).err().map(|error| {
-        let EncodingError::UnknownField(name) = error else { panic!("{error}") };
-        name.to_string()
-    })
-}
-
-#[test]
-fn unknown_field_is_detected_at_any_depth() {
-    assert_eq!(
-        unknown_field::<Vec<Target>>(&json!([{ "key": 1 }, { "key": 1, "ttl": null }])).unwrap(),
-        "ttl"
-    );
-    let put = json!({ "type": "Put", "key": 1, "ttl": 5 });
-    for order in [
-        json!({ "type": "Clear", "ttl": 5 }),
-        json!({ "type": "Delete", "key": 1, "ttl": { "seconds": [5] } }),
-        // Another variant in the same list knows a field with this name and value.
-        json!({ "type": "Batch", "orders": [put, { "type": "Delete", "key": 1, "ttl": 5 }, put] }),
-    ] {
-        assert_eq!(unknown_field::<Order>(&order).as_deref(), Some("ttl"), "{order}");
-    }
-    let keyed =
-        encode(&BTreeMap::from([(BTreeMap::from([("key".to_owned(), 1), ("ttl".to_owned(), 5)]), ())]));
-    assert!(decode_command::<BTreeMap<Target, ()>>(&keyed.unwrap()).is_err());
-}
-
-#[test]
-fn differently_encoded_field_is_known() {
-    #[derive(Serialize, Deserialize)]
-    #[serde(tag = "type")]
-    struct Named {}
-    assert_eq!(unknown_field::<Named>(&json!({ "type": "Named" })), None);
-    let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": [1, 2, 3, 4, 5] });
-    let batch = json!({ "type": "Batch", "orders": [put, put, { "type": "Put", "key": 2 }] });
-    assert_eq!(unknown_field::<Order>(&batch), None);
-}
-
-/// Work is measured in decoded bytes. Decoding the whole command for each field would exceed the budget.
-#[test]
-fn unknown_field_is_found_among_thousands_of_differently_encoded_ones() {
-    let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": (0..100).collect::<Vec<u8>>() });
-    let mut orders = vec![put; 1_000];
-    let by_name = |orders: &[Value]| -> Value {
-        orders.iter().enumerate().map(|(number, order)| (number.to_string(), order.clone())).collect()
-    };
-    let batch = |orders: &[Value]| json!({ "type": "Batch", "orders": orders });
-    assert!(decode_new_command::<Order>(&encode(&batch(&orders)).unwrap()).is_ok());
-    assert!(decode_new_command::<BTreeMap<String, Order>>(&encode(&by_name(&orders)).unwrap()).is_ok());
-    orders.truncate(100);
-    for place in [0, 50, 99] {
-        let mut orders = orders.clone();
-        orders[place] = json!({ "type": "Delete", "key": 1, "ttl": null });
-        assert_eq!(unknown_field::<Order>(&batch(&orders)).as_deref(), Some("ttl"), "{place}");
-        assert_eq!(unknown_field::<BTreeMap<String, Order>>(&by_name(&orders)).as_deref(), Some("ttl"));
-    }
-    let long = json!({ "type": "Clear", "ttl": (0..100).collect::<Vec<u8>>() });
-    assert_eq!(unknown_field::<Order>(&long).as_deref(), Some("ttl"));
-}
-
-#[test]
-fn complexity_limit_applies_only_to_new_commands() {
-    let put = json!({ "type": "Put", "name": 1 });
-    // An excerpt cannot truncate tuples, and they are not told apart from short lists.
-    let pairs = json!([[{ "key": 1 }, { "key": 2 }], "x".repeat(1 << 20)]);
-    let command = json!([pairs, { "type": "Batch", "orders": vec![put; 40] }]);
-    type Command = (((Target, Target), String), Order);
-    let bytes = encode(&command).unwrap();
-    assert_eq!(decode_new_command::<Command>(&bytes).err(), Some(EncodingError::TooComplex));
-    assert!(decode_command::<Command>(&bytes).is_ok());
-}
-
 #[test]
 fn deep_nesting_does_not_overflow_stack() {
     /// A recursive type whose levels consume no input.
     #[derive(Serialize, Deserialize)]
     struct Chain(Option<Box<Self>>);
+    #[derive(Deserialize)]
+    struct Ignoring {}
 
     fn deepest(wrap: impl Fn(Any) -> Any) -> usize {
         let mut value = Any::Unit;
@@ -357,7 +266,7 @@ fn deep_nesting_does_not_overflow_stack() {
         // Arrays, arrays without a length, maps as keys and as values, and `Some`.
         for level in [&b"\x81"[..], b"\x9f", b"\xa1", b"\xa1\x61a", b"\xdaSome"] {
             let nested = [b"\x02\xa1\x61a", &level.repeat(100_000)[..]].concat();
-            assert_eq!(decode::<Target>(&nested).err(), Some(EncodingError::TooDeep), "skipped");
+            assert_eq!(decode::<Ignoring>(&nested).err(), Some(EncodingError::TooDeep), "skipped");
             assert_eq!(decode::<Tagged>(&nested).err(), Some(EncodingError::TooDeep), "buffered");
             assert!(decode::<Value>(&nested).is_err() && read::<Untagged>(&mut &nested[..]).is_err());
         }
@@ -412,26 +321,27 @@ fn dropped_state_fields_are_reported_at_any_depth() {
         #[serde(alias = "title")]
         name: String,
     }
-    #[derive(Serialize, Deserialize)]
-    struct Flat {
-        #[serde(flatten)]
-        job: Job,
-    }
+    /// Writes the field `type`, and ignores it when it is decoded.
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "type")]
-    enum Tagged {
-        Job(Job),
+    struct Named {
+        name: String,
+        #[serde(skip_deserializing)]
+        cached: u8,
     }
-    fn dropped<T: Serialize + DeserializeOwned>(value: &Value) -> Vec<String> {
+    fn dropped<T: Serialize + DeserializeOwned + 'static>(value: &Value) -> Vec<String> {
         read_state::<T>(&mut &encode(value).unwrap()[..]).unwrap().1.into_iter().collect()
     }
 
     let long = "a_field_with_a_name_that_is_long";
     for size in [1, 5 << 20] {
-        let jobs = json!([{"title": "x".repeat(size), "empty": []}, {"owner": {"id": 1}, long: 2}]);
+        let text = "x".repeat(size);
+        let jobs = json!([{"title": text, "empty": []}, {"owner": {"id": 1}, long: 2}]);
         assert_eq!(dropped::<Vec<Job>>(&jobs), [long, "owner"]);
+        let named = json!({"type": "Named", "name": text, "cached": 1});
+        assert!(dropped::<Named>(&named).is_empty(), "these fields reappear");
+        assert_eq!(dropped::<(Named, Job)>(&json!([named, {"owner": 1}])), ["owner"]);
     }
-    assert_eq!(dropped::<Flat>(&json!({"title": "x", "owner": 1})), ["owner"]);
-    assert_eq!(dropped::<Tagged>(&json!({"type": "Job", "owner": 1})), ["owner"]);
-    assert!(dropped::<Flat>(&json!({"title": "x", "owner": null})).is_empty());
+    let same_name = json!([{"key": 1}, {"key": 1}]);
+    assert_eq!(dropped::<(BTreeMap<String, u8>, Job)>(&same_name), ["key"], "it reappears only elsewhere");
 }

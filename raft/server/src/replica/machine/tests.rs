@@ -105,7 +105,7 @@ fn corrupt_commands_are_rejected_without_being_applied() {
 fn unknown_command_kind_is_rejected_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;
     for newer in ["\x2f", "\x35", "hello"] {
-        assert!((machine.state.state_type.check)(&newer.into()).is_err(), "{newer:?}");
+        assert!((machine.state.state_type.checks.new)(&newer.into()).is_err(), "{newer:?}");
         assert!(machine.apply_next(newer).unwrap_err().is::<UnknownCommand>(), "{newer:?}");
     }
 }

@@ -66,9 +66,14 @@ pub(in crate::servers) fn check_request(
         UserRequest::Query { query, .. } | UserRequest::Watch { query, .. } => server.decode_query(query),
     };
     decoded.map_err(|error| {
+        let remedy = if matches!(error, EncodingError::UnknownField(_)) {
+            "keep the field, and if the type has `tag`, `untagged`, `flatten` or a `Value`, do not add `alias` or \
+             `skip_serializing_if` to it"
+        } else {
+            "keep all variants and fields of commands and queries, and give new fields a default"
+        };
         let message = format!(
-            "the new release cannot decode the {} from a client of the previous release ({}); keep all variants \
-             and fields of commands and queries, and give new fields a default",
+            "the new release cannot decode the {} from a client of the previous release ({}); {remedy}",
             describe(&*client, request),
             reason(&error)
         );

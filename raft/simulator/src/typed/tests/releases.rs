@@ -167,3 +167,75 @@ fn removed_query_is_detected() {
         "{found}"
     );
 }
+
+/// Declares a release whose command has a tag, and a field with these attributes. Its clients leave that field empty.
+macro_rules! tagged_release {
+    ($name:ident, $command:ident, $(#[$attribute:meta])* $field:ident) => {
+        #[derive(Clone, Serialize, Deserialize)]
+        struct $name;
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type")]
+        enum $command {
+            Label {
+                $(#[$attribute])*
+                $field: Vec<String>,
+            },
+        }
+
+        impl Replicated for $name {
+            type Command = $command;
+            type Reply = ();
+            type Query = ();
+            type Answer = ();
+
+            fn apply(&mut self, _label: $command) {}
+
+            fn query(&self, (): ()) {}
+        }
+
+        impl TypedWorkload for $name {
+            type State = Self;
+
+            fn state(&self) -> Self {
+                Self
+            }
+
+            fn run_client(&self, client: &SimulatedClient<Self>, _random: &mut Random) -> TaskResult {
+                Ok(client.call($command::Label { $field: Vec::new() })?)
+            }
+        }
+    };
+}
+
+tagged_release!(
+    Original,
+    OriginalCommand,
+    #[serde(default)]
+    tags
+);
+tagged_release!(
+    Omitting,
+    OmittingCommand,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tags
+);
+tagged_release!(
+    Aliased,
+    AliasedCommand,
+    #[serde(alias = "tags")]
+    names
+);
+
+#[test]
+fn new_alias_or_omission_in_a_tagged_command_is_detected() {
+    let upgrade = |workload| {
+        let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
+        run(plan, workload, false).violation.map(|violation| violation.to_string()).unwrap_or_default()
+    };
+    assert_eq!(upgrade(typed(Original).upgraded_from(typed(Original))), "");
+    for workload in [typed(Omitting), typed(Aliased)] {
+        let found = upgrade(workload.upgraded_from(typed(Original)));
+        assert!(found.contains("do not add `alias` or `skip_serializing_if`"), "{found}");
+    }
+}

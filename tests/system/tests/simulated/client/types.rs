@@ -242,6 +242,83 @@ fn fields_are_matched_by_name_and_an_unknown_one_is_rejected() {
     });
 }
 
+/// Declares a state machine that counts its commands. They and the queries have a tag, and a field with these attributes.
+macro_rules! release {
+    ($name:ident, $request:ident, $(#[$attribute:meta])* $field:ident) => {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        struct $name(u32);
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(tag = "type")]
+        enum $request {
+            Label {
+                $(#[$attribute])*
+                $field: Vec<String>,
+            },
+        }
+
+        impl Replicated for $name {
+            type Command = Vec<$request>;
+            type Reply = ();
+            type Query = $request;
+            type Answer = u32;
+
+            fn apply(&mut self, _labels: Vec<$request>) {
+                self.0 += 1;
+            }
+
+            fn query(&self, _label: $request) -> u32 {
+                self.0
+            }
+        }
+    };
+}
+
+release!(Original, OriginalLabel, tags);
+release!(
+    Omitting,
+    OmittingLabel,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tags
+);
+release!(
+    Aliased,
+    AliasedLabel,
+    #[serde(alias = "tags")]
+    names
+);
+
+const NO_TAGS: OriginalLabel = OriginalLabel::Label { tags: Vec::new() };
+
+#[test]
+fn server_logs_the_unknown_field_of_a_request_once() {
+    simulate(|| {
+        let log = Log::default();
+        let _server = server(ADDRESS).logger(log.logger()).start(Omitting::default()).unwrap();
+        let client = client::<Original>(&[ADDRESS]).with_timeout(SECOND);
+        // The client retries both requests until its timeout.
+        assert_eq!(rejection_reason(&client.call(vec![NO_TAGS]).unwrap_err()), Some(UnknownCommand));
+        assert_eq!(rejection_reason(&client.query(NO_TAGS).unwrap_err()), Some(UnknownCommand));
+        let logged = ["a client's command", "a client's query", "unknown field `tags`"];
+        assert_eq!(logged.map(|text| log.count(text)), [1, 1, 2], "{:?}", log.lines());
+    });
+}
+
+#[test]
+fn replica_names_the_unknown_field_in_its_log_and_resumes_without_the_new_attribute() {
+    fn expect_halt<S: Replicated + Default>() {
+        let upgraded = server(ADDRESS).start(S::default()).unwrap();
+        let failure = eventually("the replica halts", || upgraded.status()?.failure);
+        assert!(failure.to_string().contains("unknown field `tags`"), "{failure}");
+    }
+    simulate(|| {
+        server(ADDRESS).start(Original::default()).unwrap().call(vec![NO_TAGS]).unwrap();
+        expect_halt::<Omitting>();
+        expect_halt::<Aliased>();
+        assert_eq!(server(ADDRESS).start(Original::default()).unwrap().query(NO_TAGS), Ok(1));
+    });
+}
+
 #[test]
 fn commands_and_stored_replies_are_preserved_or_rejected() {
     simulate(|| {

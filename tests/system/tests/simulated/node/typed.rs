@@ -6,7 +6,7 @@ use quorate::{
 };
 use quorate_simulator::os::channel::unbounded;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -123,6 +123,39 @@ fn deepest_command_leaves_room_for_wrapping_in_the_state() {
         encode(&read(&node, Consistency::Linearizable)).unwrap();
         // The lower limit does not apply to a command that is already in a log.
         assert_eq!(decode_command(&encode(&too_deep).unwrap()), Ok(too_deep));
+    });
+}
+
+/// Has the same encoding as [`Documents`], but knows fewer commands.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Points(Value);
+
+#[derive(Serialize, Deserialize)]
+struct Point {
+    x: u8,
+}
+
+impl Replicated for Points {
+    type Command = Point;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _point: Point) {}
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn leader_rejects_an_unknown_field_that_the_follower_knows() {
+    simulate(|| {
+        let nodes = Nodes::new(2);
+        let leader = launch::<Points>(&nodes, N1);
+        let newer = launch::<Documents>(&nodes, N2);
+        elect(&leader);
+        assert_eq!(call(&newer, &json!({ "x": 1, "y": null })), Outcome::Applied(()));
+        let rejected = call(&newer, &json!({ "x": 1, "y": 2 }));
+        assert_eq!(rejection_reason(&rejected), Some(RejectionReason::RejectedByLeader));
     });
 }
 

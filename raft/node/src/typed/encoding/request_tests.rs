@@ -1,0 +1,295 @@
+//! Tests which commands and queries are admitted, and what it costs to decide that.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, HashMap, HashSet},
+};
+
+use proptest::{collection, prelude::*};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::*;
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Order {
+    Clear,
+    Put {
+        #[serde(alias = "name")]
+        key: u8,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ttl: Option<u8>,
+        #[serde(default, skip_serializing_if = "HashSet::is_empty")]
+        tags: HashSet<u8>,
+        owner: Option<u8>,
+    },
+    Delete {
+        #[serde(flatten)]
+        target: Target,
+    },
+    Batch {
+        orders: Vec<Self>,
+    },
+}
+
+#[derive(Serialize, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    key: u8,
+}
+
+/// Returns the result of admitting `bytes`. Panics if a leader or a replica that applies them would disagree.
+fn admit<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), EncodingError> {
+    let admitted = decode_new_command::<T>(bytes).map(drop);
+    assert_eq!(decode_forwarded_command::<T>(bytes).map(drop), admitted);
+    if admitted != Err(EncodingError::TooDeep) {
+        assert_eq!(decode_command::<T>(bytes).map(drop), admitted);
+    }
+    admitted
+}
+
+/// Returns the path of the field in `command` that `T` does not know.
+fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
+    let bytes = encode(command).unwrap();
+    assert!(decode::<T>(&bytes).is_ok(), "replies and states may have unknown fields");
+    admit::<T>(&bytes).err().map(|error| {
+        let EncodingError::UnknownField(path) = error else { panic!("{error}") };
+        path.to_string()
+    })
+}
+
+fn batch(orders: &[Value]) -> Value {
+    json!({ "type": "Batch", "orders": orders })
+}
+
+#[test]
+fn unknown_field_is_detected_at_any_depth() {
+    assert_eq!(unknown_field::<Vec<Target>>(&json!([{ "key": 1 }, { "key": 1, "ttl": 0 }])).unwrap(), "ttl");
+    assert_eq!(unknown_field::<Order>(&json!({ "type": "Clear", "ttl": 5 })).unwrap(), "ttl");
+    let nested = json!({ "type": "Delete", "key": 1, "ttl": { "seconds": [5] } });
+    assert_eq!(unknown_field::<Order>(&nested).unwrap(), "ttl");
+
+    let fields = BTreeMap::from([("key".to_owned(), 1), ("ttl".to_owned(), 5)]);
+    let in_key = encode(&BTreeMap::from([(fields, ())])).unwrap();
+    assert_eq!(admit::<BTreeMap<Target, ()>>(&in_key), Err(EncodingError::UnknownField("*.ttl".into())));
+    let in_some = b"\x02\xdaSome\xa2\x63key\x01\x63ttl\x05";
+    assert_eq!(admit::<Option<Target>>(in_some), Err(EncodingError::UnknownField("ttl".into())));
+}
+
+#[test]
+fn field_of_another_variant_does_not_hide_an_unknown_one() {
+    let put = json!({ "type": "Put", "key": 1, "ttl": 5, "owner": null });
+    for (field, count) in [("ttl", 2), ("ttl", 1_000), ("owner", 2), ("owner", 1_000)] {
+        for place in [0, count - 1] {
+            let mut orders = vec![put.clone(); count];
+            orders[place] = json!({ "type": "Delete", "key": 1, field: 5 });
+            assert_eq!(unknown_field::<Order>(&batch(&orders)), Some(format!("orders.{field}")));
+        }
+    }
+}
+
+#[test]
+fn reordered_defaulted_and_null_fields_pass() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    struct Named {}
+    assert_eq!(unknown_field::<Named>(&json!({ "type": "Named" })), None);
+    let put = json!({ "type": "Put", "key": 1, "ttl": null, "tags": [1, 2, 3, 4, 5], "newer": null });
+    assert_eq!(unknown_field::<Order>(&batch(&[put, json!({ "type": "Put", "key": 2 })])), None);
+    // The head of the key is longer than necessary, and the map has no length.
+    assert_eq!(admit::<Value>(b"\x02\xbf\x78\x01k\x00\xff"), Ok(()));
+}
+
+/// A client in another language may send every optional field.
+#[test]
+fn any_number_of_records_with_explicit_nulls_passes() {
+    #[derive(Serialize, Deserialize)]
+    struct Point {
+        x: f64,
+        y: f64,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Record {
+        ends: (Point, Point),
+        #[serde(skip_serializing_if = "Option::is_none")]
+        label: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        color: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        width: Option<u8>,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Command {
+        Draw { records: Vec<Record> },
+    }
+    let point = json!({ "x": 1, "y": 2.5 });
+    let record = json!({ "ends": [point, point], "label": null, "color": null, "width": null });
+    for count in (0..70).chain([1_000]) {
+        let command = json!({ "type": "Draw", "records": vec![&record; count] });
+        assert_eq!(unknown_field::<Command>(&command), None, "{count} records");
+    }
+}
+
+#[test]
+fn alias_and_explicit_empty_value_are_rejected_only_in_buffered_commands() {
+    assert_eq!(unknown_field::<Order>(&json!({ "type": "Put", "name": 1 })).unwrap(), "name");
+    assert_eq!(unknown_field::<Order>(&json!({ "type": "Put", "key": 1, "tags": [] })).unwrap(), "tags");
+
+    #[derive(Serialize, Deserialize)]
+    enum Plain {
+        Put {
+            #[serde(alias = "name")]
+            key: u8,
+            #[serde(default, skip_serializing_if = "Vec::is_empty")]
+            tags: Vec<String>,
+        },
+    }
+    assert_eq!(unknown_field::<Plain>(&json!({ "Put": { "name": 1, "tags": [], "newer": null } })), None);
+}
+
+#[test]
+fn duplicate_keys_in_a_buffered_command_are_rejected() {
+    let map = [&b"\xb8\x40"[..], &b"\x60\x00".repeat(64)].concat();
+    let nested = (0..5).fold(map, |item, _| [&b"\x82"[..], &item, &item].concat());
+    let bytes = [&[FORMAT][..], &nested].concat();
+    assert_eq!(admit::<Value>(&bytes), Err(EncodingError::UnknownField("".into())));
+}
+
+/// Turns every error into `None`, as `deserialize_with` functions often do.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Lenient<T>(Option<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Lenient<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self(Option::deserialize(deserializer).ok().flatten()))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Tolerant<T> {
+    n: Lenient<T>,
+}
+
+#[test]
+fn swallowed_error_does_not_overflow_the_stack() {
+    #[derive(Serialize, Deserialize)]
+    struct Tree {
+        n: Lenient<Vec<Self>>,
+    }
+    let levels = b"\xa1\x61n\x81".repeat(10_000);
+    // After each swallowed error, the outer list goes on with the remaining levels.
+    let bytes = [b"\x02\x9f\xa2\x61x\x00\x61n\x80", &levels[..], b"\xa1\x61n\x80\xff"].concat();
+    assert_eq!(admit::<Vec<Tree>>(&bytes), Err(EncodingError::TooDeep));
+    assert_eq!(decode_command::<Vec<Tree>>(&bytes).err(), Some(EncodingError::TooDeep));
+}
+
+#[test]
+fn swallowed_depth_error_fails_the_decode() {
+    for depth in 100..130 {
+        // The innermost array is empty, so no input is left over after an error.
+        let bytes = [b"\x02\xa1\x61n", &b"\x81".repeat(depth - 1)[..], b"\x80"].concat();
+        assert_eq!(admit::<Tolerant<Value>>(&bytes), Err(EncodingError::TooDeep), "{depth} levels");
+    }
+    // Wrappers take no bytes, so only the type's own decoding can count them.
+    #[derive(Serialize, Deserialize)]
+    struct Link(Lenient<Box<Self>>);
+    let chain = |links| [&[FORMAT][..], &b"\xdaSome".repeat(links), b"\xf6"].concat();
+    assert_eq!(admit::<Link>(&chain(99)), Ok(()));
+    assert_eq!(admit::<Link>(&chain(100)), Err(EncodingError::TooDeep));
+}
+
+#[test]
+fn malformed_request_does_not_reach_the_type() {
+    // Each item fails without being consumed, so this list would never end.
+    for item in [&b"\x61\xff"[..], b"\xfc"] {
+        let bytes = [b"\x02\x9f", item, b"\xff"].concat();
+        assert!(matches!(admit::<Vec<Lenient<String>>>(&bytes), Err(EncodingError::TypeMismatch(_))));
+    }
+}
+
+#[test]
+#[ignore = "known limitation: see docs/guide/limits.md"]
+fn recursive_untagged_enum_is_decoded_in_linear_time() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Chain {
+        A { next: Box<Self>, a: u8 },
+        B { next: Box<Self>, b: u8 },
+        End(u8),
+    }
+    let bytes = encode(&(0..16).fold(json!(0), |next, _| json!({ "next": next, "b": 1 }))).unwrap();
+    let allocations = allocation_counter::measure(|| drop(decode::<Chain>(&bytes))).count_total;
+    assert!(allocations <= 32 * bytes.len() as u64, "{allocations} allocations");
+}
+
+#[test]
+fn value_that_our_client_would_refuse_is_not_admitted() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Body {
+        Text(String),
+        Blob(Bytes),
+    }
+    let bytes = encode(&json!([104, 105])).unwrap();
+    assert!(matches!(decode_new_command::<Body>(&bytes), Err(EncodingError::RoundTripMismatch(_))));
+    assert!(decode_forwarded_command::<Body>(&bytes).is_ok(), "the follower has made that comparison");
+    assert!(decode_command::<Body>(&bytes).is_ok(), "a committed command is always applied");
+}
+
+thread_local! {
+    static DECODES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Counts how often it is decoded.
+#[derive(Serialize)]
+struct Counted<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Counted<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        DECODES.set(DECODES.get() + 1);
+        T::deserialize(deserializer).map(Self)
+    }
+}
+
+/// Checks the cost of deciding on `bytes` against the cost of plain decoding.
+fn check_cost<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
+    let plain = allocation_counter::measure(|| drop(decode::<T>(bytes))).bytes_max;
+    let decoders = [decode_command, decode_forwarded_command, decode_new_command::<Counted<T>>];
+    for (decode, decodes_max) in decoders.into_iter().zip([1, 1, 2]) {
+        DECODES.set(0);
+        let peak = allocation_counter::measure(|| drop(decode(bytes))).bytes_max;
+        assert!(DECODES.get() <= decodes_max, "decoded {} times", DECODES.get());
+        assert!(peak <= 3 * plain + 8 * bytes.len() as u64 + 8_192, "{peak} bytes for {}", bytes.len());
+    }
+}
+
+#[test]
+fn large_map_and_large_unknown_field_cost_little_more_than_decoding() {
+    let map: HashMap<String, u32> = (0..5_000).map(|number| (number.to_string(), number)).collect();
+    check_cost::<HashMap<String, u32>>(&encode(&map).unwrap());
+    check_cost::<Value>(&encode(&map).unwrap());
+    check_cost::<Target>(&encode(&json!({ "key": 1, "unknown": map })).unwrap());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn verdict_and_cost_do_not_depend_on_the_shape(
+        widths in collection::vec(prop_oneof![1..6_usize, 30..70_usize], 1..7),
+        is_unknown: bool,
+    ) {
+        let mut command = json!({ "type": "Put", "key": 1, "ttl": null, "other": is_unknown.then_some(2) });
+        let mut leaves = 1;
+        for width in widths {
+            leaves *= width;
+            if leaves < 2_000 {
+                command = batch(&vec![command; width]);
+            }
+        }
+        prop_assert_eq!(unknown_field::<Order>(&command).is_some(), is_unknown);
+        check_cost::<Order>(&encode(&command).unwrap());
+    }
+}
