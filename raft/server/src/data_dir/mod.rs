@@ -64,7 +64,8 @@ pub(crate) struct DataDir {
     path: PathBuf,
     identity: IdentityFile,
     pub(crate) identity_file: Arc<MetaFile>,
-    _lock: Box<dyn Send + Sync>,
+    /// The directory stays locked until all clones are dropped.
+    pub(crate) lock: Arc<dyn Send + Sync>,
 }
 
 impl DataDir {
@@ -115,7 +116,7 @@ impl DataDir {
             sync_directories_above(&*files, &path)
                 .map_err(|(path, cause)| ServerError::Directory { path, cause })?;
         }
-        Ok(Self { files, path, identity, identity_file, _lock: lock })
+        Ok(Self { files, path, identity, identity_file, lock: lock.into() })
     }
 
     pub(crate) fn identity(&self) -> &IdentityFile {

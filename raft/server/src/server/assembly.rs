@@ -178,7 +178,7 @@ impl StartingServer {
         });
         factory.register(main);
         let replicas = Arc::new(Replicas::new(Arc::clone(main), &factory));
-        let threads = Threads::new(&replicas, &peers, released);
+        let threads = Threads::new(&replicas, &peers, released, &self.directory);
         Ok((Components { metadata, runtime, stores, factory, replicas, peers, conditions }, threads))
     }
 

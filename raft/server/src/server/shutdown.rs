@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     cluster::{Peers, PriorityController, Workers},
+    data_dir::DataDir,
     logging,
     node::{Component, StopReason},
     replica::{Replicas, STOP_TIMEOUT},
@@ -29,12 +30,18 @@ pub(super) struct Threads {
     released: Latch,
     pub(super) repairs: Workers,
     pub(super) watchdog: Workers,
+    directory_lock: Option<Arc<dyn Send + Sync>>,
     /// The result of the shutdown, once it is complete.
     stopped: Option<Result<(), StopReason>>,
 }
 
 impl Threads {
-    pub(super) fn new(replicas: &Arc<Replicas>, peers: &Arc<Peers>, released: Latch) -> Self {
+    pub(super) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        released: Latch,
+        directory: &DataDir,
+    ) -> Self {
         Self {
             #[cfg(feature = "dashboard")]
             dashboard: None,
@@ -46,6 +53,7 @@ impl Threads {
             released,
             repairs: Workers::default(),
             watchdog: Workers::default(),
+            directory_lock: Some(Arc::clone(&directory.lock)),
             stopped: None,
         }
     }
@@ -89,15 +97,18 @@ impl Threads {
         // would otherwise wait for.
         self.peers.close();
 
-        // 7. Wait until the data directory is released, so that another server can open it. If a component
-        // hangs, the directory stays locked. Do not wait for the whole timeout again if step 4 has timed out.
+        // 7. Wait until the data directory is no longer used. If a component hangs, the directory stays
+        // locked. Do not wait for the whole timeout again if step 4 has timed out.
         let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
         let is_released = self.released.wait(if is_hung { BRIEF_STOP_TIMEOUT } else { STOP_TIMEOUT });
 
         // 8. Stop the repair thread, which keeps the log open during a step.
         self.repairs.stop(STOP_TIMEOUT);
 
-        // 9. Flush the log messages of all steps, because the process may exit next.
+        // 9. Unlock the directory only now, so that the next server in it finds the log and the port free.
+        self.directory_lock = None;
+
+        // 10. Flush the log messages of all steps, because the process may exit next.
         logging::flush();
 
         stopped?;
