@@ -71,25 +71,15 @@ pub enum ServerError {
     /// imported or restored on several machines. The directory is unchanged.
     #[error(
         "this server would start a second cluster: its configured peer {address} already belongs to \
-         cluster {cluster:016x}; either cluster may be the one with your data, so move the other's \
-         directories aside and restart its servers with `join` (if both are intended, remove that address \
-         from `cluster` or `join`)"
+         cluster {cluster:016x}; either cluster may hold newer data, so choose the one to keep, move the \
+         other's directories aside and restart its servers with `join` (if both are intended, remove that \
+         address from `cluster` or `join`)"
     )]
     RivalCluster {
         /// The address of the other server.
         address: String,
         /// The other server's cluster ID.
         cluster: u64,
-    },
-    /// This server has never had a peer, and another server runs on a copy of its data directory. Both would
-    /// lead a cluster of their own. The directory is unchanged.
-    #[error(
-        "this server would start a second cluster: its configured peer {address} runs on a copy of the same \
-         data directory; move this directory aside, and restart this server with `join`"
-    )]
-    DirectoryCopied {
-        /// The address of the other server.
-        address: String,
     },
     /// The other servers were not ready before the timeout. Retrying is safe.
     #[error("server startup timed out waiting for {waited_for}")]
@@ -234,7 +224,7 @@ pub enum ServerError {
 
 quorate_consensus::debug_with_message! {
     ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, DirectoryUnfinished,
-    InitialStateTooLarge, InitialStateNotEncoded, Join, RivalCluster, DirectoryCopied, TimedOut, GroupTimedOut,
+    InitialStateTooLarge, InitialStateNotEncoded, Join, RivalCluster, TimedOut, GroupTimedOut,
     GroupRejected, GroupRemoved, TypeMismatch, WouldDeadlock, ApplicationTooOld, UnknownFormat, Removed, Directory,
     Corrupt, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
 }

@@ -37,17 +37,8 @@ pub struct ServerConnection {
     pub max_request_bytes: usize,
     /// The server's cluster ID, or `None` if it does not belong to a cluster yet.
     pub cluster: Option<u64>,
-    /// The server's process, or `None` if it has no node ID yet.
-    pub process: Option<ServerProcess>,
-}
-
-/// Identifies a running server within its cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ServerProcess {
-    /// The server's node ID.
-    pub node: NodeId,
-    /// A random number chosen at startup. It distinguishes processes that run on copies of one directory.
-    pub boot_id: u64,
+    /// The server's node ID, or `None` if it has none yet.
+    pub node: Option<NodeId>,
 }
 
 /// Connects to the server at `address`, which may be a host name. Connection setup uses the timeouts in
@@ -76,7 +67,7 @@ pub fn connect_to_server(
         boot_id: 0,
     };
     connection.writing.send(&hello.to_bytes())?;
-    let Hello { code, own: server, max_message_bytes, boot_id, .. } = Hello::read(&mut connection.reading)?;
+    let Hello { code, own: server, max_message_bytes, .. } = Hello::read(&mut connection.reading)?;
     if code == ConnectionRefusal::Cluster.code() {
         return Err(ConnectError::OtherCluster { expected: hello.own.cluster, found: server.cluster });
     }
@@ -86,6 +77,6 @@ pub fn connect_to_server(
     connection.writing.pacer = shared.map(|shared| Box::new(Pacer::new(shared, server.node)));
     let Connection { reading, writing } = connection.blocking(timeout)?;
     let cluster = if server.cluster == 0 { None } else { Some(server.cluster) };
-    let process = server.assigned_node().map(|node| ServerProcess { node, boot_id });
-    Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, process })
+    let node = server.assigned_node();
+    Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }

@@ -5,7 +5,7 @@ use std::{net::ToSocketAddrs, sync::Arc};
 
 use crate::{Identity, TcpError, TcpOptions, TcpTransport, health::Conditions};
 pub use crate::{
-    client::{ClientAcceptor, ServerConnection, ServerProcess, connect_to_server},
+    client::{ClientAcceptor, ServerConnection, connect_to_server},
     connect_error::ConnectError,
     connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
     options::Overrides,
@@ -33,9 +33,6 @@ pub trait TransportExt: Sized {
     /// Returns the address in use for each peer, which may be one that the peer announced when it connected.
     fn peer_addresses(&self) -> Vec<String>;
 
-    /// Returns this transport's [boot ID](ServerProcess::boot_id).
-    fn boot_id(&self) -> u64;
-
     /// Returns the ID of another cluster that regards this server as a member and has dialed it, if any.
     fn claimed_by(&self) -> Option<u64>;
 
@@ -60,10 +57,6 @@ impl TransportExt for TcpTransport {
 
     fn peer_addresses(&self) -> Vec<String> {
         self.running.0.peers.read().values().map(|peer| peer.address()).collect()
-    }
-
-    fn boot_id(&self) -> u64 {
-        self.running.0.boot_id
     }
 
     fn claimed_by(&self) -> Option<u64> {

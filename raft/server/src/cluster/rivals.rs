@@ -1,12 +1,10 @@
 //! Detects a second cluster where this server expects its own.
 //!
 //! This happens if the same data is imported or restored on several machines, if the resulting directory is
-//! copied, or if a server once ran without `join`. Each cluster is consistent by itself, so Raft cannot notice
-//! it. There are three kinds of evidence:
+//! copied before its first start, or if a server once ran without `join`. Each cluster is consistent by itself,
+//! so Raft cannot notice it. There are two kinds of evidence:
 //!
 //! - Another cluster responds at one of the configured addresses.
-//! - A server responds there with this cluster's ID, but is not one of its members. It is either another
-//!   process with this server's node ID, or has joined such a process.
 //! - Servers of another cluster keep dialing this one as their member.
 //!
 //! The evidence is critical on a server that created its cluster by itself or is its only member. On any other
@@ -22,10 +20,9 @@ use crate::{
     client::{ConnectionPool, expand_seeds},
     group::GroupId,
     health::{Conditions, Kind},
-    metadata::ServerId,
     protocol::GroupRequest,
     task::{join_all, sleep},
-    tcp::internals::{ServerProcess, TransportExt as _},
+    tcp::internals::TransportExt as _,
     util::backoff::BackoffRange,
 };
 
@@ -36,8 +33,7 @@ const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), ma
 /// A server of another cluster at one of the configured addresses.
 pub(crate) struct Rival {
     pub(crate) address: String,
-    /// The other cluster's ID, or `None` if it has the same ID because it began with a copy of a directory.
-    pub(crate) cluster: Option<u64>,
+    pub(crate) cluster: u64,
 }
 
 /// Raises and clears the `rival_cluster` and `seeds_misconfigured` conditions.
@@ -106,23 +102,8 @@ impl RivalDetector {
         let is_member = |seed: &String| members.values().any(|address| address.is(seed));
         let others: Vec<_> = seeds.iter().filter(|seed| !is_member(seed)).cloned().collect();
         let predecessors = &self.metadata.snapshot().predecessors;
-        let is_copy = |process| self.is_from_copy(process);
-        let Rival { address, cluster } = find_rival(&self.peers.pool, &others, predecessors, is_copy).await?;
-        Some(match cluster {
-            Some(cluster) => format!("its configured peer {address} belongs to cluster {cluster:016x}"),
-            None => format!("its configured peer {address} belongs to a copy of this cluster"),
-        })
-    }
-
-    /// Returns whether a process with this cluster's ID is certainly not one of its members.
-    fn is_from_copy(&self, ServerProcess { node, boot_id }: ServerProcess) -> bool {
-        let server = ServerId::of(node);
-        if server == self.metadata.server {
-            return self.peers.transport.as_ref().is_some_and(|own| own.boot_id() != boot_id);
-        }
-        // Only a cluster's sole member is sure to know every server that has joined.
-        let members = &self.metadata.snapshot().members;
-        members.iter().count() == 1 && !members.was_removed(server)
+        let Rival { address, cluster } = find_rival(&self.peers.pool, &others, predecessors).await?;
+        Some(format!("its configured peer {address} belongs to cluster {cluster:016x}"))
     }
 
     fn find_claim(&self) -> Option<String> {
@@ -134,29 +115,22 @@ impl RivalDetector {
 fn describe_rival(evidence: &str) -> String {
     format!(
         "this server runs a cluster of its own, but {evidence}, so clients may see different data; unless that \
-         is an unrelated cluster at a stale address, keep one cluster, and restart the other's servers with \
-         `join` and new directories"
+         is an unrelated cluster at a stale address, keep one cluster (either may hold newer data), move the \
+         other's directories aside and restart its servers with `join`"
     )
 }
 
-/// Probes the seeds for a cluster other than `pool`'s own cluster and its `predecessors`. `is_copy` decides
-/// about the servers that have the ID of `pool`'s cluster.
+/// Probes the seeds for a cluster other than `pool`'s own cluster and its `predecessors`.
 pub(crate) async fn find_rival(
     pool: &ConnectionPool,
     seeds: &[String],
     predecessors: &BTreeSet<u64>,
-    is_copy: impl Fn(ServerProcess) -> bool,
 ) -> Option<Rival> {
     let probe = async |address: String| {
-        let connection = pool.to(&address);
-        // The handshake identifies the server, so the response itself does not matter.
-        let response = connection.call(&GroupRequest::Topology.to(GroupId::MAIN), PROBE_TIMEOUT).await;
-        let cluster = response.err().and_then(|error| error.other_cluster());
-        let is_rival = match cluster {
-            Some(cluster) => !predecessors.contains(&cluster),
-            None => connection.process().is_some_and(&is_copy),
-        };
-        if is_rival { Some(Rival { address, cluster }) } else { None }
+        // The handshake identifies the cluster, so the response itself does not matter.
+        let response = pool.to(&address).call(&GroupRequest::Topology.to(GroupId::MAIN), PROBE_TIMEOUT).await;
+        let cluster = response.err()?.other_cluster()?;
+        if predecessors.contains(&cluster) { None } else { Some(Rival { address, cluster }) }
     };
     let rivals = join_all(expand_seeds(seeds).await.into_iter().map(&probe)).await;
     // Keep the message independent of the response order.

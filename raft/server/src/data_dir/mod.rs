@@ -100,7 +100,11 @@ impl DataDir {
         })?;
         let identity_file = Arc::new(MetaFile::new(Arc::clone(&files), path.join("identity")));
         let identity = match identity_file.read()? {
-            Some(identity) => identity,
+            Some(identity) => {
+                // The previous process may have died before its last change of the identity was durable.
+                files.sync_directory(&path).map_err(failed)?;
+                identity
+            }
             None => {
                 let identity = IdentityFile::new();
                 identity_file.write(&identity).map_err(failed)?;

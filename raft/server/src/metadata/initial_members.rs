@@ -28,6 +28,9 @@ pub(crate) struct InitialMembers {
     first_node: u64,
     /// Sorted by address.
     members: Vec<InitialMember>,
+    /// A random number that a restored cluster draws at its first start, so that copies of its directory get
+    /// different cluster IDs. `None` until then. Servers that bootstrap a cluster all use 0.
+    pub(crate) nonce: Option<u64>,
 }
 
 impl InitialMembers {
@@ -36,12 +39,12 @@ impl InitialMembers {
         let mut members: Vec<_> = members.into_iter().collect();
         members.sort_by(|one, other| one.address.cmp(&other.address));
         let are_different = members.windows(2).all(|pair| pair[0].address != pair[1].address);
-        (are_different && !members.is_empty()).then_some(Self { first_node: 1, members })
+        (are_different && !members.is_empty()).then_some(Self { first_node: 1, members, nonce: Some(0) })
     }
 
     /// Returns the single-server member set of a restored cluster, with ID `node`.
     pub(crate) fn single(node: ServerId, member: InitialMember) -> Self {
-        Self { first_node: node.0, members: vec![member] }
+        Self { first_node: node.0, members: vec![member], nonce: None }
     }
 
     /// Returns the cluster ID.

@@ -173,12 +173,12 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
     let mut first: Option<(&DataDirReport, &ServerIdentity)> = None;
     for report in reports {
         let Some(server) = &report.server else { continue };
-        if let Some(other) = dir_ids.insert(server.dir_id, &report.directory) {
-            return Err(RecoveryError::SameServer(other.clone(), report.directory.clone(), server.node));
-        }
         let (known, before) = *first.get_or_insert((report, server));
         if before.cluster != server.cluster {
             return Err(RecoveryError::OtherCluster(known.directory.clone(), report.directory.clone()));
+        }
+        if let Some(other) = dir_ids.insert(server.dir_id, &report.directory) {
+            return Err(RecoveryError::SameServer(other.clone(), report.directory.clone(), server.node));
         }
     }
     let nothing = || RecoveryError::MetadataLost("no directory has a readable `identity` file".to_owned());

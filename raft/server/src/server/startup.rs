@@ -18,17 +18,14 @@ use crate::{
     client::{ClusterPin, ConnectionPool},
     cluster::{EventLog, Join, JoinService, Rival, find_rival},
     data_dir::{DataDir, Stage},
-    env::{net::resolve, sync::Mutex},
+    env::{net::resolve, random_u64, sync::Mutex},
     error::ServerError,
     health::Conditions,
     metadata::{MemberInfo, NewMember, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
     state::{InitialState, StartArgument},
     task::block_on,
-    tcp::{
-        TcpTransport,
-        internals::{ServerProcess, TransportExt as _},
-    },
+    tcp::{TcpTransport, internals::TransportExt as _},
     util::{invalid_address, is_address},
 };
 
@@ -76,7 +73,9 @@ impl Settings {
             Stage::Member { info, .. } if address.get().is_none() && info.addresses.len() > 1 => {
                 wrong("listen", NO_ADDRESS)
             }
-            Stage::Member { mut info, log } => {
+            Stage::Member { info: stored, log } => {
+                let mut info = stored.clone();
+                info.initial_members.nonce.get_or_insert_with(random_u64);
                 // A cluster that has had other members may just have a stale address in its list, which must
                 // not keep it down. The running server reports that address.
                 if !info.has_had_peers {
@@ -84,10 +83,11 @@ impl Settings {
                 }
                 // An imported or restored main group needs an initial state only if all its data is lost, so an
                 // argument that cannot be recorded must not keep the server down.
-                if info.initial_state.is_none()
-                    && let Ok(initial_state) = self.record(argument, directory)
-                {
-                    info.initial_state = Some(initial_state);
+                if info.initial_state.is_none() {
+                    info.initial_state = self.record(argument, directory).ok();
+                }
+                // The cluster ID must be durable before a client or a peer can learn it.
+                if info != stored {
                     directory.set_stage(Stage::Member { info: info.clone(), log })?;
                 }
                 Ok(info)
@@ -112,17 +112,11 @@ impl Settings {
     fn check_for_rival(&self, info: &MemberInfo, directory: &DataDir) -> Result<(), ServerError> {
         let pin = ClusterPin::of_server(Some(info.cluster()));
         let pool = ConnectionPool::new(self.config.tcp.clone(), Weak::new(), pin, Vec::new);
-        // This server is not listening yet, so any process with its node ID is another one. Another node ID
-        // proves nothing: that server may have joined just before a crash.
-        let is_copy = |process: ServerProcess| process.node == info.node.node_id();
         let predecessors = &directory.identity().restored_from;
-        let rival = block_on(find_rival(&pool, self.mode.addresses(), predecessors, is_copy));
+        let rival = block_on(find_rival(&pool, self.mode.addresses(), predecessors));
         pool.close();
         match rival {
-            Some(Rival { address, cluster: Some(cluster) }) => {
-                Err(ServerError::RivalCluster { address, cluster })
-            }
-            Some(Rival { address, cluster: None }) => Err(ServerError::DirectoryCopied { address }),
+            Some(Rival { address, cluster }) => Err(ServerError::RivalCluster { address, cluster }),
             None => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ use crate::{
     task::timeout,
     tcp::{
         Role, TcpOptions, TcpTransport,
-        internals::{ConnectError, ServerConnection, ServerProcess, Socket, TransportExt as _},
+        internals::{ConnectError, ServerConnection, Socket, TransportExt as _},
     },
     util::backoff::Backoff,
     util::oneshot,
@@ -401,11 +401,6 @@ impl Connection {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
 
-    /// Returns the process at the other end, if it is connected and belongs to a cluster.
-    pub(crate) fn process(&self) -> Option<ServerProcess> {
-        self.state.lock().stream.as_ref()?.process
-    }
-
     pub(super) fn liveness(&self) -> Liveness {
         match &self.state.lock().stream {
             Some(stream) if stream.is_suspect() => Liveness::Silent,
@@ -435,7 +430,7 @@ impl Connection {
     fn dial(&self, timeout: Duration) -> Result<ServerConnection, ConnectError> {
         let Dialer { tcp, transport, pin, .. } = &*self.dialer;
         let connection = pin.connect(&self.address, tcp, timeout, transport.upgrade().as_deref())?;
-        let found = connection.process.map(|process| process.node);
+        let found = connection.node;
         match self.node.map(ServerId::node_id) {
             Some(expected) if found != Some(expected) => Err(ConnectError::other_node(found, expected)),
             Some(_) | None => Ok(connection),

@@ -27,7 +27,7 @@ use crate::{
     },
     task::{block_on, sleep},
     tcp::internals::{
-        ReadHalf, ServerConnection, ServerProcess, Socket, WriteHalf,
+        ReadHalf, ServerConnection, Socket, WriteHalf,
         frame::{self, FrameError, FrameReader, Kind},
     },
 };
@@ -64,8 +64,6 @@ struct Caller {
 /// waking another thread. Otherwise the [writer thread](Self::start_writer) batches the request with any
 /// others that arrive in the meantime. A third thread [receives](Self::receive) the responses.
 pub(super) struct Stream {
-    /// `None` if the server does not belong to a cluster yet.
-    pub(super) process: Option<ServerProcess>,
     socket: Socket,
     writing: Mutex<WriteHalf>,
     requests: Mutex<Requests>,
@@ -124,13 +122,13 @@ impl Outgoing {
 impl Stream {
     /// Returns the stream and the read half to pass to [`receive`](Self::receive).
     pub(super) fn new(connection: ServerConnection) -> (Arc<Self>, ReadHalf) {
-        let ServerConnection { reading, writing, socket, max_request_bytes, process, .. } = connection;
+        let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
         // Failing to set the timeout is harmless: an unused stream just stays open longer.
         let _limit = socket.set_read_timeout(Some(CLIENT_IDLE_TIMEOUT));
         let writing = Mutex::new(writing);
         let requests = Mutex::default();
         let writer = OnceLock::new();
-        (Arc::new(Self { process, socket, writing, requests, writer, max_request_bytes }), reading)
+        (Arc::new(Self { socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
     /// Sends a request. Does not block.

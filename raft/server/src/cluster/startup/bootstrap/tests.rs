@@ -39,7 +39,7 @@ fn cluster_id_is_stable_across_versions_and_member_order() {
         members.cluster(),
         InitialMembers::new([member(0, u64::MAX), member(1, 2)]).unwrap().cluster()
     );
-    assert_eq!(members.cluster(), 9_578_067_051_122_877_561);
+    assert_eq!(members.cluster(), 9_711_861_174_736_712_724);
     assert_eq!(InitialMembers::new([member(1, 1), member(1, 2)]), None, "two servers at one address");
 }
 
