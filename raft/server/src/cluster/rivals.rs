@@ -70,9 +70,10 @@ impl RivalDetector {
 
     async fn check(&self, seeds: &[String]) {
         let is_alone = self.metadata.listed_addresses().len() == 1;
-        let mut foreign_seed = self.find_foreign_seed(seeds).await;
+        let is_critical = is_alone || self.metadata.initial_members.is_only(self.metadata.server);
+        let mut foreign_seed = self.find_foreign_seed(seeds, is_critical).await;
         let mut evidence = None;
-        if is_alone || self.metadata.initial_members.is_only(self.metadata.server) {
+        if is_critical {
             evidence = foreign_seed.take().or_else(|| self.find_claim());
         }
         self.conditions.set(Kind::RivalCluster, evidence.as_deref().map(describe_rival));
@@ -96,9 +97,13 @@ impl RivalDetector {
         ))
     }
 
-    /// Probes the seeds that are not the addresses of members.
-    async fn find_foreign_seed(&self, seeds: &[String]) -> Option<String> {
-        let members = self.metadata.listed_addresses();
+    /// Probes the seeds that are not the addresses of members. With `probes_own`, this server's address is
+    /// probed too, because it may be a DNS name under which other servers have also created clusters.
+    async fn find_foreign_seed(&self, seeds: &[String], probes_own: bool) -> Option<String> {
+        let mut members = self.metadata.listed_addresses();
+        if probes_own {
+            members.remove(&self.metadata.server);
+        }
         let is_member = |seed: &String| members.values().any(|address| address.is(seed));
         let others: Vec<_> = seeds.iter().filter(|seed| !is_member(seed)).cloned().collect();
         let predecessors = &self.metadata.snapshot().predecessors;
