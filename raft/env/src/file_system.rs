@@ -96,7 +96,7 @@ pub trait FileSystem: Send + Sync + 'static {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
     /// Locks an existing directory. The lock is released when the returned guard is dropped or the process
-    /// exits. Deleting files in the directory must not release it.
+    /// exits. Deleting files in the directory must not release it. May create a file named `lock` there.
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock, or any other I/O error.

@@ -76,18 +76,14 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn lock(&self, directory: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let file = platform::open_lock(directory)?;
-        // A lock can briefly outlive its owner: a child process holds copies of all open files between `fork`
-        // and `exec`, and Windows releases the locks of a closed file asynchronously.
-        let mut attempts = LOCK_ATTEMPTS;
-        while let Err(error) = file.try_lock() {
-            attempts -= 1;
-            if attempts == 0 || !matches!(error, fs::TryLockError::WouldBlock) {
-                return Err(error.into());
-            }
-            thread::sleep(LOCK_RETRY_INTERVAL);
-        }
+        // Neither lock suffices: a file can be deleted, and the lock of a directory does not reach other mounts
+        // of a shared volume.
         let open = Arc::new(platform::open_directory(directory)?);
+        if platform::CAN_LOCK_DIRECTORIES {
+            acquire_lock(&open)?;
+        }
+        let file = platform::open_lock_file(&directory.join("lock"))?;
+        acquire_lock(&file)?;
         let mut locked = LOCKED_DIRECTORIES.lock();
         locked.retain(|_, open| open.strong_count() > 0);
         locked.insert(directory.to_owned(), Arc::downgrade(&open));
@@ -103,6 +99,19 @@ impl FileSystem for LocalFileSystem {
         let size = |entry: fs::DirEntry| entry.metadata().map_or(0, |metadata| metadata.len());
         fs::read_dir(directory)?.map(|entry| entry.map(size)).sum()
     }
+}
+
+/// Locks `file`, retrying briefly. A lock can outlive its owner: a child process holds copies of all open files
+/// between `fork` and `exec`, a killed process closes its files one by one, and Windows releases the locks of a
+/// closed file asynchronously.
+fn acquire_lock(file: &fs::File) -> io::Result<()> {
+    for _ in 1..LOCK_ATTEMPTS {
+        match file.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => thread::sleep(LOCK_RETRY_INTERVAL),
+            locked => return Ok(locked?),
+        }
+    }
+    Ok(file.try_lock()?)
 }
 
 /// Opens a regular file for reading and writing. Rejects a symlink, a FIFO or a device, which another user may

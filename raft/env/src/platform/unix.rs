@@ -71,15 +71,17 @@ pub(crate) fn free_bytes(directory: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Opens a directory for fsync.
+pub(crate) const CAN_LOCK_DIRECTORIES: bool = true;
+
+/// Opens a directory for fsync or locking.
 pub(crate) fn open_directory(path: &Path) -> io::Result<fs::File> {
-    fs::File::open(path)
+    // Without this flag, opening a FIFO would block.
+    fs::File::options().read(true).custom_flags(OFlags::DIRECTORY.bits().cast_signed()).open(path)
 }
 
-/// Opens the file whose lock stands for `directory`: the directory itself, because a lock file could be deleted.
-pub(crate) fn open_lock(directory: &Path) -> io::Result<fs::File> {
-    // Without this flag, opening a FIFO would block.
-    fs::File::options().read(true).custom_flags(OFlags::DIRECTORY.bits().cast_signed()).open(directory)
+/// Opens or creates a lock file.
+pub(crate) fn open_lock_file(path: &Path) -> io::Result<fs::File> {
+    crate::local_file_system::open_writable(path, fs::File::options().create(true).truncate(false))
 }
 
 /// Opens a file, and fails if it is a symlink. A new file is accessible only to its owner.

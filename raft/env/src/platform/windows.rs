@@ -71,19 +71,20 @@ pub(crate) fn free_bytes(directory: &Path) -> io::Result<u64> {
     fs4::available_space(directory)
 }
 
+pub(crate) const CAN_LOCK_DIRECTORIES: bool = false;
+
 /// Opens a directory for fsync, which requires write access.
 pub(crate) fn open_directory(path: &Path) -> io::Result<fs::File> {
     fs::File::options().read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
-/// Opens the file whose lock stands for `directory`. Windows cannot lock a directory, so this is the file `lock`
-/// in it, which cannot be deleted while it is open.
-pub(crate) fn open_lock(directory: &Path) -> io::Result<fs::File> {
+/// Opens or creates a lock file, which cannot be deleted while it is open.
+pub(crate) fn open_lock_file(path: &Path) -> io::Result<fs::File> {
     /// `FILE_SHARE_READ | FILE_SHARE_WRITE`, without `FILE_SHARE_DELETE`.
     const SHARE_MODE: u32 = 0x3;
     let mut options = fs::File::options();
     options.create(true).truncate(false).share_mode(SHARE_MODE);
-    crate::local_file_system::open_writable(&directory.join("lock"), &mut options)
+    crate::local_file_system::open_writable(path, &mut options)
 }
 
 /// Opens a file. If it is a symlink, opens the link instead of its target.

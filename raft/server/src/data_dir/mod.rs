@@ -1,6 +1,7 @@
 //! A server's data directory. `docs/disk-format.md` specifies the file formats.
 //!
 //! ```text
+//! lock            locked while a process uses the directory
 //! identity        which server of which cluster this is
 //! skips           skipped commands, and promises to wait for a skip decision
 //! applying        each replica's applied index, and the call in progress at a crash
@@ -43,7 +44,6 @@ use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, st
 const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
 
 /// Entries allowed in a directory without an `identity` file. A crashed startup may leave them behind.
-/// Only Windows has a `lock` file.
 const BEFORE_IDENTITY: [&str; 3] = ["arriving", "lock", "identity.new"];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.

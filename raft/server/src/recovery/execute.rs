@@ -147,7 +147,7 @@ impl Survivor {
         let lock = match files.lock(directory) {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == WouldBlock => return Err(RecoveryError::InUse(directory.clone())),
-            // Windows cannot lock a directory that is not writable, but no server can be running in it either.
+            // A directory that is not writable cannot be locked, but no server can start in it either.
             Err(error) if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) => None,
             Err(error) => return Err(RecoveryError::io("read", directory)(error)),
         };
