@@ -2,7 +2,11 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use quorate::recovery::{Backup, RecoveryError, RecoveryPlan};
+use quorate::{
+    log::{DiskLog, DiskOptions, OpenError},
+    logging,
+    recovery::{Backup, RecoveryError, RecoveryPlan},
+};
 
 use crate::support::*;
 
@@ -113,4 +117,31 @@ fn deleting_files_does_not_unlock_a_data_directory() {
     let recovery = RecoveryPlan::of([data.path()]).unwrap().execute(data.path().join("new"), |_, _| ());
     assert!(matches!(recovery, Err(RecoveryError::InUse(_))), "{recovery:?}");
     assert_eq!(server.call(add("a")), Ok(2));
+}
+
+/// Two mounts of a shared volume share the locks of files, but not those of directories. So do two directories whose
+/// files are hard links.
+#[test]
+fn data_directory_is_locked_across_mounts() {
+    let data = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| data.path().join(name));
+    let server = start_one(lone_server_in(&first));
+    assert_eq!(server.call(add("a")), Ok(1));
+    fs::create_dir_all(second.join("log")).unwrap();
+    for directory in ["", "log"] {
+        for entry in fs::read_dir(first.join(directory)).unwrap() {
+            let name = Path::new(directory).join(entry.unwrap().file_name());
+            // This fails for a subdirectory, and for a file that the server has just renamed.
+            let _linked = fs::hard_link(first.join(&name), second.join(&name));
+        }
+    }
+    assert_contains(&start_error(lone_server_in(&second)), "is in use by another process");
+    let log = DiskLog::open(second.join("log"), DiskOptions::default(), logging::discard());
+    assert!(matches!(log, Err(OpenError::InUse(_))), "{log:?}");
+    let recovery = RecoveryPlan::of([&second]).unwrap().execute(data.path().join("new"), |_, _| ());
+    assert!(matches!(recovery, Err(RecoveryError::InUse(_))), "{recovery:?}");
+    assert_eq!(server.call(add("a")), Ok(2));
+
+    drop(server);
+    assert_eq!(start_one(lone_server_in(&first)).call(add("a")), Ok(3));
 }

@@ -1,6 +1,19 @@
 //! Tests detection of a server that runs alone while its configured peers run a different cluster.
 
-use quorate::{Import, Server, ServerBuilder, admin::ConditionKind, recovery::Backup, tcp::Secret};
+use std::{net::IpAddr, path::Path};
+
+use quorate::{
+    Import, Server, ServerBuilder,
+    admin::ConditionKind,
+    client::CallError,
+    recovery::{Backup, RecoveryError, RecoveryPlan},
+    server::ServerError,
+    tcp::Secret,
+};
+use quorate_simulator::{
+    disk::{Fault, Unsynced},
+    os::{Machine, file_system},
+};
 
 use crate::support::*;
 
@@ -279,7 +292,7 @@ fn copies_of_one_directory_that_start_together_are_rivals() {
         import_and_copy(&addresses);
         let servers = start(addresses.each_ref().map(|it| joining_all(it, &addresses))).map(Result::unwrap);
         wait_until("all servers notice", || servers.iter().all(reports_rival));
-        assert_contains(&admin(&addresses).status().unwrap().health.problems[0], "with a second n1");
+        assert_contains(&admin(&addresses).status().unwrap().health.problems[0], "different clusters");
 
         let [kept, second, third] = servers;
         drop((second, third));
@@ -293,16 +306,223 @@ fn copy_of_a_directory_does_not_start_beside_the_original() {
         let addresses = addresses::<3>();
         import_and_copy(&addresses[..2]);
         let first = start_one(joining_all(&addresses[0], &addresses));
-        assert_contains(
-            &start_error(joining_all(&addresses[1], &addresses)),
-            "a copy of the same data directory",
-        );
+        assert_contains(&start_error(joining_all(&addresses[1], &addresses)), "already belongs to cluster");
         assert_no_rival(&first);
 
         // The copy is noticed even if it knows only a server that has joined the original.
         let _joined = start_one(server(&addresses[2]).join(&addresses[0]));
-        let copy = start_one(server(&addresses[1]).join(&addresses[2]));
-        wait_until("the copy notices", || reports_rival(&copy));
+        assert_contains(
+            &start_error(server(&addresses[1]).join(&addresses[2])),
+            "already belongs to cluster",
+        );
+    });
+}
+
+/// The three ways to create the directory of a cluster's first server offline.
+const OFFLINE_TOOLS: [fn(&Path); 3] = [
+    |path| Import::new(path).create(Words::default()).unwrap(),
+    |path| {
+        start_one(lone_server()).admin().backup(BACKUP).wait(TIMEOUT).unwrap();
+        Backup::open(BACKUP).unwrap().restore(path, |_| {}).unwrap();
+    },
+    |path| {
+        start_one(lone_server()).call(add("old")).unwrap();
+        RecoveryPlan::of([LONE_DIRECTORY]).unwrap().execute(path, |_, _| {}).unwrap();
+    },
+];
+
+/// Follows the advice for a rival: moves the directory of the stopped server at `rival` aside, and lets that
+/// server join `kept`. Checks how many writes each of the two clusters still has.
+fn discard_rival(kept: &Server<Words>, addresses: &[String; 2], rival: usize, writes: [u64; 2]) {
+    let aside = Path::new("/aside");
+    file_system().rename(&directory(&addresses[rival]), aside).unwrap();
+    wait_until("the condition clears", || !reports_rival(kept));
+    let joined = start_one(joining_all(&addresses[rival], addresses));
+    wait_until("both vote", || voter_count(kept) == 2);
+    assert_eq!(joined.cluster_id(), kept.cluster_id());
+    assert_eq!(joined.query(count("a")), Ok(writes[1 - rival]));
+    assert_no_rival(kept);
+    assert_eq!(start_one(lone_server_in(aside)).query(count("a")), Ok(writes[rival]));
+}
+
+#[test]
+fn client_refuses_a_copy_that_starts_while_the_original_restarts() {
+    for create in OFFLINE_TOOLS {
+        simulate(|| {
+            let addresses = addresses::<2>();
+            let [a, c] = &addresses;
+            create(&directory(a));
+            files::copy(&directory(a), &directory(c));
+            let original = start_one(joining_all(a, &addresses));
+            let client = client::<Words>(&addresses);
+            for writes in 1..=5 {
+                start_error(joining_all(c, &addresses));
+                assert_eq!(client.call(add("a")), Ok(writes));
+            }
+            drop(original);
+            let copy = start_one(joining_all(c, &addresses));
+            let answer = client.query(count("a"));
+            assert!(matches!(answer, Err(CallError::Unreachable(_))), "{answer:?}");
+            assert_contains(&start_error(joining_all(a, &addresses)), "either cluster may hold newer data");
+
+            drop(copy);
+            let original = start_one(joining_all(a, &addresses));
+            assert_eq!(client.query(count("a")), Ok(5));
+            discard_rival(&original, &addresses, 1, [5, 0]);
+        });
+    }
+}
+
+#[test]
+fn resolving_a_reported_rival_preserves_the_writes_of_both_clusters() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        import_and_copy(&addresses);
+        let servers = start(addresses.each_ref().map(|it| joining_all(it, &addresses))).map(Result::unwrap);
+        for at in [0, 1, 1] {
+            servers[at].call(add("a")).unwrap();
+        }
+        wait_until("both notice", || servers.iter().all(reports_rival));
+        let conditions = servers[0].server_status().conditions;
+        assert!(conditions.iter().any(|it| it.message.contains("directories aside")), "{conditions:?}");
+        let [rival, kept] = servers;
+        drop(rival);
+        discard_rival(&kept, &addresses, 0, [1, 2]);
+    });
+}
+
+#[test]
+fn recovery_tells_a_rival_from_an_older_copy() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        import_and_copy(&addresses);
+        let [original, rival] = addresses.each_ref().map(|address| directory(address));
+        let older = Path::new("/older");
+        start_one(server(&addresses[0])).call(add("a")).unwrap();
+        files::copy(&original, older);
+        start_one(server(&addresses[0])).call(add("a")).unwrap();
+        drop(start_one(server(&addresses[1])));
+
+        // The rival ran last, so the advice for a copy would lose the writes.
+        let error = RecoveryPlan::of([&original, &rival]).unwrap_err();
+        assert!(matches!(error, RecoveryError::OtherCluster(..)), "{error}");
+
+        let error = RecoveryPlan::of([older, &original]).unwrap_err();
+        assert_contains(&error.to_string(), "use only the directory that the server last ran with");
+        RecoveryPlan::of([&original]).unwrap().execute(LONE_DIRECTORY, |_, _| {}).unwrap();
+        assert_eq!(start_one(lone_server()).query(count("a")), Ok(2));
+    });
+}
+
+#[test]
+fn status_reports_copies_of_a_directory_that_has_run() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        drop(start_one(server(&addresses[0])));
+        files::copy(&directory(&addresses[0]), &directory(&addresses[1]));
+        let _servers = addresses.each_ref().map(|address| start_one(server(address)));
+        sleep(SECOND);
+        assert_contains(&admin(&addresses).status().unwrap().health.problems[0], "with a second n1");
+    });
+}
+
+/// Starts and stops a server on `machine` and, if that succeeds, cuts the power. Returns the cluster ID. The
+/// server has no address, because storing one would also make the cluster ID durable.
+fn run_briefly(machine: &Machine) -> Option<u64> {
+    let run = || lone_server().start(Words::default()).map(|server| server.cluster_id());
+    let cluster = machine.start_process("server").spawn("main", run).join()?.ok()?;
+    machine.power_off(Unsynced::Lost);
+    Some(cluster)
+}
+
+#[test]
+fn cluster_id_survives_a_fault_at_any_point_of_the_first_start() {
+    simulate(|| {
+        let machine = machine(1);
+        let tool = || Import::new(LONE_DIRECTORY).create(Words::default()).unwrap();
+        machine.start_process("tool").spawn("main", tool).join().unwrap();
+        machine.power_off(Unsynced::Lost);
+        let created = machine.disk().fork(0);
+        let before = machine.disk().statistics().operations();
+        run_briefly(&machine).unwrap();
+        let operations = machine.disk().statistics().operations() - before;
+
+        for operation in 1..=operations {
+            for fault in [Fault::Crash, Fault::NoSpace] {
+                let disk = created.fork(operation);
+                disk.fail_at(disk.statistics().operations() + operation, fault);
+                machine.power_off(Unsynced::Lost);
+                machine.replace_disk(disk);
+                // A start that fails leaves its unsynced changes visible to the next one.
+                let first = run_briefly(&machine);
+                machine.disk().stop_failing();
+                let second = run_briefly(&machine).unwrap();
+                let third = run_briefly(&machine).unwrap();
+                let ids = [first.unwrap_or(second), second];
+                assert_eq!(ids, [third; 2], "{fault:?} in operation {operation}");
+            }
+        }
+    });
+}
+
+#[test]
+fn restart_during_shutdown_finds_the_directory_locked_until_all_else_is_released() {
+    simulate_seeds(5, || {
+        let [address] = addresses();
+        let builder = || server::<Words>(&address).cluster([&address]);
+        let mut running = start_one(builder());
+        for writes in 1..=5 {
+            assert_eq!(running.call(add("a")), Ok(writes));
+            let stopped = spawn(move || running.stop());
+            running = loop {
+                match builder().start(Words::default()) {
+                    Err(ServerError::DirectoryInUse(_)) => sleep(MILLISECOND / 50),
+                    started => break started.unwrap(),
+                }
+            };
+            stopped().unwrap();
+        }
+    });
+}
+
+const SERVICE: &str = "service:7000";
+
+fn set_service(hosts: &[u8]) {
+    let hosts: Vec<IpAddr> = hosts.iter().map(|host| [127, 0, 1, *host].into()).collect();
+    os().set_dns_record("service", &hosts);
+}
+
+#[test]
+fn servers_that_advertise_one_name_are_rivals() {
+    // A name may also resolve to only one of the servers at a time.
+    for hosts in [&[1, 2, 3][..], &[1]] {
+        simulate(|| {
+            set_service(hosts);
+            let builder =
+                |host| server(&format!("127.0.1.{host}:7000")).advertise(SERVICE).cluster([SERVICE]);
+            let servers = start([1, 2, 3].map(builder)).map(Result::unwrap);
+            wait_until("the other servers notice", || servers[1..].iter().all(reports_rival));
+            wait_until("the first notices if it can", || hosts == [1] || reports_rival(&servers[0]));
+        });
+    }
+}
+
+#[test]
+fn healthy_cluster_behind_one_name_has_no_rival() {
+    simulate(|| {
+        set_service(&[1, 2, 3]);
+        let addresses = [1, 2, 3].map(|host| format!("127.0.1.{host}:7000"));
+        drop(start_one(server(&addresses[0]).advertise(SERVICE).cluster([SERVICE])));
+        assert_no_rival(&start_one(server(&addresses[0]).advertise(SERVICE).cluster([SERVICE])));
+        // In the second round, the servers restart.
+        for _ in 0..2 {
+            let servers = addresses.each_ref().map(|address| start_one(server(address).join(SERVICE)));
+            wait_until("all vote", || voter_count(&servers[0]) == 3);
+            for server in &servers {
+                assert_no_rival(server);
+                assert!(!reports_seeds(server));
+            }
+        }
     });
 }
 
