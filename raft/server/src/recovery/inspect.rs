@@ -23,7 +23,7 @@ use crate::{
     },
     metadata::{ClusterMetadata, InitialMembers, MemberInfo},
     node::internals::checkpoint_index,
-    state::InitialState,
+    state::{InitialState, StateDirs},
     util::resource_errors::is_corruption,
 };
 
@@ -119,10 +119,6 @@ impl DataDirReport {
         // The path must stay valid if the working directory changes before a plan is executed.
         let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
         let (mut report, skips) = Self::without_log(&directory)?;
-        let states = match file_system().list(&directory.join("states")) {
-            Err(error) if !is_corruption(&error) => return Err(RecoveryError::io("read", &directory)(error)),
-            listed => listed.unwrap_or_default(),
-        };
         match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
             // Do not use an unexpected log. It may come from another cluster whose entries have the same
             // indexes and terms.
@@ -132,7 +128,7 @@ impl DataDirReport {
             Ok(log) => {
                 let node = report.server.as_ref().map(|server| server.node);
                 for group in log.groups() {
-                    let mut held = GroupDataReport::of(&log, group, node, &states)?;
+                    let mut held = GroupDataReport::of(&log, group, node, &directory.join("states"))?;
                     held.skips = skips.as_ref().map(|skips| skips.of(group)).unwrap_or_default();
                     report.groups.insert(group, held);
                 }
@@ -195,12 +191,12 @@ impl DataDirReport {
 }
 
 impl GroupDataReport {
-    /// Reads all of a group's data on `server`. `states` lists the contents of the `states` directory.
+    /// Reads all of a group's data on `server`. `states` is the path of its `states` directory.
     fn of(
         log: &OfflineLog,
         group: GroupId,
         server: Option<NodeId>,
-        states: &[PathBuf],
+        states: &Path,
     ) -> Result<Self, RecoveryError> {
         let found = log.group(group);
         let mut report = Self {
@@ -213,8 +209,12 @@ impl GroupDataReport {
             report.add_part(group, reader)?;
         }
         let state = report.state_name(group);
-        let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
-        let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
+        let dir =
+            StateDirs::new(file_system(), states.to_owned()).dir(group, report.replica.unwrap_or_default());
+        let is_complete = match dir.is_complete() {
+            Err(error) if !is_corruption(&error) => return Err(RecoveryError::io("read", &dir.path)(error)),
+            checked => checked.unwrap_or(false),
+        };
         // Only the application can tell which entries an on-disk state machine has applied. The end of the
         // log is the only known upper bound, so the state machine is usable only if that end is known.
         report.has_state = is_complete && report.is_end_known;

@@ -71,7 +71,8 @@ impl MergedLog {
         });
         let (source, snapshot, entries, last) = beginnings.min_by_key(|(source, snapshot, _, last)| {
             let is_outdated = snapshot.last.index.0 < source.replica.current_snapshot();
-            (Reverse(last.index), is_outdated)
+            // Prefer an existing database to one that would have to be rebuilt from the log.
+            (Reverse(last.index), is_outdated, !source.replica.has_state)
         })?;
         let changes = sources.iter().filter(|source| source.snapshot.is_none()).flat_map(Source::changes);
         let changes = changes.filter(|(index, _)| *index > snapshot.last.index.0).collect();
