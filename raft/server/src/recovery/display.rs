@@ -1,6 +1,6 @@
 //! Formats directory reports and recovery plans for operators.
 
-use std::{collections::BTreeSet, fmt, path::Path};
+use std::{collections::BTreeSet, fmt, path::PathBuf};
 
 use super::{
     inspect::{DataDirReport, GroupDataReport},
@@ -11,6 +11,7 @@ use crate::{
     consensus::{LogIndex, NodeId},
     group::{GroupId, describe_group},
     log::internals::describe_entries,
+    state::RECOVER_AGAIN,
 };
 
 /// Prints one line for the server, one per group, and one for any corruption.
@@ -76,6 +77,9 @@ impl fmt::Display for RecoveryPlan {
         for group in &self.groups {
             let GroupPlan { name, last, end, missing, .. } = group;
             write!(f, "\n  {name}: up to entry {last} from {}", self.directories_of(group))?;
+            if let Some(database) = self.database_of(group) {
+                write!(f, ", with the database {}", database.display())?;
+            }
             if !missing.is_empty() {
                 write!(f, "; later entries are lost if only {} had them", list(missing))?;
             } else if *end > last.index {
@@ -94,15 +98,15 @@ impl fmt::Display for RecoveryPlan {
         for loss in &self.losses() {
             write!(f, "\n  ! {loss}")?;
         }
-        for warning in self.unchecked_databases() {
-            write!(f, "\n  ! {warning}")?;
+        if self.groups.iter().any(|group| self.database_of(group).is_some()) {
+            write!(f, "\n  ! database not checked: {RECOVER_AGAIN}")?;
         }
         for report in self.reports.iter().filter(|report| report.server.is_none()) {
             let directory = report.directory.display();
             write!(
                 f,
-                "\n  ! {directory} has lost its identity; omit it unless you are sure that it belongs to \
-                 this cluster"
+                "\n  ! {directory} has lost its identity; keep it unless it belongs to another cluster, \
+                 because it may hold the only copy of the latest commands"
             )?;
         }
         let advice = if self.has_majority() {
@@ -125,28 +129,11 @@ impl RecoveryPlan {
         std::iter::once(first).chain(others).map(name).collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns one warning for each directory that supplies a database, which only the application can open.
-    fn unchecked_databases(&self) -> impl Iterator<Item = String> {
-        self.reports.iter().enumerate().filter_map(|(from, report)| {
-            let mut groups = self.groups.iter().filter(|plan| {
-                plan.log.snapshot_from == from && report.groups.get(&plan.group).is_some_and(|it| it.has_state)
-            });
-            let first = describe_group(&groups.next()?.name);
-            let more = Some(groups.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
-            let server = report.node().map_or("an unknown server".to_owned(), |node| node.to_string());
-            let others = self.reports.iter().filter(|other| other.directory != report.directory);
-            let others: Vec<_> = others.map(|other| quoted(&other.directory)).collect();
-            let remedy = if others.is_empty() {
-                "use another server's directory or a backup".to_owned()
-            } else {
-                format!("retry without that directory: quorate recover {} --into NEW_DIRECTORY", others.join(" "))
-            };
-            Some(format!(
-                "database not checked: {first}{} from {server} in {}; if the new cluster cannot open it, {remedy}",
-                more.unwrap_or_default(),
-                report.directory.display()
-            ))
-        })
+    /// Returns the directory of the database from which a group continues, if there is one.
+    fn database_of(&self, group: &GroupPlan) -> Option<PathBuf> {
+        let report = &self.reports[group.log.snapshot_from];
+        let held = report.groups.get(&group.group).filter(|held| held.has_state)?;
+        Some(report.directory.join("states").join(held.state_name(group.group)))
     }
 
     /// Returns one sentence for each loss that needs the operator's consent.
@@ -183,13 +170,6 @@ impl RecoveryPlan {
 /// Describes the entries after `before`, up to `last`, if there are any.
 fn entries_after(before: LogIndex, last: LogIndex) -> Option<String> {
     (last > before).then(|| describe_entries(before.0 + 1, last.0))
-}
-
-/// Formats a path as one word for a shell.
-fn quoted(path: &Path) -> String {
-    let path = path.display().to_string();
-    let is_plain = path.chars().all(|it| it.is_alphanumeric() || "/\\._-:".contains(it));
-    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 fn list(nodes: &[NodeId]) -> String {

@@ -52,7 +52,9 @@ impl StoredState<'_> {
     /// Marks the log for repair, and returns the error with which the start ends.
     pub(super) fn lose(&self, problem: &str) -> StartError {
         let hint = match self.log_needs_database() {
-            Ok(false) => "the log can also rebuild it, if you move that directory away and restart",
+            Ok(false) => {
+                "the log can also rebuild it, if you move that directory out of the data directory and restart"
+            }
             Ok(true) | Err(_) => "is a volume not mounted?",
         };
         let reason = format!("the database in {} {problem} ({hint})", self.dir.path.display());

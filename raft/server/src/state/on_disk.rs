@@ -391,9 +391,12 @@ impl<D: OnDiskStateMachine> Erase<D::View> for OnDisk<D> {
 /// The error that all calls return once an attempt to reopen the state machine has failed.
 const NOT_OPEN: &str = "the state machine could not be reopened";
 
-/// Advice for a cluster whose only server has a damaged database.
-pub(crate) const RECOVER_AGAIN: &str = "if `quorate recover` has just created this cluster, run it again without the \
-                                        directory that supplied the database";
+/// Advice for a recovery that has copied a damaged database. It must never advise omitting a directory, whose log
+/// may hold the only copy of an entry.
+pub(crate) const RECOVER_AGAIN: &str = "if a recovered cluster cannot open a database and has accepted no \
+     writes yet, move the original database out of the old data directory (never delete it), and rerun \
+     `quorate recover` with all directories and a new `--into`; if that reports a loss, put the database back \
+     and try to repair it before you consider `--accept-loss`";
 
 /// Returns the error for a database that cannot be opened. The cause may as well be a bug or a missing
 /// permission, so the library does not replace the database on its own.

@@ -84,8 +84,8 @@ pub enum RecoveryError {
     /// Two servers committed different entries at the same index. This is possible only if a server voted
     /// after silently losing entries, for example because its directory was replaced by an older copy.
     #[error(
-        "{} and {} have committed different entries at index {index} of {group}, so only one history can \
-         be kept; omit the directories whose history you want to discard",
+        "{} and {} have committed different entries at index {index} of {group}, and both may have been \
+         acknowledged; recover each history separately, and compare the results",
         one.display(), other.display()
     )]
     Diverged {
