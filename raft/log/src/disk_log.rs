@@ -178,11 +178,11 @@ impl DiskLog {
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk is full; retry later. Returns [`StorageError::Io`] if the
     /// log holds a different replica, or if the group's [`DiskStorage`] has not been dropped yet.
-    /// [`GroupId::DEFAULT`] can only be removed by deleting the log directory.
+    /// [`GroupId::DEFAULT`] cannot be removed.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group).map(Arc::clone);
-        let rejection = "group 0 cannot be removed individually; delete the log directory instead";
+        let rejection = "group 0 cannot be removed";
         require(group != GroupId::DEFAULT, rejection)?;
         let rejection = "cannot remove a group that is in use; stop its node first";
         require(held.as_ref().is_none_or(|log| !log.is_open()), rejection)?;

@@ -242,8 +242,8 @@ pub enum JoinError {
     /// A previous run started creating a cluster with a different server list.
     ///
     /// Restart with the original list. If this server's address has changed and the cluster already exists,
-    /// empty this server's directory and start it with `join`. If the cluster does not exist yet, empty the
-    /// directories of all initial members.
+    /// empty this server's directory and start it with `join`. Empty the directories of all initial members only
+    /// if `start` has never succeeded on any of them: the others may have created the cluster without this server.
     #[error(
         "this server already started creating a cluster with a different server list ({}); start it with \
          that list",

@@ -93,8 +93,8 @@ pub struct ServerConfig {
     /// time. If it is too large, expensive commands that follow many cheap ones cause long delays for other
     /// clients (`docs/guide/limits.md`).
     pub max_client_commands: usize,
-    /// How long a joining server may be unresponsive before the leader cancels the join and removes it. The
-    /// server must then be restarted with an empty directory. Default: 3 minutes.
+    /// How long a joining server may be unresponsive before the leader cancels the join and removes it.
+    /// Default: 3 minutes.
     ///
     /// If this is too small, a new server that is rebooted before it has caught up must start over. If it is
     /// too large, a dead server stays listed longer, but nothing else is delayed.

@@ -63,8 +63,7 @@ impl MembershipController {
         } else if joiner.last_seen.elapsed() >= timeout {
             warn!(
                 self.conditions.logger(),
-                "canceling the join of {node}, which has not responded for {timeout:.0?}; restart it with \
-                 an empty directory"
+                "canceling the join of {node}, which has not responded for {timeout:.0?}"
             );
             submit(MemberChange::CancelJoin(node));
         }
