@@ -184,6 +184,11 @@ fn cluster_id(start: Start) -> Result<u64, ServerError> {
     Ok(start.join().unwrap()?.run(Server::cluster_id))
 }
 
+fn wipe(machine: &Machine) {
+    machine.power_off(Unsynced::Lost);
+    machine.replace_disk(SimulatedFileSystem::new(7));
+}
+
 /// Repeats a bootstrap, and calls `interrupt` a little later each time, until the bootstrap has finished by then.
 fn at_each_moment(interrupt: impl Fn(&[Machine; 3], [Start; 3])) {
     let has_finished = Cell::new(false);
@@ -223,8 +228,52 @@ fn wiping_is_advised_only_if_no_cluster_exists() {
         );
         assert_eq!(ends.iter().flatten().collect::<BTreeSet<_>>().len(), usize::from(!was_told), "{ends:?}");
         seen[usize::from(was_told)].set(true);
+        if was_told {
+            machines.iter().for_each(wipe);
+            for start in machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES)) {
+                cluster_id(start).unwrap();
+            }
+        }
     });
     assert!(seen.iter().all(Cell::get), "only one of the two cases has occurred");
+}
+
+/// n1 is only prepared, so it does not know that the others have created the cluster and acknowledged a command.
+#[test]
+fn member_that_missed_the_end_of_the_bootstrap_does_not_advise_wiping_the_others() {
+    let was_prepared = Cell::new(false);
+    at_each_moment(|machines, [_, second, third]| {
+        if was_prepared.get() {
+            return;
+        }
+        machines[0].power_off(Unsynced::Lost);
+        if cluster_id(second).is_err() || cluster_id(third).is_err() {
+            return;
+        }
+        let client = client::<Words>(&ON_MACHINES[1..]);
+        client.call(add("a")).unwrap();
+        let result = cluster_id(start_member(&machines[0], &ON_MACHINES[..1]));
+        if !matches!(result, Err(ServerError::Join(JoinError::ListChanged { .. }))) {
+            return;
+        }
+        was_prepared.set(true);
+
+        // n2 is down, and n3 starts without its volume.
+        let volume = machines[2].disk();
+        machines[1].power_off(Unsynced::Lost);
+        wipe(&machines[2]);
+        for start in [0, 2].map(|at| start_member(&machines[at], &ON_MACHINES)) {
+            assert!(matches!(cluster_id(start), Err(ServerError::TimedOut { .. })));
+        }
+        machines[2].power_off(Unsynced::Lost);
+        machines[2].replace_disk(volume);
+        let _starts = [1, 2].map(|at| start_member(&machines[at], &ON_MACHINES));
+
+        // The advice of `ListChanged` for a server whose address has changed.
+        let moved = start_on_machine::<Words>(&machine(4), |builder| builder.join(ON_MACHINES[1]));
+        assert_eq!(moved.join().unwrap().unwrap().run(|server| server.query(count("a"))), Ok(1));
+    });
+    assert!(was_prepared.get(), "the member never missed only the end");
 }
 
 #[test]

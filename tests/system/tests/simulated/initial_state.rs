@@ -149,13 +149,23 @@ fn interrupted_bootstrap_with_a_new_state_starts_or_says_what_works() {
             assert!(errors.iter().all(|error| !error.contains("pass equal states")), "{errors:?}");
             if errors.iter().any(|error| error.contains("pass that state to `start`")) {
                 rejections.set(rejections.get() + 1);
-                let (tasks, processes): (Vec<_>, Vec<_>) = start_all(1).into_iter().unzip();
+                // Follow the two remedies in turn. No server has started, so no write was acknowledged.
+                assert_eq!(errors.len(), 3);
+                let has_new_directories = rejections.get() % 2 == 0;
+                if has_new_directories {
+                    for machine in &machines {
+                        machine.power_off(quorate_simulator::disk::Unsynced::Lost);
+                        machine.replace_disk(quorate_simulator::disk::SimulatedFileSystem::new(7));
+                    }
+                }
+                let count = if has_new_directories { 2 } else { 1 };
+                let (tasks, processes): (Vec<_>, Vec<_>) = start_all(count).into_iter().unzip();
                 let _servers: Vec<_> = tasks.into_iter().map(|task| task.join().unwrap().unwrap()).collect();
                 processes.iter().for_each(Process::kill);
             }
         });
     }
-    assert!(rejections.get() > 0);
+    assert!(rejections.get() > 1);
 }
 
 #[test]

@@ -23,6 +23,7 @@
 //!   `probes_that_send_nothing_are_not_logged`.
 
 mod admin;
+mod advice;
 mod backup;
 mod bootstrap;
 mod client;

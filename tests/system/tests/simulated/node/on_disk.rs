@@ -1,11 +1,13 @@
 //! Tests the contract between a standalone node and an on-disk state machine. The simulator's `nodes` profile
 //! adds files and power failures.
 
-use std::{io::Read, sync::Arc, time::Duration};
+use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
 use quorate::{
-    consensus::{Bytes, EntryId, WriteSnapshotFn},
+    GroupId,
+    consensus::{Bytes, EntryId, Membership, WriteSnapshotFn},
     internals::env::sync::Mutex,
+    log::{DiskLog, DiskOptions},
     logging,
     node::{BoxError, StartError, StateMachine, SyncFn},
 };
@@ -115,6 +117,71 @@ fn state_machine_must_cover_last_compacted_command() {
         );
         assert!(matches!(started, Err(StartError::StateLost { .. })));
     });
+}
+
+/// Starts a node whose log is in the directory `/<ID>`.
+fn start_on_disk(
+    network: &MemNetwork,
+    id: NodeId,
+    members: Membership,
+    counter: &Counter,
+) -> Result<Node<Counter>, BoxError> {
+    let options = DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() };
+    let log = DiskLog::open(format!("/{id}"), options, log::to_trace())?;
+    let storage = log.group(GroupId::DEFAULT, id, members)?;
+    let config = Config::new(id, id.0);
+    let transport = network.transport(id);
+    let node = Node::start(config, Options::default(), counter.clone(), storage, transport, log::to_trace())?;
+    network.attach(id, node.handle());
+    Ok(node)
+}
+
+#[test]
+fn node_with_unusable_data_is_replaced_without_losing_the_writes_that_a_peer_missed() {
+    type Damage = fn(&Counter);
+    let cases: [(Damage, &str); 4] = [
+        (
+            |_| files::edit(Path::new("/n1/segment-0000000000000001"), |bytes| bytes.truncate(4096)),
+            "re-add it with a new ID and an empty directory",
+        ),
+        (
+            |counter| {
+                lose_directory(Path::new("/n1"));
+                *counter.synced.lock() = Row::default();
+            },
+            "its storage is empty",
+        ),
+        (|counter| *counter.synced.lock() = Row::default(), "the state machine has lost data"),
+        (|counter| counter.synced.lock().last = EntryId::new(9, 99), "does not belong to this log"),
+    ];
+    for (damage, message) in cases {
+        simulate(|| {
+            let network = MemNetwork::new();
+            let counters = <[Counter; 4]>::default();
+            let voters = Membership::of_voters([N1, N2, N3]);
+            let start =
+                |at: usize| start_on_disk(&network, NodeId(at as u64 + 1), voters.clone(), &counters[at]);
+            let [one, two, three] = [0, 1, 2].map(|at| start(at).unwrap());
+            outcome(two.handle().query(())).into_result().unwrap();
+            drop(two);
+            sleep(3 * SECOND);
+            for count in 1..=30 {
+                assert_eq!(outcome(one.handle().propose("x")), Outcome::Applied(count));
+            }
+            outcome(one.handle().snapshot()).into_result().unwrap();
+            drop(one);
+            damage(&counters[0]);
+            assert_contains(&start(0).map(drop).unwrap_err(), message);
+
+            let two = start(1).unwrap();
+            let new = start_on_disk(&network, NodeId(4), Membership::default(), &counters[3]).unwrap();
+            sleep(3 * SECOND);
+            let leader = if two.handle().status().core.role == StateRole::Leader { &two } else { &three };
+            leader.handle().set_membership(&[N2, N3, NodeId(4)], &[], TIMEOUT).into_result().unwrap();
+            drop(three);
+            assert_eq!(eventually("it reads", || outcome(new.handle().query(())).applied()), 30);
+        });
+    }
 }
 
 #[test]
