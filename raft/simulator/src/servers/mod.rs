@@ -124,10 +124,13 @@ pub(crate) fn run(
     trace.fold(outcome.digest);
     let checks_contract =
         contract == ContractCheck::Always || (contract == ContractCheck::OnViolation && violation.is_some());
-    let broken_contract = scripts.iter().filter(|_| checks_contract).find_map(|(group, script)| {
-        let broken = workload::contract::check(&*workloads[*group], script, &mut counts).err()?;
-        Some(broken.seen(outcome.elapsed, name_of(*group), None))
-    });
+    let broken_contract = match workload::contract::check_blocked_calls() {
+        Err(broken) => Some(broken.seen(outcome.elapsed, name_of(0), None)),
+        Ok(()) => scripts.iter().filter(|_| checks_contract).find_map(|(group, script)| {
+            let broken = workload::contract::check(&*workloads[*group], script, &mut counts).err()?;
+            Some(broken.seen(outcome.elapsed, name_of(*group), None))
+        }),
+    };
     if broken_contract.is_some() {
         // This is the cause of any other violation, and the cluster's story does not explain it.
         violation = broken_contract;

@@ -1,14 +1,18 @@
 //! Type erasure for on-disk state machines, using encoded commands and replies.
 
-use std::{any::Any, io::Read, path::Path, sync::Arc, time::Duration};
+use std::{any::Any, io::Read, marker::PhantomData, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::MappedMutexGuard;
 use quorate::{
     internals::restore_snapshot,
     state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
 };
 
-use super::erased::{decoded, encoded};
+use super::{
+    erased::{decoded, encoded},
+    watchdog::{Held, Watchdog, WatchedCall},
+};
 
 /// Opens an on-disk state machine in a real directory. Given an encoded snapshot, restores it there.
 pub(crate) type OpenDatabase =
@@ -28,8 +32,8 @@ pub(crate) trait AnyDatabase: Send {
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
     fn sync(&mut self) -> Result<(), DatabaseError>;
-    /// Calls `begin_sync`, then immediately runs the function it returns.
-    fn sync_in_two_steps(&mut self) -> Result<(), DatabaseError>;
+    /// Calls `begin_sync`, then immediately runs the function it returns. Returns whether there was one.
+    fn sync_in_two_steps(&mut self) -> Result<bool, DatabaseError>;
     fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError>;
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
@@ -39,16 +43,18 @@ pub(crate) trait AnyDatabase: Send {
 pub(crate) trait AnyView: Send {
     fn query(&self, query: &Bytes) -> Result<Bytes, DatabaseError>;
     fn digest(&self) -> Result<Option<Digest>, DatabaseError>;
-    fn as_any(&self) -> &dyn Any;
+    fn as_any(&self) -> MappedMutexGuard<'_, dyn Any + Send>;
 }
 
 pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
     Arc::new(move |directory, snapshot| {
+        let watchdog = Watchdog::current();
+        let _call = watchdog.watch("open");
         let state = match snapshot {
             Some(snapshot) => restore_snapshot(&state, directory, snapshot)?,
             None => state.open(directory)?,
         };
-        Ok(Box::new(Database { state, may_reject: false }))
+        Ok(Box::new(Database { state, may_reject: false, watchdog, closing: None }))
     })
 }
 
@@ -56,6 +62,15 @@ struct Database<D> {
     state: D,
     /// Whether `commit` may reject the last command. Only commands that are never batched may be rejected.
     may_reject: bool,
+    watchdog: Watchdog,
+    /// Declared after `state`, so that the watchdog watches it being dropped.
+    closing: Option<WatchedCall>,
+}
+
+impl<D> Drop for Database<D> {
+    fn drop(&mut self) {
+        self.closing = Some(self.watchdog.watch("drop"));
+    }
 }
 
 impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
@@ -64,31 +79,38 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
     }
 
     fn needs_own_commit(&self, command: &Bytes) -> bool {
+        let _call = self.watchdog.watch("needs_own_commit");
         !D::BATCH_COMMITS || self.state.needs_own_commit(&decoded(command))
     }
 
     fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError> {
         self.may_reject = self.needs_own_commit(command);
+        let _call = self.watchdog.watch("apply");
         Ok(encoded(&self.state.apply(decoded(command))?))
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        let _call = self.watchdog.watch("begin_version");
         self.state.begin_version(version)
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        let _call = self.watchdog.watch("advance_time");
         self.state.advance_time(passed)
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
+        let _call = self.watchdog.watch("time_until_deadline");
         self.state.time_until_deadline()
     }
 
     fn set_epoch(&mut self, epoch: u64) {
+        let _call = self.watchdog.watch("set_epoch");
         self.state.set_epoch(epoch);
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
+        let _call = self.watchdog.watch("commit");
         match self.state.commit(key, metadata)? {
             Commit::Done => Ok(None),
             Commit::Rejected(_) if !self.may_reject => {
@@ -101,25 +123,31 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        let _call = self.watchdog.watch("metadata");
         self.state.metadata(key)
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
+        let _call = self.watchdog.watch("sync");
         self.state.sync()
     }
 
-    fn sync_in_two_steps(&mut self) -> Result<(), DatabaseError> {
+    fn sync_in_two_steps(&mut self) -> Result<bool, DatabaseError> {
+        let _call = self.watchdog.watch("begin_sync");
         match self.state.begin_sync()? {
-            Some(sync) => sync(),
-            None => Ok(()),
+            Some(sync) => sync().map(|()| true),
+            None => Ok(false),
         }
     }
 
     fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError> {
-        Ok(Box::new(View::<D>(self.state.view()?)))
+        let _call = self.watchdog.watch("view");
+        let held = self.watchdog.hold(self.state.view()?)?;
+        Ok(Box::new(View::<D> { held, database: PhantomData }))
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let _call = self.watchdog.watch("snapshot");
         self.state.snapshot()
     }
 
@@ -128,18 +156,22 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
     }
 }
 
-struct View<D: OnDiskStateMachine>(D::View);
+struct View<D> {
+    /// Holds a `D::View`.
+    held: Held,
+    database: PhantomData<D>,
+}
 
 impl<D: OnDiskStateMachine> AnyView for View<D> {
     fn query(&self, query: &Bytes) -> Result<Bytes, DatabaseError> {
-        Ok(encoded(&D::query(&self.0, decoded(query))?))
+        Ok(encoded(&D::query(&*self.held.get()?, decoded(query))?))
     }
 
     fn digest(&self) -> Result<Option<Digest>, DatabaseError> {
-        D::digest(&self.0)
+        D::digest(&*self.held.get()?)
     }
 
-    fn as_any(&self) -> &dyn Any {
-        &self.0
+    fn as_any(&self) -> MappedMutexGuard<'_, dyn Any + Send> {
+        self.held.as_any()
     }
 }

@@ -47,8 +47,11 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 ///
 /// After each of the first two seeds, and after any that fails, the seed's commands are also replayed directly on the
 /// database, to check [its contract](crate::Violation::DATABASE_CONTRACT): atomic commits, isolated views, complete and
-/// stable snapshots, reopening, and batch boundaries. States are compared by their digests, or else by the answers
-/// to the workload's queries. With neither, the [summary](crate::CheckSummary) says "database not checked".
+/// stable snapshots, background syncs, reopening, batch boundaries, and determinism. States are compared by their
+/// digests, their deadlines, and the answers to the workload's queries. With neither digests nor answers, the
+/// [summary](crate::CheckSummary) says "database not checked".
+///
+/// A method that blocks for 20 seconds of real time while a view is open is reported as a deadlock with that view.
 ///
 /// The simulator does not intercept the database's system calls, so the following are **not simulated**:
 ///

@@ -75,6 +75,7 @@ mod erased;
 mod extreme;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::{error::Error, time::Duration};
 
@@ -86,6 +87,7 @@ pub(crate) use client::{ClientThread, Release, UserRequest};
 pub(crate) use database::{AnyDatabase, AnyView, OpenDatabase};
 pub(crate) use erased::{AnyState, AnyTypedWorkload, Initial};
 pub use erased::{Typed, on_disk, typed};
+pub(crate) use watchdog::{Held, Watchdog};
 
 /// The result of simulated client code. `?` converts a [`CallError`](quorate::CallError) or the application's own
 /// error type. An error is not a violation: panic to report one.

@@ -383,7 +383,7 @@ pub(super) fn check_workloads(cluster: &mut ServerCluster) -> Step {
         };
         let check = |state: &dyn Any| get(group).map_or(Ok(()), |workload| workload.check_end(state));
         let checked = match (user_view, user.or_else(|| UserState::new(group))) {
-            (Some(user), _) => check(user.view.lock().as_any()),
+            (Some(user), _) => check(&*user.view.lock().as_any()),
             (None, Some(user)) => check(user.state.as_any()),
             (None, None) => break,
         };

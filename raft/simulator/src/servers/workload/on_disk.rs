@@ -66,6 +66,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
         let Some(Initial::OnDisk(open)) = programs::initial_state(group) else {
             fail("the state is not on disk")
         };
+        script::begin(group);
         let mirror = Mirror::open(directory)?;
         let user = open(mirror.path(), None)?;
         let mut records = Vec::from_iter(mirror::read(&directory.join(record_file()))?);
@@ -189,7 +190,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
             if let Some((command, reply)) = &applied {
                 replica.note(Input::Command(command), Some(reply));
             }
-            replica.check(view.as_any());
+            replica.check(&*view.as_any());
         }
         Ok(Commit::Done)
     }

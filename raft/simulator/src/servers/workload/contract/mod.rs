@@ -10,18 +10,15 @@ pub(in crate::servers) mod script;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate::{
-    internals::encode_snapshot,
-    state::{DatabaseSnapshot, Digest},
-};
+use quorate::state::Digest;
 
 use self::{
-    replay::{Checked, Observation, Replay, Subject, attempt},
+    replay::{Checked, Observation, Replay, Subject, attempt, read_snapshot},
     script::Script,
 };
 use crate::{
     counts::{Count, Counts},
-    typed::{AnyTypedWorkload, AnyView, Initial},
+    typed::{AnyTypedWorkload, AnyView, Initial, Watchdog},
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -34,6 +31,10 @@ const VIEW_CALLS: usize = 64;
 /// How many calls share a transaction. A later call can hide a difference in a large batch, and a small batch
 /// separates more calls that interact.
 const BATCH_SIZES: [usize; 2] = [3, 64];
+
+/// How many replays must agree before a broken rule is believed. A small hash set has few possible orders, so a
+/// single replay could match by chance.
+const REPETITIONS: usize = 20;
 
 /// When to check the contract. The check takes longer than a short simulation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,20 +50,24 @@ enum Rule {
     IsolatedViews,
     IsolatedQueries,
     CompleteReopening,
+    DurableBackgroundSyncs,
     AtomicCommits,
     CompleteSnapshots,
     StableSnapshots,
+    ReleasedLocks,
 }
 
 impl Rule {
     /// Each rule is tested with methods that the earlier rules have tested.
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::IsolatedViews,
         Self::IsolatedQueries,
         Self::CompleteReopening,
+        Self::DurableBackgroundSyncs,
         Self::AtomicCommits,
         Self::CompleteSnapshots,
         Self::StableSnapshots,
+        Self::ReleasedLocks,
     ];
 
     const fn text(self) -> &'static str {
@@ -70,16 +75,23 @@ impl Rule {
             Self::IsolatedViews => "`view` must return the last commit, isolated from later changes",
             Self::IsolatedQueries => "`query` must read only its `view`",
             Self::CompleteReopening => "`open` must recover the whole state as of the last `sync`",
+            Self::DurableBackgroundSyncs => {
+                "`begin_sync` and its function must make all commits durable, like `sync`"
+            }
             Self::AtomicCommits => {
                 "only `commit` may persist the changes of `apply`, atomically with the metadata"
             }
             Self::CompleteSnapshots => "`snapshot` and `restore` must preserve the whole state",
             Self::StableSnapshots => "a `snapshot` must not change while later commands are committed",
+            Self::ReleasedLocks => "a view or a snapshot must not hold the engine's lock",
         }
     }
 }
 
 const BATCH_RULE: &str = "with `BATCH_COMMITS`, the results of `apply` must not depend on batch boundaries";
+const DIGEST_RULE: &str = "`digest` must exclude the library's metadata (the commit record)";
+const DETERMINISM_RULE: &str =
+    "results must not depend on the order of a `HashMap` or `HashSet`, a clock or random numbers";
 
 /// Checks the database of one group. Does nothing if the workload has none.
 pub(in crate::servers) fn check(
@@ -89,22 +101,25 @@ pub(in crate::servers) fn check(
 ) -> Result<(), BrokenGuarantee> {
     let Initial::OnDisk(open) = workload.state() else { return Ok(()) };
     let subject = Subject { workload, open: &open, script };
-    let reference = Reference::record(subject);
-    let changes = reference.changes();
-    counts.count(if changes.is_empty() { Count::DatabasesNotChecked } else { Count::DatabasesChecked });
-    let probes = reference.probes(&changes);
-    let checked = Rule::ALL
-        .into_iter()
-        .try_for_each(|rule| reference.check_rule(rule, &changes, &probes))
-        .and_then(|()| BATCH_SIZES.into_iter().try_for_each(|size| reference.check_batches(size)));
-    match checked {
-        // A nondeterministic database differs from the reference without any disturbance. The comparison of the
-        // replicas reports that.
-        Err(message) if Reference::record(subject).has_same_results(&reference) => {
-            Err(BrokenGuarantee::new(Violation::DATABASE_CONTRACT, message))
-        }
-        _ => Ok(()),
+    let reference = Reference::record(subject, script.calls.len());
+    counts.count(if reference.shows_changes() {
+        Count::DatabasesChecked
+    } else {
+        Count::DatabasesNotChecked
+    });
+    let message = reference.check().err().and_then(|found| reference.explain(found));
+    check_blocked_calls()?;
+    match message {
+        Some(message) => Err(BrokenGuarantee::new(Violation::DATABASE_CONTRACT, message)),
+        None => Ok(()),
     }
+}
+
+/// Checks that no view or snapshot has blocked a database on this thread since the last check.
+pub(in crate::servers) fn check_blocked_calls() -> Result<(), BrokenGuarantee> {
+    let Some(what) = Watchdog::current().take_report() else { return Ok(()) };
+    let message = format!("{}, but {what}", Rule::ReleasedLocks.text());
+    Err(BrokenGuarantee::new(Violation::DATABASE_CONTRACT, message))
 }
 
 /// The results of a replay in which each call has its own commit, and nothing else happens.
@@ -114,6 +129,8 @@ struct Reference<'a> {
     states: Vec<Observation>,
     /// The reply to each call that is a command.
     replies: Vec<Option<Bytes>>,
+    /// Whether each call needs its own commit.
+    own_commits: Vec<bool>,
 }
 
 /// A broken rule.
@@ -126,24 +143,73 @@ struct Finding {
 }
 
 impl<'a> Reference<'a> {
-    /// Replays the script up to the first call that fails. The simulation itself reports such a call.
-    fn record(subject: Subject<'a>) -> Self {
-        let (mut states, mut replies) = (Vec::new(), Vec::new());
+    /// Replays the first `calls` calls, up to one that fails. The simulation itself reports such a call.
+    fn record(subject: Subject<'a>, calls: usize) -> Self {
+        let mut reference =
+            Self { subject, states: Vec::new(), replies: Vec::new(), own_commits: Vec::new() };
         let _ended = Replay::create(subject, None, 0).and_then(|mut replay| {
-            states.push(replay.observe()?);
-            for _ in &subject.script.calls {
+            reference.states.push(replay.observe()?);
+            for _ in 0..calls {
+                reference.own_commits.push(replay.needs_own_commit()?);
                 let reply = replay.step()?;
-                states.push(replay.observe()?);
-                replies.push(reply);
+                reference.states.push(replay.observe()?);
+                reference.replies.push(reply);
             }
             Ok(())
         });
-        Self { subject, states, replies }
+        reference
     }
 
-    fn has_same_results(&self, other: &Self) -> bool {
-        let mut replies = other.replies.iter().enumerate();
-        self.states == other.states && replies.all(|(call, it)| self.expect_reply(call, it.as_ref()).is_ok())
+    fn check(&self) -> Result<(), Finding> {
+        self.check_digest()?;
+        let changes = self.changes();
+        let probes = self.probes(&changes);
+        for rule in Rule::ALL {
+            self.check_rule(rule, &changes, &probes)?;
+        }
+        BATCH_SIZES.into_iter().try_for_each(|size| self.check_batches(size))
+    }
+
+    /// Returns the message for a finding. A nondeterministic database seems to break any rule, because it differs
+    /// from the reference without any disturbance. In that case, the message names the nondeterminism instead.
+    fn explain(&self, found: Finding) -> Option<String> {
+        let calls = self.replies.len().min(found.call + 1);
+        for _ in 0..REPETITIONS {
+            let again = Self::record(self.subject, calls);
+            if let (Some(first), Some(second)) = (self.states.first(), again.states.first())
+                && first.digest != second.digest
+            {
+                // The servers reject unequal new databases, and know more of the possible causes.
+                return None;
+            }
+            if let Some(difference) = self.first_difference(&again) {
+                return Some(format!("{DETERMINISM_RULE}, but in two equal replays, {difference}"));
+            }
+        }
+        Some(found.what)
+    }
+
+    fn first_difference(&self, other: &Self) -> Option<String> {
+        for (position, (expected, state)) in self.states.iter().zip(&other.states).enumerate() {
+            let difference = self.subject.difference(state, expected);
+            let Some(call) = position.checked_sub(1) else {
+                if difference.is_some() {
+                    return difference;
+                }
+                continue;
+            };
+            if let Some(what) = self.expect_reply(call, other.replies[call].as_ref()).err().or(difference) {
+                return Some(format!("{what}; the call is {}", self.subject.describe(call)));
+            }
+        }
+        None
+    }
+
+    /// Returns whether the views show any change. Otherwise, most rules cannot be checked.
+    fn shows_changes(&self) -> bool {
+        self.states
+            .windows(2)
+            .any(|pair| pair[0].digest != pair[1].digest || pair[0].answers != pair[1].answers)
     }
 
     /// Returns the indexes of the calls that visibly change the state.
@@ -179,16 +245,40 @@ impl<'a> Reference<'a> {
         probes
     }
 
+    /// Checks that the digest ignores the metadata, which differs between replicas but not between replays.
+    fn check_digest(&self) -> Result<(), Finding> {
+        let digest_after_commits = || {
+            let mut replay = Replay::create(self.subject, None, 0)?;
+            for key in 0..2 {
+                attempt("commit", || replay.database.commit(key, b"other metadata"))?;
+            }
+            replay.observe().map(|state| state.digest)
+        };
+        // The simulation itself reports a method that fails.
+        let (Some(new), Ok(digest)) = (self.states.first(), digest_after_commits()) else { return Ok(()) };
+        if digest == new.digest {
+            return Ok(());
+        }
+        let what = format!("{DIGEST_RULE}, but it changes after a `commit` that stores nothing else");
+        Err(Finding { right_until: 0, call: 0, what })
+    }
+
     /// Checks a rule at the calls in `probes`, and reports the earliest call that breaks it since the previous probe.
-    fn check_rule(&self, rule: Rule, changes: &BTreeSet<usize>, probes: &BTreeSet<usize>) -> Checked {
+    fn check_rule(
+        &self,
+        rule: Rule,
+        changes: &BTreeSet<usize>,
+        probes: &BTreeSet<usize>,
+    ) -> Result<(), Finding> {
         let mut probes = probes.clone();
         if let Rule::IsolatedViews = rule {
             probes.extend(changes);
         }
         let Err(found) = self.disturb(rule, &probes) else { return Ok(()) };
         probes.extend(changes.range(found.right_until..found.call));
-        let Finding { call, what, .. } = self.disturb(rule, &probes).err().unwrap_or(found);
-        Err(format!("{}, but {what}; the call is {}", rule.text(), self.subject.describe(call)))
+        let found = self.disturb(rule, &probes).err().unwrap_or(found);
+        let call = self.subject.describe(found.call);
+        Err(Finding { what: format!("{}, but {}; the call is {call}", rule.text(), found.what), ..found })
     }
 
     fn disturb(&self, rule: Rule, probes: &BTreeSet<usize>) -> Result<(), Finding> {
@@ -214,11 +304,9 @@ impl<'a> Reference<'a> {
             Rule::IsolatedViews => self.probe_views(&mut replay)?,
             Rule::IsolatedQueries => {
                 let view = replay.view()?;
-                let [first, second] = [(); 2].map(|()| self.subject.answers(&*view));
+                let answers = self.subject.answers(&*view);
                 self.step(&mut replay)?;
-                // Ignore the queries whose answers change by themselves.
-                let mut answers = first.iter().zip(second).zip(self.subject.answers(&*view));
-                if answers.any(|((first, second), after)| *first == second && second != after) {
+                if self.subject.answers(&*view) != answers {
                     return Err("its answer changes when a later call is committed".to_owned());
                 }
             }
@@ -234,24 +322,31 @@ impl<'a> Reference<'a> {
                 replay = replay.reopen()?;
                 self.expect_recovery(&replay, before + 1, "after a call, a `sync` and a clean shutdown")?;
             }
+            Rule::DurableBackgroundSyncs => {
+                self.step(&mut replay)?;
+                if replay.sync_in_two_steps()? {
+                    let when = "after a call, a background sync and a crash";
+                    self.expect_recovery(&replay.crash_image()?, before + 1, when)?;
+                }
+            }
             Rule::AtomicCommits => self.probe_commit(&mut replay)?,
             Rule::CompleteSnapshots => {
                 self.step(&mut replay)?;
                 self.expect_state(&replay, "a call has a different effect after an earlier restore")?;
-                replay.sync()?;
-                let snapshot = attempt("snapshot", || Ok(encode_snapshot(&replay.database.snapshot()?)?))?;
+                let snapshot = read_snapshot(&replay.snapshot()?)?;
                 replay = Replay::create(self.subject, Some(&snapshot), before + 1)?;
                 self.expect_state(&replay, "the state differs if it is restored after a call")?;
             }
             Rule::StableSnapshots => self.probe_snapshot(&mut replay)?,
+            Rule::ReleasedLocks => replay = self.probe_locks(replay)?,
         }
         Ok(replay)
     }
 
     fn probe_views(&self, replay: &mut Replay<'a>) -> Checked {
         let before = replay.position;
-        let expect = |position, view: &dyn AnyView, otherwise| {
-            self.expect(position, &self.subject.observe(view)?, otherwise)
+        let expect = |position: usize, view: &dyn AnyView, otherwise: &str| {
+            if self.subject.shows(view, &self.states[position])? { Ok(()) } else { Err(otherwise.to_owned()) }
         };
         // A view might begin its transaction only when it is first read, so do not read these beforehand.
         let (first, second) = (replay.view()?, replay.view()?);
@@ -279,33 +374,49 @@ impl<'a> Reference<'a> {
 
     fn probe_snapshot(&self, replay: &mut Replay<'a>) -> Checked {
         let before = replay.position;
-        let read = |snapshot: &DatabaseSnapshot| attempt("snapshot", || Ok(encode_snapshot(snapshot)?));
-        replay.sync()?;
-        let snapshot = attempt("snapshot", || replay.database.snapshot())?;
+        let snapshot = replay.snapshot()?;
         self.step(replay)?;
         replay.sync()?;
-        let bytes = read(&snapshot)?;
+        let bytes = read_snapshot(&snapshot)?;
         let restored = Replay::create(self.subject, Some(&bytes), before)?;
         self.expect_state(&restored, "one that is taken before a call and read after it has another state")?;
         // A database may reuse the pages of a snapshot only many commits later.
         match replay.held_snapshot.replace((snapshot, bytes)) {
-            Some((held, bytes)) if read(&held)? != bytes => {
+            Some((held, bytes)) if read_snapshot(&held)? != bytes => {
                 Err("one yields other bytes after a later call".to_owned())
             }
             _ => Ok(()),
         }
     }
 
+    /// Reopens the database while a view is open, and again while a snapshot is, as a server may for a repair.
+    fn probe_locks(&self, mut replay: Replay<'a>) -> Checked<Replay<'a>> {
+        let view = replay.view()?;
+        // A view might take its lock only when it is first read.
+        self.subject.shows(&*view, &self.states[replay.position])?;
+        self.step(&mut replay)?;
+        let reopened = replay.sync().and_then(|()| replay.reopen());
+        let mut replay = reopened.map_err(|what| format!("while a view is open, {what}"))?;
+        drop(view);
+        let _snapshot = replay.snapshot()?;
+        replay.reopen().map_err(|what| format!("while a snapshot is open, {what}"))
+    }
+
     /// Replays the script in batches of `size` calls, and reports the first call that makes a difference.
-    fn check_batches(&self, size: usize) -> Checked {
+    fn check_batches(&self, size: usize) -> Result<(), Finding> {
         let ends_batch = |call: usize| (call + 1).is_multiple_of(size) || call + 1 == self.replies.len();
         let Err(found) = self.batch(ends_batch, usize::MAX) else { return Ok(()) };
         let mut shorter = found.right_until..found.call;
         let earlier =
             shorter.find_map(|last| self.batch(|call| call == last || ends_batch(call), last).err());
-        let Finding { right_until, call, what } = earlier.unwrap_or(found);
-        let (call, first) = (self.subject.describe(call), self.subject.describe(right_until));
-        Err(format!("{BATCH_RULE}, but {what}; the call is {call}, and its batch begins with {first}"))
+        let found = earlier.unwrap_or(found);
+        let call = self.subject.describe(found.call);
+        let first = self.subject.describe(found.right_until);
+        let what = format!(
+            "{BATCH_RULE}, but {}; the call is {call}, and its batch begins with {first}",
+            found.what
+        );
+        Err(Finding { what, ..found })
     }
 
     /// Replays the script up to the call `last`, and commits only where `ends_batch` or the database demands it.
@@ -340,6 +451,10 @@ impl<'a> Reference<'a> {
 
     /// Executes and commits the next call, and checks its reply.
     fn step(&self, replay: &mut Replay<'_>) -> Checked {
+        let is_alone = replay.needs_own_commit()?;
+        if is_alone != self.own_commits[replay.position] {
+            return Err(format!("`needs_own_commit` returns {is_alone} instead of {}", !is_alone));
+        }
         let reply = replay.step()?;
         self.expect_reply(replay.position - 1, reply.as_ref())
     }
@@ -365,11 +480,11 @@ impl<'a> Reference<'a> {
     }
 
     fn expect_state(&self, replay: &Replay<'_>, otherwise: &str) -> Checked {
-        self.expect(replay.position, &replay.observe()?, otherwise)
-    }
-
-    fn expect(&self, position: usize, state: &Observation, otherwise: &str) -> Checked {
-        if self.states.get(position) == Some(state) { Ok(()) } else { Err(otherwise.to_owned()) }
+        let Some(expected) = self.states.get(replay.position) else { return Err(otherwise.to_owned()) };
+        match self.subject.difference(&replay.observe()?, expected) {
+            Some(difference) => Err(format!("{otherwise} ({difference})")),
+            None => Ok(()),
+        }
     }
 }
 

@@ -1,20 +1,32 @@
 //! Replays a script on a user's database, in the order in which a server may call its methods.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
-use quorate::state::{DatabaseError, DatabaseSnapshot, Digest};
+use quorate::{
+    internals::encode_snapshot,
+    state::{DatabaseError, Digest},
+};
 use tempfile::TempDir;
 
 use super::script::{Call, Script};
 use crate::{
     panics,
-    servers::workload::mirror::{read_settled_files, write_files},
-    typed::{AnyDatabase, AnyTypedWorkload, AnyView, OpenDatabase},
+    servers::workload::{
+        mirror::{read_settled_files, write_files},
+        snapshot_check::Input,
+    },
+    typed::{AnyDatabase, AnyTypedWorkload, AnyView, Held, OpenDatabase, Watchdog},
 };
 
-/// What can be seen of a state: its digest, or else the digest of each query's answer, if the query succeeds.
-pub(super) type Observation = Vec<Option<Digest>>;
+/// What can be seen of a state. A digest alone would miss what the database caches in memory.
+#[derive(PartialEq, Eq)]
+pub(super) struct Observation {
+    pub(super) digest: Option<Digest>,
+    /// The digest of each query's answer, if the query succeeds.
+    pub(super) answers: Vec<Option<Digest>>,
+    deadline: Option<Duration>,
+}
 
 /// The result of a step. The error describes the failure for the user.
 pub(super) type Checked<T = ()> = Result<T, String>;
@@ -28,12 +40,32 @@ pub(super) struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    pub(super) fn observe(self, view: &dyn AnyView) -> Checked<Observation> {
+    /// Returns whether `view` has the digest of `state`, or without a digest, its answers.
+    pub(super) fn shows(self, view: &dyn AnyView, state: &Observation) -> Checked<bool> {
         let digest = attempt("digest", || view.digest())?;
-        Ok(if digest.is_some() { vec![digest] } else { self.answers(view) })
+        Ok(digest == state.digest && (digest.is_some() || self.answers(view) == state.answers))
     }
 
-    pub(super) fn answers(self, view: &dyn AnyView) -> Observation {
+    /// Describes how `state` differs from `expected`, if it does.
+    pub(super) fn difference(self, state: &Observation, expected: &Observation) -> Option<String> {
+        if state.digest != expected.digest {
+            return Some("the digest differs".to_owned());
+        }
+        for (index, query) in self.script.queries.iter().enumerate() {
+            if state.answers[index] != expected.answers[index] {
+                return Some(format!(
+                    "the answer to {} differs",
+                    Input::Query(query).describe(self.workload)
+                ));
+            }
+        }
+        if state.deadline == expected.deadline {
+            return None;
+        }
+        Some(format!("`time_until_deadline` returns {:?} instead of {:?}", state.deadline, expected.deadline))
+    }
+
+    pub(super) fn answers(self, view: &dyn AnyView) -> Vec<Option<Digest>> {
         // A query may fail on a state that is older than the one that it was sent to.
         let answer = |query| self.workload.answer_digest(&attempt("query", || view.query(query)).ok()?).ok();
         self.script.queries.iter().map(answer).collect()
@@ -53,7 +85,7 @@ pub(super) struct Replay<'a> {
     /// An earlier view, and its position.
     pub(super) held_view: Option<(usize, Box<dyn AnyView>)>,
     /// An earlier snapshot, and its contents.
-    pub(super) held_snapshot: Option<(DatabaseSnapshot, Vec<u8>)>,
+    pub(super) held_snapshot: Option<(Held, Vec<u8>)>,
     /// Declared before `directory`, so that it is closed before its files are deleted.
     pub(super) database: Box<dyn AnyDatabase>,
     directory: TempDir,
@@ -131,13 +163,31 @@ impl<'a> Replay<'a> {
         attempt("sync", || self.database.sync())
     }
 
+    /// Syncs with `begin_sync`. Returns false if the database does not implement it.
+    pub(super) fn sync_in_two_steps(&mut self) -> Checked<bool> {
+        attempt("begin_sync", || self.database.sync_in_two_steps())
+    }
+
+    /// Syncs, and takes a snapshot for [`read_snapshot`].
+    pub(super) fn snapshot(&mut self) -> Checked<Held> {
+        self.sync()?;
+        attempt("snapshot", || Watchdog::current().hold(self.database.snapshot()?))
+    }
+
     pub(super) fn view(&self) -> Checked<Box<dyn AnyView>> {
         attempt("view", || self.database.view())
     }
 
     pub(super) fn observe(&self) -> Checked<Observation> {
-        self.subject.observe(&*self.view()?)
+        let deadline = attempt("time_until_deadline", || Ok(self.database.time_until_deadline()))?;
+        let view = self.view()?;
+        let digest = attempt("digest", || view.digest())?;
+        Ok(Observation { digest, answers: self.subject.answers(&*view), deadline })
     }
+}
+
+pub(super) fn read_snapshot(snapshot: &Held) -> Checked<Vec<u8>> {
+    attempt("snapshot", || Ok(encode_snapshot(&*snapshot.get()?)?))
 }
 
 fn open(

@@ -47,6 +47,11 @@ pub(in crate::servers) struct Script {
     version: u32,
 }
 
+/// Gives a group a script, so that its database is checked even if the simulation fails before the first command.
+pub(in crate::servers::workload) fn begin(group: usize) {
+    with_script(group, |_| {});
+}
+
 /// Records a command, unless another replica has applied it first. `before` is the ledger's digest before the
 /// command, and `after` is the ledger after it.
 pub(in crate::servers::workload) fn record_command(
