@@ -163,7 +163,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 
     /// Returns the time until the state machine's next deadline; see
     /// [`Replicated::time_until_deadline`](super::Replicated::time_until_deadline). Called after each batch
-    /// of commands, so cache the value in memory.
+    /// of commands, so cache the value in memory. It must depend only on the state, so compute it again when
+    /// the database is opened or [restored](Self::restore).
     fn time_until_deadline(&self) -> Option<Duration> {
         None
     }
@@ -217,7 +218,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     fn sync(&mut self) -> Result<(), DatabaseError>;
 
     /// Returns a function that makes all commits so far durable. The library runs it on another thread while
-    /// it continues to apply commands. There are no uncommitted changes when this is called.
+    /// it continues to apply commands. There are no uncommitted changes when this is called. If the engine
+    /// buffers commits in memory, this method or the function must flush them, as [`sync`](Self::sync) does.
     ///
     /// Until the function returns, the library does not call `begin_sync`, `sync` or `snapshot`, and does not
     /// drop the state machine. If this returns `None`, as it does by default, the library calls
@@ -233,7 +235,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// this is called.
     ///
     /// This is called for each read, so it must be fast. The view is used on another thread and may outlive
-    /// the state machine, so it must not hold the database's lock.
+    /// the state machine, so it must not hold the database's lock, or a handle that keeps its files locked.
     ///
     /// # Errors
     /// If the database fails. The error affects only this read.
