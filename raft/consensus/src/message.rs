@@ -161,7 +161,7 @@ pub enum Message {
         /// Copied from the heartbeat.
         echo: Bytes,
         /// The follower's applied index, if nonzero and provided. Used only to choose a leadership transfer
-        /// target. `None` is encoded as 0.
+        /// target, so a slow follower may understate it. `None` is encoded as 0.
         #[cfg_attr(feature = "serde", serde(with = "crate::codec::serde::optional_index"))]
         applied: Option<LogIndex>,
     },

@@ -131,13 +131,13 @@ impl Contacts {
     }
 
     /// Returns the recently responsive voter that could start serving soonest as the leader, with its applied
-    /// index. Picks `avoided` only if there is no alternative.
+    /// index if it reports one. Picks `avoided` only if there is no alternative.
     pub(super) fn successor(
         &self,
         avoided: Option<NodeId>,
         raw: &RawNode,
         context: &Context,
-    ) -> Option<(NodeId, LogIndex)> {
+    ) -> Option<(NodeId, Option<LogIndex>)> {
         if raw.role() != StateRole::Leader {
             return None;
         }
@@ -149,7 +149,7 @@ impl Contacts {
             if is_alive && status.membership.voters.incoming.contains(*node) {
                 candidates.push(Candidate {
                     is_preferred: avoided != Some(*node),
-                    applied: contact.applied.unwrap_or_default().min(progress.matched),
+                    applied: contact.applied.map(|applied| applied.min(progress.matched)),
                     matched: progress.matched,
                     heard_at: contact.tick,
                     node: *node,
@@ -167,7 +167,7 @@ impl Contacts {
 struct Candidate {
     is_preferred: bool,
     /// The voter's last known applied index.
-    applied: LogIndex,
+    applied: Option<LogIndex>,
     matched: LogIndex,
     heard_at: u64,
     node: NodeId,

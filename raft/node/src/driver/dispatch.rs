@@ -33,8 +33,12 @@ pub(crate) struct Dispatch {
     unsynced_ticks: Option<u32>,
     /// Whether a requested sync has yet to complete.
     pub(crate) is_syncing: bool,
-    /// Number of ticks that the current background sync has been running.
+    /// Number of ticks that the current sync has been running.
     sync_ticks: u64,
+    /// The last entry that the most recently requested sync covers.
+    sync_index: LogIndex,
+    /// The last entry that a completed sync covers, or the applied index at startup.
+    synced: LogIndex,
     pub(crate) activity: Arc<Activity>,
     /// The state machine call in progress at the last tick, with its progress counter.
     call: Option<(Call, u64)>,
@@ -59,6 +63,8 @@ impl Dispatch {
             unsynced_ticks: if is_durable { Some(0) } else { None },
             is_syncing: false,
             sync_ticks: 0,
+            sync_index: applied.index,
+            synced: applied.index,
             activity: Arc::clone(&applier.activity),
             call: None,
             stalled_ticks: 0,
@@ -98,15 +104,21 @@ impl Dispatch {
         if self.unsynced_ticks.is_some() && !self.is_syncing {
             self.unsynced_ticks = None;
             self.is_syncing = true;
-            self.sync_ticks = 0;
+            self.sync_index = self.last.index;
             self.jobs.push(ApplyJob::Sync);
         }
+    }
+
+    pub(crate) const fn on_synced(&mut self) {
+        self.is_syncing = false;
+        self.sync_ticks = 0;
+        self.synced = self.sync_index;
     }
 
     pub(super) fn on_applied(&mut self, report: ApplyReport) {
         self.failure = report.failure;
         if report.has_synced {
-            self.is_syncing = false;
+            self.on_synced();
         }
         if let Some(index) = report.applied {
             debug_assert!(index >= self.applied, "the applied index must not decrease");
@@ -132,15 +144,26 @@ impl Dispatch {
 
     /// Returns how many ticks the state machine has been stuck in a call or a background sync.
     pub(super) fn stuck_ticks(&self) -> u64 {
-        if self.is_syncing { self.stalled_ticks.max(self.sync_ticks) } else { self.stalled_ticks }
+        self.stalled_ticks.max(self.sync_ticks)
     }
 
-    /// Returns `true` once every `ticks` ticks while the state machine is stuck in anything other than
-    /// applying a command.
-    pub(super) fn is_stuck_outside_apply(&self, ticks: u64) -> bool {
-        let is_in_other_call = !matches!(self.call, Some((Call::Apply, _)));
-        (is_in_other_call && is_interval_boundary(self.stalled_ticks, ticks))
-            || (self.is_syncing && is_interval_boundary(self.sync_ticks, ticks))
+    /// Returns the index by which a leader measures its own lag. The last entry of a running sync is not
+    /// complete, so a slow sync counts as lag.
+    pub(super) fn completed(&self) -> LogIndex {
+        if self.is_syncing { self.applied.min(self.sync_index.previous()) } else { self.applied }
+    }
+
+    /// Returns the index that a follower reports if its current sync is slow. That index excludes the last
+    /// synced entry, which an equally slow leader may have just missed in its previous sync.
+    pub(super) const fn index_if_sync_is_slow(&self, context: &Context) -> Option<LogIndex> {
+        if self.sync_ticks > context.election_ticks { Some(self.synced.previous()) } else { None }
+    }
+
+    /// Returns `true` once every `ticks` ticks while the state machine is stuck in a call that does not show
+    /// as lag.
+    pub(super) const fn is_stuck_without_lag(&self, ticks: u64) -> bool {
+        !matches!(self.call, Some((Call::Apply | Call::Sync, _)))
+            && is_interval_boundary(self.stalled_ticks, ticks)
     }
 
     /// Returns whether the requests that wait for the state machine time out in this tick.
@@ -169,7 +192,8 @@ impl Dispatch {
         let is_stalled = call.is_some() && call == self.call;
         self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
         self.call = call;
-        if self.activity.current_sync().is_some() {
+        let is_in_sync = self.activity.current_sync().is_some() || matches!(call, Some((Call::Sync, _)));
+        if self.is_syncing && is_in_sync {
             self.sync_ticks += 1;
         }
         if !context.options.monitor_state_machine {

@@ -229,14 +229,20 @@ impl Driver {
     }
 
     /// Moves `messages` to the outbox. If this node is unfit to serve clients, its heartbeat responses omit
-    /// the applied index, so that the leader prefers another successor.
+    /// the applied index, so that the leader prefers another successor. During a slow sync, they report an
+    /// older index instead, so that a leader whose syncs are just as slow does not appear to lag.
     pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
         self.outbox.append(messages);
-        if self.cannot_serve() {
-            for envelope in &mut self.outbox {
-                if let Message::HeartbeatResponse { applied, .. } = &mut envelope.message {
-                    *applied = None;
-                }
+        let reported = if self.cannot_serve() {
+            None
+        } else if let Some(index) = self.dispatch.index_if_sync_is_slow(&self.context) {
+            if index == LogIndex::ZERO { None } else { Some(index) }
+        } else {
+            return;
+        };
+        for envelope in &mut self.outbox {
+            if let Message::HeartbeatResponse { applied, .. } = &mut envelope.message {
+                *applied = reported;
             }
         }
     }

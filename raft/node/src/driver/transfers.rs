@@ -22,7 +22,7 @@ pub(crate) struct Transfers {
     /// Requests whose target appears to be the leader already, each with the read that must confirm this and
     /// a deadline tick.
     verifying: Vec<(ReadId, Completion<()>, u64)>,
-    /// An index that another voter has applied but this leader has not, and the tick at which the leader
+    /// An index that another voter has completed but this leader has not, and the tick at which the leader
     /// noticed.
     lag: Option<(LogIndex, u64)>,
     /// The last transfer's target, if the transfer timed out. That node may be unable to win an election.
@@ -127,8 +127,8 @@ impl Transfers {
     }
 
     /// Transfers leadership if another voter would respond to clients much sooner. A slow leader keeps
-    /// sending heartbeats, so no other node would start an election. A command that is slow on every node
-    /// does not trigger a transfer.
+    /// sending heartbeats, so no other node would start an election. A command or a sync that is slow on
+    /// every node does not trigger a transfer.
     pub(super) fn transfer_leadership_if_slow(
         &mut self,
         raw: &mut RawNode,
@@ -136,14 +136,20 @@ impl Transfers {
         contacts: &Contacts,
         context: &Context,
     ) {
-        let lag = self.lag.take().filter(|(index, _)| dispatch.applied < *index);
+        let lag = self.lag.take().filter(|(index, _)| dispatch.completed() < *index);
         let Some((_, theirs)) = contacts.successor(None, raw, context) else { return };
+        let Some(theirs) = theirs else {
+            // Keep the lag, or voters that are often busy would never replace a hung leader.
+            self.lag = lag;
+            return;
+        };
         let (index, since) = lag.unwrap_or((theirs, context.now()));
-        let is_behind = context.now() >= since + context.stall_ticks() && theirs >= index;
-        // Lag alone misses two cases: a leader that hangs in a query while no commands arrive, and a leader
-        // whose background sync hangs.
+        // A voter's index decreases when its own sync turns out to be slow.
+        let index = index.min(theirs);
+        let is_behind = context.now() >= since + context.stall_ticks() && dispatch.completed() < index;
+        // Lag alone misses a leader that hangs in a query while no commands arrive.
         let is_stuck =
-            dispatch.is_stuck_outside_apply(context.stall_ticks()) && theirs >= raw.hard_state().commit;
+            dispatch.is_stuck_without_lag(context.stall_ticks()) && theirs >= raw.hard_state().commit;
         if is_behind || is_stuck {
             self.transfer_to_successor(TransferReason::Slow, raw, contacts, context);
         } else {

@@ -128,7 +128,7 @@ impl RunningNode {
             }
             Control::SnapshotMade(made) => driver.on_snapshot_made(*made),
             Control::Fetched(report) => driver.on_fetched(report),
-            Control::Synced => driver.dispatch.is_syncing = false,
+            Control::Synced => driver.dispatch.on_synced(),
             Control::CompactionNeeded => driver.snapshots.compaction.force_snapshot(),
             Control::DiscardLog(last, completion) => {
                 driver.snapshots.compaction.discard_through(last);

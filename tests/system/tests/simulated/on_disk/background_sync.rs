@@ -8,7 +8,7 @@ use quorate::{
 use super::*;
 
 /// A [`Book`] whose syncs write the state as it was when they began.
-struct Background(Book);
+pub(super) struct Background(pub(super) Book);
 
 impl OnDiskStateMachine for Background {
     type Command = Command;
@@ -37,7 +37,9 @@ impl OnDiskStateMachine for Background {
         let path = self.0.path.clone();
         let bytes = state::encode(&(self.0.words.clone(), self.0.metadata.clone()))?;
         let fails = self.0.words.counts.contains_key("unsyncable");
+        let sync_time = self.0.sync_time;
         Ok(Some(Box::new(move || {
+            sleep(sync_time);
             Step::Sync.wait(&path);
             if fails {
                 return Err("the disk is broken".into());

@@ -4,6 +4,7 @@ mod background_sync;
 mod lost;
 mod misuse;
 mod reads;
+mod slow_sync;
 
 use std::{
     collections::BTreeMap,
@@ -32,6 +33,7 @@ pub(super) struct Book {
     path: PathBuf,
     words: Words,
     metadata: BTreeMap<u32, Vec<u8>>,
+    sync_time: Duration,
 }
 
 impl Book {
@@ -45,7 +47,7 @@ impl Book {
         Step::Open.wait(&path);
         let (words, metadata) =
             fs::read(&path).map_or(Ok((initial, BTreeMap::new())), |it| state::decode(&it))?;
-        Ok(Self { path, words, metadata })
+        Ok(Self { path, words, metadata, sync_time: Duration::ZERO })
     }
 }
 
@@ -72,6 +74,9 @@ impl OnDiskStateMachine for Book {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
+        if !self.sync_time.is_zero() {
+            sleep(self.sync_time);
+        }
         files::write(&self.path, &state::encode(&(self.words.clone(), self.metadata.clone()))?);
         Ok(())
     }
