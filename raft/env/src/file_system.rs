@@ -48,7 +48,8 @@ pub trait FileSystem: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the file names (not full paths) in a directory, in arbitrary order.
+    /// Returns the file names (not full paths) in a directory, in arbitrary order. Omits `lost+found`, which
+    /// `mkfs` creates in the root of a volume, and which belongs to the file system.
     ///
     /// # Errors
     /// Returns the underlying I/O error.
@@ -73,12 +74,20 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and its contents. The default implementation removes all files, and leaves the
-    /// empty directories.
+    /// Removes a directory and its contents. The root of a volume is only emptied. The default implementation
+    /// removes all files, and leaves the empty directories.
     ///
     /// # Errors
     /// Returns the underlying I/O error. Some files may already have been removed.
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
+        self.clear_directory(path)
+    }
+
+    /// Removes everything that [`list`](Self::list) finds in a directory, but not the directory itself.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error. Some files may already have been removed.
+    fn clear_directory(&self, path: &Path) -> io::Result<()> {
         for name in self.list(path)? {
             let child = path.join(name);
             match self.remove(&child) {

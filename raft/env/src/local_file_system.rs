@@ -41,7 +41,14 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(directory)?.map(|entry| entry.map(|entry| PathBuf::from(entry.file_name()))).collect()
+        let mut names = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            let name = entry?.file_name();
+            if name != "lost+found" {
+                names.push(PathBuf::from(name));
+            }
+        }
+        Ok(names)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
@@ -62,7 +69,28 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path)
+        use io::ErrorKind::{DirectoryNotEmpty, ResourceBusy};
+        if path.is_symlink() {
+            return fs::remove_file(path);
+        }
+        self.clear_directory(path)?;
+        match fs::remove_dir(path) {
+            // The directory is a mount point, or contains one or `lost+found`.
+            Err(error) if matches!(error.kind(), ResourceBusy | DirectoryNotEmpty) => Ok(()),
+            removed => removed,
+        }
+    }
+
+    fn clear_directory(&self, path: &Path) -> io::Result<()> {
+        for name in self.list(path)? {
+            let child = path.join(name);
+            if child.is_dir() {
+                self.remove_directory(&child)?;
+            } else {
+                self.remove(&child)?;
+            }
+        }
+        Ok(())
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {

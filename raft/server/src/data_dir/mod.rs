@@ -38,10 +38,9 @@ pub(crate) use self::{
 };
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, state::StateDirs};
 
-/// Entries that a directory may contain and still count as empty. The server leaves them alone. `mkfs`
-/// creates `lost+found` in the root of a new volume, and tools such as Git need the others to track an empty
-/// directory.
-const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
+/// Entries that a directory may contain and still count as empty. The server leaves them alone. Tools such
+/// as Git need them to track an empty directory.
+const IGNORED: [&str; 2] = [".keep", ".gitkeep"];
 
 /// Entries allowed in a directory without an `identity` file. A crashed startup may leave them behind.
 const BEFORE_IDENTITY: [&str; 3] = ["arriving", "lock", "identity.new"];

@@ -131,9 +131,9 @@ impl StateDir {
     pub(super) fn empty(&self) -> io::Result<()> {
         let files = &self.states.files;
         wait_for_descriptor(|| atomic_file::write(&**files, &self.unfinished, &[]))?;
-        wait_for_descriptor(|| files.remove_directory(&self.path))?;
-        files.create_directories(&self.path)?;
-        wait_for_descriptor(|| files.sync_directory(&self.states.path))
+        // Keep the directory itself, which may be a mount point or a link to another volume.
+        wait_for_descriptor(|| files.clear_directory(&self.path))?;
+        self.sync()
     }
 
     /// Marks the directory, if it exists, to be emptied by the next [`enter`](Self::enter).

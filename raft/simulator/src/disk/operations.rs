@@ -59,7 +59,7 @@ impl FileSystem for SimulatedFileSystem {
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         self.perform(Operation::List, |machine| {
             let names = machine.names(&normal(directory))?;
-            Ok(names.cached.keys().map(PathBuf::from).collect())
+            Ok(names.cached.keys().filter(|name| *name != "lost+found").map(PathBuf::from).collect())
         })
     }
 

@@ -169,6 +169,35 @@ fn recreated_replica_starts_without_the_previous_replicas_state() {
     assert!(left.iter().all(|name| name.to_string_lossy().starts_with("7-2")), "{left:?}");
 }
 
+/// A test cannot mount a volume, so a symbolic link stands for one.
+#[cfg(unix)]
+#[test]
+fn restore_replaces_only_the_contents_of_a_volume() {
+    let host = Host::new();
+    let volume = tempfile::tempdir().unwrap();
+    fs::create_dir(volume.path().join("lost+found")).unwrap();
+    fs::create_dir_all(host.states()).unwrap();
+    std::os::unix::fs::symlink(volume.path(), host.states().join("7-1")).unwrap();
+    let (mut machine, _) = open(&host, 1);
+    save(&mut machine, "old");
+    fs::create_dir_all(volume.path().join("tables/old")).unwrap();
+    restore(&mut machine, b"\x01new").unwrap();
+    assert_eq!(fs::read_to_string(volume.path().join("lines")).unwrap(), "new");
+    assert!(volume.path().join("lost+found").exists());
+    assert!(!volume.path().join("tables").exists());
+}
+
+#[test]
+fn previous_replicas_volume_is_emptied_and_left_in_place() {
+    let host = Host::new();
+    save(&mut open(&host, 1).0, "old");
+    let volume = host.states().join("7-1");
+    fs::create_dir(volume.join("lost+found")).unwrap();
+    drop(open(&host, 2));
+    let left: Vec<_> = fs::read_dir(volume).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(left, ["lost+found"]);
+}
+
 #[test]
 fn file_snapshot_restores_state_and_replaces_metadata() {
     let [from, to] = [(); 2].map(|()| Host::new());
