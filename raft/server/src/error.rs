@@ -91,7 +91,7 @@ pub enum ServerError {
     /// is safe.
     #[error(
         "timed out looking up group {group}; check that this server and a majority of the cluster are \
-         running"
+         running and have free disk space"
     )]
     GroupTimedOut {
         /// The name of the group.

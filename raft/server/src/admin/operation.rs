@@ -41,7 +41,8 @@ pub enum AdminError {
     /// The operation failed because no leader executed it in time, or because the server executing it
     /// stopped. It may have been partially applied, and is safe to retry.
     #[error(
-        "the operation did not complete; retry once this server and a majority of the cluster are running"
+        "the operation did not complete; retry once this server and a majority of the cluster are running \
+         and have free disk space"
     )]
     Aborted,
     /// No server is reachable, or none of the reachable servers knows a leader. The string lists each

@@ -73,3 +73,31 @@ fn overwritten_values_free_their_space_with_and_without_automatic_snapshots() {
         });
     }
 }
+
+#[test]
+fn operations_that_need_a_log_entry_name_a_full_disk() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        servers[0].run(|server| drop(start_on(server, "orders")));
+        let set_capacity = |bytes| {
+            for server in &servers {
+                server.process.machine().disk().set_capacity(bytes);
+            }
+        };
+        set_capacity(Some(0));
+        let client = client::<Words>(&ON_MACHINES);
+        wait_until("commands are rejected", || client.call(add(&"x".repeat(3_000))).is_err());
+
+        let admin = admin(&ON_MACHINES);
+        for compaction in admin.compact().unwrap() {
+            let error = compaction.error.unwrap();
+            assert!(error.contains("the disk is full") && !error.contains("no leader"), "{error}");
+        }
+        let mut removal = admin.group("orders").remove();
+        assert_contains(&removal.wait(5 * SECOND).unwrap_err(), "the disk is full");
+
+        set_capacity(None);
+        removal.wait(60 * SECOND).unwrap();
+        wait_until("compaction succeeds", || admin.compact().unwrap().iter().all(|it| it.error.is_none()));
+    });
+}

@@ -15,7 +15,7 @@ use crate::{
 /// The number of replicas that take a snapshot at the same time. Each needs a copy of its state.
 const CONCURRENT_GROUPS: usize = 8;
 
-/// How often a no-op entry is proposed before the group counts as having no leader.
+/// How often a no-op entry is proposed before the group counts as unavailable.
 const PROPOSALS: usize = 2;
 
 impl Operations {
@@ -42,7 +42,8 @@ impl Operations {
         let more =
             Some(failures.count()).filter(|more| *more > 0).map(|more| format!(" (and {more} more groups)"));
         let group = self.metadata.describe(group);
-        rejected(RejectionCause::Unhealthy, format!("{group} {reason}{}", more.unwrap_or_default()))
+        let problem = format!("{group} {reason}{}", more.unwrap_or_default());
+        rejected(RejectionCause::Unhealthy, self.name_full_disk(problem))
     }
 }
 
@@ -60,5 +61,5 @@ async fn take_snapshot(replica: &Replica, previous: LogIndex) -> Result<LogIndex
             return stored.and_then(Outcome::applied).ok_or("cannot take a snapshot; see the server's log");
         }
     }
-    Err("has no leader, or is far behind it")
+    Err("cannot commit and apply a new entry; see `quorate status`")
 }

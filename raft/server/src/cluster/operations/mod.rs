@@ -19,7 +19,7 @@ use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Services, Skippe
 use crate::{
     admin::{AdminError, BlockedOn, Operation, RejectionCause, rejected, spawn_operation},
     env::{Instant, sync::Mutex},
-    health::Conditions,
+    health::{Conditions, Kind},
     metadata::Placement,
     node::RejectionReason,
     protocol::{AdminCommand, ErrorResponse},
@@ -102,7 +102,7 @@ impl Operations {
             // Report progress even if this server has stopped, because the operation then finishes shortly.
             // The operation succeeds if it was this server's own removal.
             Err(AdminError::InProgress(text)) if availability != Err(RejectionReason::NoLeader) => {
-                Err(ErrorResponse::InProgress(text))
+                Err(ErrorResponse::InProgress(self.name_full_disk(text)))
             }
             Err(_) => Err(availability.err().map_or(ErrorResponse::Unknown, Into::into)),
         }
@@ -126,6 +126,15 @@ impl Operations {
             AdminCommand::Rebuild { group, server, from } => {
                 self.rebuilder.rebuild(id, group, server, from, blocked_on)
             }
+        }
+    }
+
+    /// Adds to the description of a problem that this server's disk is full, if it is. An entry that cannot be
+    /// written only times out, which does not reveal the cause.
+    fn name_full_disk(&self, problem: String) -> String {
+        match self.conditions.list().into_iter().find(|condition| condition.kind == Kind::DiskFull) {
+            Some(full) => format!("{problem}; {} says: {}", self.metadata.server, full.message),
+            None => problem,
         }
     }
 
