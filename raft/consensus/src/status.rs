@@ -63,7 +63,7 @@ pub struct Progress {
     /// The most recently sent snapshot, retained until replication resumes. Do not compact the log past it in
     /// the meantime, or the follower will need another snapshot.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// The number of snapshots sent since the follower last accepted appends.
+    /// The number of snapshots sent since the follower last received one or accepted appends.
     pub snapshot_attempts: u32,
     /// Whether the follower has responded since the last quorum check.
     pub recent_active: bool,

@@ -29,9 +29,12 @@ pub(crate) struct Progress {
     pub(crate) is_snapshot_partial: bool,
     /// The index that a snapshot requested by the follower must cover, or 0 if it has never requested one.
     pub(crate) wanted_snapshot: LogIndex,
-    /// The number of snapshots sent since the follower last accepted appends. Determines the backoff in
-    /// `next_snapshot_at`.
+    /// The number of snapshots sent since the follower last received one or accepted appends.
     pub(crate) snapshot_attempts: u32,
+    /// The last index of the most recently sent snapshot, even if `snapshot` was dropped.
+    pub(crate) snapshot_index: LogIndex,
+    /// The minimum number of ticks between the next snapshot and the one after it.
+    pub(crate) snapshot_backoff: u32,
     pub(crate) next_snapshot_at: Tick,
     /// Whether the next append is waiting for a storage read.
     pub(crate) awaits_storage: bool,
@@ -109,6 +112,8 @@ impl Progress {
             is_snapshot_partial: false,
             wanted_snapshot: LogIndex::ZERO,
             snapshot_attempts: 0,
+            snapshot_index: LogIndex::ZERO,
+            snapshot_backoff: 0,
             next_snapshot_at: Tick::default(),
             awaits_storage: false,
             commit_sent: LogIndex::ZERO,
@@ -313,6 +318,7 @@ impl Progress {
     pub(crate) fn replicate(&mut self, window: Inflight) {
         self.snapshot = None;
         self.snapshot_attempts = 0;
+        self.snapshot_backoff = 0;
         self.next = self.matched.next();
         debug_assert!(window.is_empty(), "new window already holds {} appends", window.len());
         self.state = ProgressState::Replicate { inflight: window };
@@ -328,8 +334,14 @@ impl Progress {
         );
         self.snapshot = Some(snapshot);
         self.is_snapshot_partial = false;
-        // Exponential backoff between attempts, from 0 to 127 ticks.
-        self.next_snapshot_at = now + ((1 << self.snapshot_attempts.min(7)) - 1);
+        // Back off after a delivered snapshot too, because a slow follower may still be writing it.
+        self.next_snapshot_at = now + self.snapshot_backoff;
+        self.snapshot_backoff = (2 * self.snapshot_backoff + 1).min(127);
+        // `next` is past the previous snapshot only if that arrived, and the follower did not ignore it.
+        if self.next > self.snapshot_index {
+            self.snapshot_attempts = 0;
+        }
+        self.snapshot_index = last.index;
         self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
         self.state = ProgressState::Snapshot { heard: now };
     }

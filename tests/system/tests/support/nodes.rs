@@ -174,6 +174,8 @@ struct Faults {
     failing: Arc<Mutex<Option<(Method, Fault)>>>,
     /// How long each read of entries takes.
     read_time: Arc<Mutex<Duration>>,
+    /// How long each sync takes.
+    sync_time: Arc<Mutex<Duration>>,
 }
 
 impl Faults {
@@ -254,6 +256,10 @@ impl<W: StorageWriter> Disk<W> {
         *self.faults.read_time.lock() = time;
     }
 
+    pub(crate) fn set_sync_time(&self, time: Duration) {
+        *self.faults.sync_time.lock() = time;
+    }
+
     pub(crate) fn stop_failing(&self) {
         *self.faults.failing.lock() = None;
     }
@@ -273,6 +279,10 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.gate.pass();
+        let time = *self.faults.sync_time.lock();
+        if !time.is_zero() {
+            sleep(time);
+        }
         self.faults.check(Method::Sync)?;
         self.inner.sync()
     }

@@ -94,6 +94,33 @@ fn oversized_snapshot_backs_off_and_raises_condition() {
 }
 
 #[test]
+fn consecutive_delivered_snapshots_raise_no_condition() {
+    simulate(|| {
+        let (nodes, leader) = over_tcp(&with_backoff(TICK), |nodes| {
+            nodes.has_writer = true;
+            nodes.options.compact_after_bytes = 400;
+            nodes.options.catch_up_log_bytes = 0;
+        });
+        let follower = NodeId(leader.0 % 3 + 1);
+        set_cut_off(follower, true);
+        nodes.apply(leader, &"x".repeat(2_000));
+        sleep(SECOND);
+        set_cut_off(follower, false);
+        // The leader compacts its log before the follower has written each snapshot.
+        nodes.disk(follower).set_sync_time(2 * SECOND);
+        within(60 * SECOND, "the follower has restored five snapshots", || {
+            sleep(3 * TICK);
+            drop(nodes.handle(leader).propose("x"));
+            drop(nodes.handle(leader).snapshot());
+            let conditions = format!("{:?}", nodes.status(leader).conditions());
+            assert!(!conditions.contains("cannot deliver"), "{conditions}");
+            (nodes.status(follower).counters.snapshots_restored >= 5).then_some(())
+        });
+        nodes.disk(follower).set_sync_time(Duration::ZERO);
+    });
+}
+
+#[test]
 fn proposals_and_appends_share_a_link() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
