@@ -75,7 +75,9 @@ pub struct Config {
     ///
     /// With `pre_vote` and `check_quorum`, a voter that rejects a candidate for this reason campaigns in its
     /// place. A voter ignores priorities if it cannot campaign, or if there is still no leader an election
-    /// timeout after its first such rejection, so priorities never prevent an election.
+    /// timeout after its first such rejection. With `check_quorum`, priorities therefore never prevent an
+    /// election. Without it, a leader that has lost its majority stays in its role, and can keep rejecting the
+    /// candidates whose logs equal its own.
     pub election_priority: i64,
 
     /// Whether a follower forwards proposals to the leader instead of rejecting them. Default: true.

@@ -27,7 +27,8 @@
 //! 1. A voter that cannot campaign does not veto. One that its driver reports as unfit yields to all fit ones.
 //! 2. A voter that vetoes a pre-vote campaigns in the candidate's place: see `failover.rs`.
 //! 3. A voter stops vetoing if no leader has emerged an election timeout after its first veto. This covers
-//!    the obstacles that it cannot see, such as a partition.
+//!    the obstacles that it cannot see, such as a partition. A leader's vetoes do not expire, so this rule
+//!    relies on `check_quorum` to make a leader without a majority step down.
 
 use alloc::vec::Vec;
 
