@@ -53,7 +53,8 @@ impl StoredState<'_> {
     pub(super) fn lose(&self, problem: &str) -> StartError {
         let hint = match self.log_needs_database() {
             Ok(false) => {
-                "the log can also rebuild it, if you move that directory out of the data directory and restart"
+                "the log can also rebuild it, if you move that directory (or a mount point's files) out of the \
+                 data directory and restart"
             }
             Ok(true) | Err(_) => "is a volume not mounted?",
         };

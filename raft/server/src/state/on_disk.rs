@@ -404,8 +404,8 @@ pub(crate) const RECOVER_AGAIN: &str = "if a recovered cluster cannot open a dat
 /// permission, so the library does not replace the database on its own.
 fn unreadable(dir: &StateDir, cause: &dyn fmt::Display) -> DatabaseError {
     let message = format!(
-        "cannot open the database in {}: {cause}; if it is damaged, move that directory out of the data \
-         directory and restart, and the server fetches the state from a peer; {RECOVER_AGAIN}",
+        "cannot open the database in {}: {cause}; if it is damaged, move that directory (or a mount point's \
+         files) out of the data directory and restart, and the server fetches the state from a peer; {RECOVER_AGAIN}",
         dir.path.display()
     );
     message.into()

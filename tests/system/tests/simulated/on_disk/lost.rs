@@ -175,6 +175,22 @@ fn lost_databases_are_fetched_from_the_last_peer_that_has_one() {
 }
 
 #[test]
+fn database_on_a_volume_is_replaced_once_its_files_are_moved_away() {
+    simulate(|| {
+        let (stopped, log) = (Stopped::new(), Log::default());
+        let volume = states(&stopped.addresses[0]).join("1-1");
+        file_system().create_directories(&volume.join("lost+found")).unwrap();
+        files::write(&volume.join("lost+found/#12"), b"");
+        files::edit(&volume.join("words"), |bytes| bytes.truncate(10));
+        let error = builder(&stopped.addresses[0]).start(OnDisk::new(Book::open)).map(drop).unwrap_err();
+        assert_contains(&error, "a mount point's files");
+        file_system().rename(&volume.join("words"), Path::new("/damaged")).unwrap();
+        expect_all_words(&stopped.start(&log).map(Result::unwrap));
+        assert!(files::exists(&volume.join("lost+found/#12")));
+    });
+}
+
+#[test]
 fn servers_keep_their_files_if_all_databases_are_lost() {
     for loss in [Loss::Deleted, Loss::Outdated] {
         simulate(|| {
@@ -205,7 +221,10 @@ fn database_that_cannot_be_opened_is_replaced_once_it_is_moved_away() {
             truncate(&database);
             let error = start_error(first);
             assert_contains(&error, &format!("cannot open the database in {}", database.display()));
-            assert_contains(&error, "move that directory out of the data directory");
+            assert_contains(
+                &error,
+                "move that directory (or a mount point's files) out of the data directory",
+            );
             move_aside(&database);
 
             // At first, only the lagging peer is running.
@@ -231,7 +250,8 @@ fn database_without_metadata_is_rebuilt_from_the_log_once_it_is_moved_away() {
         move_aside(&stopped.database());
         let servers = [first, second].map(|address| start(builder(address)));
         assert_eq!(servers[1].read(written), Ok(200));
-        assert_contains(&error, "can also rebuild it, if you move that directory out of the data directory");
+        assert_contains(&error, "can also rebuild it, if you move that directory");
+        assert_contains(&error, "out of the data directory");
     });
 }
 
