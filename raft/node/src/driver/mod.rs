@@ -1,7 +1,7 @@
 //! The state of a node and its pending client requests, free of threads, channels and clocks.
 //!
 //! Each submodule has one type that owns part of this state. [`main_loop`](crate::main_loop) shows the order
-//! in which they are called, and defines the driver's step, propose, tick and advance methods.
+//! in which the driver's methods are called.
 
 pub(crate) mod contacts;
 pub(crate) mod context;
@@ -16,7 +16,7 @@ pub(crate) mod snapshots;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use self::{
     contacts::Contacts,
@@ -37,9 +37,10 @@ use self::{
 use crate::{
     StateMachine,
     applier::{Applier, ApplyReport},
+    clock::Clock,
     consensus::{
-        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, Ready, StateRole, Storage,
-        StorageError, StorageWriter,
+        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, Ready, StateRole,
+        StepError, Storage, StorageError, StorageWriter,
     },
     error::{StartError, StopReason},
     extension::{Checks, Setup},
@@ -50,6 +51,7 @@ use crate::{
     options::Options,
     snapshotter::SnapshotMade,
     status::NodeStatus,
+    writer::WriteReport,
 };
 
 /// A [`RawNode`] together with its pending client requests. The driver makes all of the runtime's decisions
@@ -154,8 +156,114 @@ impl Driver {
         Ok((driver, applier))
     }
 
+    /// Steps a message from a peer. An invalid message is counted and otherwise ignored.
+    pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+        self.context.counters.messages += 1;
+        self.contacts.on_message(&envelope, &self.raw, self.context.now());
+        let is_append = matches!(envelope.message, Message::AppendRequest { .. });
+        if is_append && self.dispatch.is_backlog_full(&self.context) {
+            return Ok(());
+        }
+        if let Some(rejection) = self.proposals.remove_unknown(&mut envelope, &self.raw, &self.context) {
+            self.outbox.push(rejection);
+        }
+        if let Some(log_clock) = &mut self.log_clock {
+            log_clock.stamp_forwarded(&mut envelope, &self.raw, clock);
+        }
+        match self.raw.step(envelope) {
+            Ok(()) => {}
+            Err(StepError::Storage(error)) => return Err(error.into()),
+            Err(error) => self.context.on_wrong_message(&error),
+        }
+        Ok(())
+    }
+
+    /// Proposes the queued commands. Each proposal's `waiter` represents its clients, and is stored with the
+    /// indexes of its entries.
+    pub(crate) fn propose(&mut self) {
+        self.proposals.check_pause(&self.raw, self.context.now());
+        while let Some(mut proposal) = self.proposals.next(&self.raw, &mut self.context) {
+            if let Some(log_clock) = &mut self.log_clock {
+                for command in &mut proposal.commands {
+                    log_clock.stamp(command, &self.raw);
+                }
+            }
+            let proposed = self.raw.propose_all(proposal.commands);
+            self.proposals.on_proposed(proposed, proposal.waiter, &self.raw, self.context.now());
+        }
+    }
+
+    /// Ticks the core, and then checks the driver's own timeouts.
+    pub(crate) fn tick(&mut self) {
+        self.context.counters.ticks += 1;
+        self.raw.tick();
+        self.check_timeouts();
+    }
+
+    /// Creates the jobs that restore a snapshot or apply committed entries. The waiting clients travel with
+    /// the job, so that the applier can respond to them without involving the loop.
+    pub(crate) fn pass_to_applier(&mut self, ready: &mut Ready) {
+        let now = self.context.now();
+        if let Some(snapshot) = ready.restore.take() {
+            self.proposals.pending.on_restored(snapshot.last, self.raw.leader(), now);
+            self.dispatch.restore(*snapshot, &self.context);
+        }
+        if !ready.committed_entries.is_empty() {
+            let entries = mem::take(&mut ready.committed_entries);
+            let waiters = self.proposals.on_committed(&entries, &self.raw, now);
+            let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
+            self.dispatch.apply(entries, waiters);
+            self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
+        }
+        self.dispatch.count_backlog(ready, self.raw.hard_state().commit);
+    }
+
+    /// Creates the job that writes a snapshot, the new entries and the hard state.
+    pub(crate) fn pass_to_writer(&mut self, ready: &mut Ready) {
+        if let Some(snapshot) = &ready.snapshot {
+            self.snapshots.on_received(snapshot, &self.context);
+        }
+        self.writes.write(ready);
+    }
+
+    /// Tells the core that the work in `ready` has been dispatched.
+    pub(crate) fn advance(&mut self, ready: &Ready) {
+        self.context.counters.readys += 1;
+        self.raw.advance_append_async(ready);
+        // The writer never reports a `Ready` that writes nothing. It completes when its predecessors do.
+        let last_reported = self.writes.persisted;
+        self.on_persisted(last_reported);
+    }
+
+    /// Processes a report from the writer.
+    pub(crate) fn on_written(&mut self, mut report: WriteReport) {
+        if let Some(installed) = report.compacted.take() {
+            self.snapshots.on_installed(installed, &mut self.raw, &self.dispatch, &mut self.context);
+        }
+        self.writes.on_report(&mut report, &mut self.raw, &mut self.context);
+        self.on_persisted(report.number);
+    }
+
+    /// Tells the core that its `Ready`s up to number `written` are durable. The core then counts its own copy
+    /// of their entries toward the quorum, and releases the votes and acknowledgments that were waiting for
+    /// the write.
+    fn on_persisted(&mut self, written: u64) {
+        if let Some(number) = self.writes.take_persisted(written) {
+            self.raw.on_persist_ready(number);
+            self.outbox.extend(self.raw.persisted_messages());
+        }
+    }
+
+    /// Processes a report from the applier, which has already responded to the clients.
+    pub(crate) fn on_applied(&mut self, report: ApplyReport) {
+        if let Some(index) = report.applied {
+            self.raw.advance_apply_to(index);
+        }
+        self.record_applied(report);
+    }
+
     /// Lets every component check its timeouts after a [`RawNode`] tick.
-    pub(super) fn check_timeouts(&mut self) {
+    fn check_timeouts(&mut self) {
         let raw = &mut self.raw;
         let context = &mut self.context;
         self.proposals.on_tick(context);
@@ -335,7 +443,7 @@ impl Driver {
     }
 
     /// Passes an applier report to every component.
-    pub(super) fn record_applied(&mut self, mut report: ApplyReport) {
+    fn record_applied(&mut self, mut report: ApplyReport) {
         let counters = &mut self.context.counters;
         counters.entries_applied += report.entries;
         counters.snapshots_restored += report.restored;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    event::{NodeKey, Request},
+    event::{NodeKey, OpenProposal, Request},
     running_node::{RunningNode, Tasks},
 };
 use crate::{
@@ -90,6 +90,13 @@ impl Nodes {
 
     pub(super) fn queue_request(&mut self, key: NodeKey, request: Request) {
         self.requests.push_back((key, request));
+    }
+
+    /// Queues a batch of commands. Clients could add to it until now.
+    pub(super) fn queue_commands(&mut self, key: NodeKey, commands: &OpenProposal) {
+        if let Some(proposal) = commands.lock().take() {
+            self.queue_request(key, Request::ProposeEach(proposal));
+        }
     }
 
     /// Passes the oldest requests to their nodes until `limit` client calls have been admitted.

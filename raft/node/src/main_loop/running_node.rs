@@ -65,12 +65,11 @@ pub(crate) enum WriteMode {
 }
 
 impl RunningNode {
-    /// Steps a message from a peer.
-    pub(super) fn step(&mut self, envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+    /// Takes note of a message from a peer, before the driver steps it.
+    pub(super) fn on_message(&mut self, envelope: &Envelope) {
         self.shared.messages.release(1);
-        self.quiescence.on_message(&envelope, &self.driver.raw);
-        self.notices.on_message(&envelope, self.driver.raw.hard_state().commit);
-        self.driver.step(envelope, clock)
+        self.quiescence.on_message(envelope, &self.driver.raw);
+        self.notices.on_message(envelope, self.driver.raw.hard_state().commit);
     }
 
     pub(super) fn on_transport_report(&mut self, report: TransportReport) {
@@ -212,13 +211,14 @@ impl RunningNode {
         }
     }
 
-    pub(super) fn hold_back_commit_notices(&mut self, now: Duration) {
+    /// Sends the driver's messages, except for commit notices that can wait. The transport may keep the messages until they are
+    /// [flushed](Self::flush_messages).
+    pub(super) fn send_messages(&mut self, now: Duration) -> Result<(), StopReason> {
         self.notices.filter(&mut self.driver.outbox, now);
+        self.enqueue_outbox()
     }
 
-    /// Passes the outbox to the transport, which may keep the messages until they are
-    /// [flushed](Self::flush_messages).
-    pub(super) fn send_messages(&mut self) -> Result<(), StopReason> {
+    fn enqueue_outbox(&mut self) -> Result<(), StopReason> {
         if self.driver.outbox.is_empty() {
             return Ok(());
         }
@@ -236,7 +236,8 @@ impl RunningNode {
         call_transport(|| self.transport.flush())
     }
 
-    /// Wakes the node up or lets it quiesce, if necessary.
+    /// Wakes the node up or lets it quiesce, if necessary. Quiescing may create a sync job, so the applier's jobs must be
+    /// scheduled afterwards.
     pub(super) fn update_quiescence(&mut self, is_tick: bool, now: Duration) {
         // A leadership guard needs heartbeats.
         let keeps_guard = self.shared.wants_guard() && self.driver.raw.role() == StateRole::Leader;
@@ -256,15 +257,20 @@ impl RunningNode {
         }
     }
 
-    /// Writes the next snapshot on a background thread, if the applier has started one.
-    pub(super) fn begin_snapshot(&mut self) {
+    /// Starts writing a snapshot if the applier has begun one, and reports to the node's clients. Fails once a graceful
+    /// shutdown is complete.
+    pub(super) fn end_iteration(&mut self, is_tick: bool) -> Result<(), StopReason> {
         if let Some(task) = self.driver.snapshots.task.take() {
             self.snapshotter.begin(*task);
         }
+        // Publish first, because a client may plan its next membership change from the status.
+        self.publish_status(is_tick);
+        self.driver.complete_membership_changes();
+        if self.driver.may_stop() { Err(StopReason::Requested) } else { Ok(()) }
     }
 
     /// Publishes the status on every tick and after significant changes.
-    pub(super) fn publish_status(&mut self, is_tick: bool) {
+    fn publish_status(&mut self, is_tick: bool) {
         if is_tick {
             self.driver.context.check_overload(self.shared.rejected_count());
         }
@@ -301,7 +307,7 @@ impl RunningNode {
             info!(logger, "{reason}");
             self.driver.outbox.extend(mem::take(&mut self.notices).held);
             // If the transport panics now, there is nothing left to do about it.
-            let _sent = self.send_messages().and_then(|()| self.flush_messages());
+            let _sent = self.enqueue_outbox().and_then(|()| self.flush_messages());
             self.driver.writes.sync_commit_index();
             let _queued = self.schedule_writes(tasks);
         } else {

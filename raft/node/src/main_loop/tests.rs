@@ -15,6 +15,7 @@ use crate::{
         ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
         Snapshot, StateRole, Term,
     },
+    driver::Driver,
     env::channel::unbounded,
     group::GroupId,
     health::Conditions,

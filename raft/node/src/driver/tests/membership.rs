@@ -76,7 +76,7 @@ fn pending_change_has_an_unknown_outcome_when_its_leader_steps_down() {
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::AddLearner(NodeId(4))));
     let mut outgoing = Outgoing::default();
     cluster.nodes[0].write(&mut outgoing);
-    for envelope in std::mem::take(&mut outgoing) {
+    for envelope in mem::take(&mut outgoing) {
         let Some(node) = cluster.nodes.get_mut(usize::try_from(envelope.to.0).unwrap() - 1) else { continue };
         node.driver.receive(envelope);
         node.run(&mut outgoing);

@@ -129,11 +129,11 @@ impl Driver {
     }
 
     fn take_write_jobs(&mut self) -> Vec<WriteJob> {
-        std::mem::take(&mut self.writes.jobs)
+        mem::take(&mut self.writes.jobs)
     }
 
     fn take_apply_jobs(&mut self) -> Vec<ApplyJob> {
-        std::mem::take(&mut self.dispatch.jobs)
+        mem::take(&mut self.dispatch.jobs)
     }
 
     fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {

@@ -171,7 +171,7 @@ impl Schedule {
                 slow.apply(usize::MAX);
                 slow.make_snapshot();
             }
-            for envelope in std::mem::take(&mut self.network) {
+            for envelope in mem::take(&mut self.network) {
                 let to = usize::try_from(envelope.to.0).unwrap() - 1;
                 self.nodes[to].member.driver.receive(envelope);
             }

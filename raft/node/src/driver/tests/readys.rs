@@ -84,7 +84,7 @@ impl Node {
     fn write(&mut self) -> Vec<&'static str> {
         let report = self.writer.run(self.driver.take_write_jobs()).unwrap();
         self.driver.on_written(report);
-        self.recorder.send(std::mem::take(&mut self.driver.outbox));
+        self.recorder.send(mem::take(&mut self.driver.outbox));
         self.events()
     }
 
@@ -94,7 +94,7 @@ impl Node {
     }
 
     fn events(&self) -> Vec<&'static str> {
-        std::mem::take(&mut *self.recorder.events.lock())
+        mem::take(&mut *self.recorder.events.lock())
     }
 
     fn lines(&self) -> &[String] {
