@@ -1,11 +1,6 @@
 //! A node's command-line options.
 
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum};
 use maelstrom::{Error, ErrorCode};
@@ -54,10 +49,6 @@ pub struct NodeOptions {
     /// message to a timed-out client as an error.
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     pub client_timeout_ms: u64,
-    /// The seed for election timeouts [default: a random seed, which is logged]. All nodes may use the same
-    /// seed.
-    #[arg(long)]
-    pub seed: Option<u64>,
 }
 
 /// The log levels.
@@ -100,22 +91,12 @@ impl NodeOptions {
     /// arrives.
     pub(crate) fn validate(&self) -> maelstrom::Result {
         let reject = |error: ConfigError| Error::new(ErrorCode::MalformedRequest, error.to_string());
-        self.config(NodeId(1), 0, 1).validate().map_err(reject)
+        self.config(NodeId(1)).validate().map_err(reject)
     }
 
-    /// Returns the `--seed` value, or a random seed.
-    pub(crate) fn seed(&self) -> u64 {
-        // `RandomState` is seeded by the operating system.
-        self.seed.unwrap_or_else(|| RandomState::new().hash_one(0))
-    }
-
-    /// Returns the Raft configuration for this boot of node `id`. `seed` may be shared by the whole cluster.
-    pub(crate) fn config(&self, id: NodeId, seed: u64, boot_count: u64) -> Config {
-        // Nodes need different election timeouts, and a restarted node must not reuse request IDs. The odd
-        // multipliers give each node and boot a distinct seed.
-        let node_seed = seed.wrapping_add(id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        let mut config =
-            Config::new(id, node_seed.wrapping_add(boot_count.wrapping_mul(0xD1B5_4A32_D192_ED03)));
+    /// Returns the Raft configuration of node `id`.
+    pub(crate) fn config(&self, id: NodeId) -> Config {
+        let mut config = Config::new(id, 0);
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.max_entry_bytes = COMMAND_BYTES_MAX;
@@ -189,20 +170,8 @@ mod tests {
     #[test]
     fn default_options_are_valid() {
         let options = parse(&[]).unwrap();
-        assert_eq!(options.config(NodeId(1), 5, 1).validate(), Ok(()));
+        assert_eq!(options.config(NodeId(1)).validate(), Ok(()));
         assert!(options.runtime().validate().is_ok());
-    }
-
-    #[test]
-    fn same_seed_flag_gives_each_node_and_boot_a_different_seed() {
-        let options = parse(&["--seed", "5"]).unwrap();
-        let boots = (1..=9).flat_map(|id| (0..100).map(move |boot_count| (NodeId(id), boot_count)));
-        let seeds: Vec<u64> =
-            boots.map(|(id, boot_count)| options.config(id, options.seed(), boot_count).seed).collect();
-        for (position, seed) in seeds.iter().enumerate() {
-            assert!(!seeds[..position].contains(seed));
-        }
-        assert_ne!(parse(&[]).unwrap().seed(), parse(&[]).unwrap().seed());
     }
 
     #[test]

@@ -220,14 +220,13 @@ impl<S: Replicated> Service<S> {
         outbox: &Outbox,
     ) -> Result {
         let id = cluster.own_id();
-        let seed = self.options.seed();
         let names = cluster.names();
-        info!(self.logger, "starting node {} in a cluster of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "boot" => boot_count);
+        info!(self.logger, "starting node {} in a cluster of {} nodes", cluster.own_name(), names.len(); "boot" => boot_count);
         let logger = with_names(self.logger.clone(), names);
         let is_first = cluster.ids().next() == Some(id);
         let links = Links::new(cluster, self.options.response_timeout());
         let node = Node::start(
-            self.options.config(id, seed, boot_count),
+            self.options.config(id),
             self.options.runtime(),
             PanicSafe::new(self.state.clone()),
             storage,
