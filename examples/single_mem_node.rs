@@ -80,7 +80,7 @@ impl Node {
         // The storage holds the cluster membership, which here is only this node.
         let storage = MemStorage::with_voters([id]);
         // The core only reads from storage. The application does the writing.
-        let raw = RawNode::new(Config::with_random_seed(id), storage.reader(), discard_logger())?;
+        let raw = RawNode::new(Config::new(id), storage.reader(), discard_logger())?;
         Ok(Self { raw, storage, waiting: BTreeMap::new(), applied: Vec::new() })
     }
 

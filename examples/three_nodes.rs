@@ -20,8 +20,8 @@ use std::{
 
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::{
-    BoxError, GroupId, Node, Options, Outcome, StateMachine,
-    consensus::{Bytes, Config, EntryId, Membership, NodeId, StateRole, WriteSnapshotFn},
+    BoxError, GroupId, Node, Outcome, StateMachine,
+    consensus::{Bytes, EntryId, Membership, NodeId, StateRole, WriteSnapshotFn},
     logging,
 };
 use quorate_tcp::{Identity, Secret, TcpOptions, TcpTransport};
@@ -126,9 +126,7 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     };
     let transport = TcpTransport::bind(address, identity, options, logger.clone())?;
 
-    let config = Config::with_random_seed(id);
-    let node =
-        Node::start(config, Options::default(), Counter::default(), storage, transport.sender(), logger)?;
+    let node = Node::builder(id).logger(logger).start(Counter::default(), storage, transport.sender())?;
     // Start delivering incoming messages to the node.
     transport.attach(node.handle());
     Ok(Member { node, transport })

@@ -11,8 +11,8 @@ use std::{
 
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::{
-    GroupId, Handle, Node, Options,
-    consensus::{Config, Membership},
+    GroupId, Handle, Node,
+    consensus::Membership,
     logging,
     typed::{decode, encode},
 };
@@ -41,9 +41,11 @@ pub(crate) fn start(log: &DiskLog, own: &Member, founders: &[Member]) -> Result<
 
     let voters = Membership::of_voters(founders.iter().map(|member| member.id));
     let storage = log.group(GroupId::DEFAULT, own.id, voters)?;
-    let mut config = Config::with_random_seed(own.id);
-    config.max_log_bytes_in_memory = 0; // demo only: forces new nodes to catch up from a snapshot
-    let node = Node::start(config, Options::default(), numbers, storage, transport, logger)?;
+    let node = Node::builder(own.id)
+        .logger(logger)
+        // Demo only: forces new nodes to catch up from a snapshot.
+        .configure(|config| config.raft.max_log_bytes_in_memory = 0)
+        .start(numbers, storage, transport)?;
     network.inbox.get_or_init(|| Box::new(node.handle()));
 
     let handle = node.handle();

@@ -60,7 +60,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
     /// Creates a node. `send` may drop messages, but must not block.
     pub(crate) fn new(id: NodeId, storage: W, send: S) -> Result<Self> {
         // The client finds the leader itself, so followers reject proposals instead of forwarding them.
-        let config = Config { forward_proposals: false, ..Config::with_random_seed(id) };
+        let config = Config { forward_proposals: false, ..Config::new(id) };
         let raw = RawNode::new(config, storage.reader(), discard_logger())?;
         Ok(Self {
             raw,

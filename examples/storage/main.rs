@@ -11,13 +11,12 @@ use std::{error::Error, time::Duration};
 
 use quorate::{
     NodeId, Replicated,
-    consensus::{Config, Membership},
-    node::{Node, Options},
+    consensus::Membership,
+    node::Node,
     state::{self, Typed},
     transport::MemNetwork,
 };
 use serde::{Deserialize, Serialize};
-use slog::{Discard, Logger, o};
 
 use storage::RedbLog;
 
@@ -45,10 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (run, name) in (1..).zip(["Ada", "Grace", "Barbara"]) {
         let storage = RedbLog::open(&directory.path().join("log.redb"), &Membership::of_voters([id]))?;
         let transport = MemNetwork::new().transport(id);
-        let logger = Logger::root(Discard, o!());
-        let config = Config::new(id, run);
-        let state = Typed::<GuestBook>::default();
-        let node = Node::start(config, Options::default(), state, storage, transport, logger)?;
+        let node = Node::start(id, Typed::<GuestBook>::default(), storage, transport)?;
 
         let outcome =
             node.handle().propose(state::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{
     NodeId,
-    consensus::{Config, Membership},
+    consensus::Membership,
     node::{Node, Options},
     state::{Typed, encode},
     transport::MemNetwork,
@@ -37,8 +37,8 @@ fn node_resumes_from_its_storage_after_a_restart() {
         // The default request timeout of 100 ticks would be too short on a busy disk.
         let request_timeout = Some(Duration::from_secs(60));
         let options = Options { tick, request_timeout, compact_after_bytes: 200, ..Options::default() };
-        let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
-        let node = Node::start(config, options, state, storage, transport, logger).unwrap();
+        let builder = Node::builder(id).logger(logger).configure(|config| config.node = options);
+        let node = builder.start(Typed::<GuestBook>::default(), storage, transport).unwrap();
         let sign = |visitor| node.handle().propose(encode(&format!("visitor {visitor}")).unwrap());
         let books =
             (0..10).map(|visitor| sign(visitor).wait(Duration::from_secs(60)).unwrap().applied().unwrap());

@@ -123,7 +123,7 @@ impl Node {
         let (id, _) =
             names.iter().find(|(_, name)| **name == init.dest).ok_or("init does not list this node")?;
         let storage = MemStorage::with_voters(names.keys().copied());
-        let raw = RawNode::new(Config::with_random_seed(*id), storage.clone(), discard_logger())?;
+        let raw = RawNode::new(Config::new(*id), storage.clone(), discard_logger())?;
         reply(init, json!({ "type": "init_ok" }))?;
         Ok(Self {
             raw,

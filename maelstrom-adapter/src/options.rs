@@ -96,7 +96,7 @@ impl NodeOptions {
 
     /// Returns the Raft configuration of node `id`.
     pub(crate) fn config(&self, id: NodeId) -> Config {
-        let mut config = Config::new(id, 0);
+        let mut config = Config::new(id);
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.max_entry_bytes = COMMAND_BYTES_MAX;

@@ -225,14 +225,12 @@ impl<S: Replicated> Service<S> {
         let logger = with_names(self.logger.clone(), names);
         let is_first = cluster.ids().next() == Some(id);
         let links = Links::new(cluster, self.options.response_timeout());
-        let node = Node::start(
-            self.options.config(id),
-            self.options.runtime(),
-            PanicSafe::new(self.state.clone()),
-            storage,
-            PeerTransport::new(links.clone(), outbox.clone(), logger.clone()),
-            logger,
-        );
+        let transport = PeerTransport::new(links.clone(), outbox.clone(), logger.clone());
+        let builder = Node::builder(id).logger(logger).configure(|config| {
+            config.raft = self.options.config(id);
+            config.node = self.options.runtime();
+        });
+        let node = builder.start(PanicSafe::new(self.state.clone()), storage, transport);
         let node = node.map_err(|error| crash(&error))?;
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();

@@ -11,7 +11,8 @@ use quorate_consensus::{
 /// A node of a cluster of `voters`, numbered from 1, and its storage.
 fn node(voters: u64) -> (RawNode, MemStorage) {
     let storage = MemStorage::with_voters((1..=voters).map(NodeId));
-    let node = RawNode::new(quorate_core_benches::lockstep::config(1), storage.clone(), discard_logger());
+    let node =
+        RawNode::with_seed(quorate_core_benches::lockstep::config(1), storage.clone(), discard_logger(), 1);
     (node.expect("new storage is valid"), storage)
 }
 

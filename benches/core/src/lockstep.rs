@@ -323,7 +323,7 @@ pub fn position_of(id: u64) -> usize {
 
 impl<S: StorageWriter> Node<S> {
     fn new(id: NodeId, storage: S) -> Result<Self, Failure> {
-        let raw = RawNode::new(config(id.0), storage.reader(), discard_logger())?;
+        let raw = RawNode::with_seed(config(id.0), storage.reader(), discard_logger(), id.0)?;
         Ok(Self { raw, storage, applied: Applied::default() })
     }
 
@@ -342,7 +342,7 @@ impl<S: StorageWriter> Node<S> {
 /// Returns the configuration of a node of this library.
 #[must_use]
 pub fn config(id: u64) -> Config {
-    let mut config = Config::new(NodeId(id), id);
+    let mut config = Config::new(NodeId(id));
     config.max_message_bytes = MAX_MESSAGE_BYTES;
     config.max_inflight_messages = MAX_INFLIGHT_MESSAGES;
     // The storage keeps the entries in memory already. The other libraries do not keep a second copy either.

@@ -16,8 +16,8 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate_node::{
-    Handle, Host, Node, Options, Outcome, Ticket,
-    consensus::{Bytes, Config, MemStorage, Membership, NodeId, StateRole, StorageWriter},
+    Handle, Host, Node, Outcome, Ticket,
+    consensus::{Bytes, MemStorage, Membership, NodeId, StateRole, StorageWriter},
     logging,
     transport::MemNetwork,
 };
@@ -63,15 +63,14 @@ impl Cluster {
         let network = MemNetwork::new();
         let mut nodes = Vec::new();
         for id in voters {
-            let config = Config::new(id, id.0);
             let storage = open(id, Membership::of_voters(voters))?;
             let transport = network.transport(id);
-            let logger = logging::discard();
             let counter = Counter::new(!setup.is_inline);
-            let node = match &setup.host {
-                Some(host) => host.start(config, Options::default(), counter, storage, transport, logger)?,
-                None => Node::start(config, Options::default(), counter, storage, transport, logger)?,
-            };
+            let mut builder = Node::builder(id).logger(logging::discard());
+            if let Some(host) = &setup.host {
+                builder = builder.host(host);
+            }
+            let node = builder.start(counter, storage, transport)?;
             network.attach(id, node.handle());
             nodes.push(node);
         }

@@ -81,7 +81,7 @@ fn main() -> Result<()> {
 /// Runs a node until all nodes have applied all commands. Returns the number of snapshots it restored.
 fn run(id: u8, socket: &UdpSocket, cluster: &Cluster) -> Result<usize> {
     let mut storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
-    let config = Config::with_random_seed(NodeId(id.into()));
+    let config = Config::new(NodeId(id.into()));
     let mut node = RawNode::new(config, storage.clone(), discard_logger())?;
     let mut state = BTreeSet::new();
     let mut restores = 0;

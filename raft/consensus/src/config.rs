@@ -2,8 +2,8 @@
 
 use super::types::{LogIndex, NodeId};
 
-/// The configuration of a node. [`Config::new`] sets defaults that work for most clusters. Only `id` and
-/// `seed` have to be chosen.
+/// The configuration of a node. [`Config::new`] sets defaults that work for most clusters. Only `id` has to
+/// be chosen.
 ///
 /// Durations are measured in ticks. The application chooses the tick interval, and calls
 /// [`RawNode::tick`](super::RawNode::tick) once per interval. 100 ms is typical across machines.
@@ -11,15 +11,6 @@ use super::types::{LogIndex, NodeId};
 pub struct Config {
     /// This node's ID. Must be nonzero and unique in the cluster.
     pub id: NodeId,
-
-    /// Seed for the random number generator that picks election timeouts and request IDs.
-    ///
-    /// A node is deterministic given its seed and the sequence of calls. In production, use a different seed
-    /// for every node and every restart. Nodes with identical election timeouts would repeatedly split the
-    /// vote. A node that reuses request IDs after a restart could mistake a delayed response for a current
-    /// one and serve a stale read. `Config::with_random_seed` picks a fresh seed. `Node` and `Server` ignore
-    /// this field and pick their own on every start.
-    pub seed: u64,
 
     /// Minimum election timeout in ticks: how long a follower waits to hear from its leader before starting
     /// an election. Each actual timeout is chosen at random from `election_ticks..2 * election_ticks` (§5.2).
@@ -192,12 +183,11 @@ pub enum ConfigError {
 crate::debug_with_message!(ConfigError: ZeroId, Zero, LeaseWithoutCheckQuorum, ElectionTimeoutTooShort);
 
 impl Config {
-    /// Creates a default configuration. Never reuse a [`seed`](Self::seed), except in tests.
+    /// Creates a default configuration.
     #[must_use]
-    pub fn new(id: NodeId, seed: u64) -> Self {
+    pub fn new(id: NodeId) -> Self {
         Self {
             id,
-            seed,
             election_ticks: 10,
             heartbeat_ticks: 1,
             pre_vote: true,
@@ -221,15 +211,6 @@ impl Config {
                 learners_need_snapshot: false,
             },
         }
-    }
-
-    /// Creates a default configuration with a random [seed](Self::seed). Use this in production.
-    #[cfg(feature = "std")]
-    #[must_use]
-    #[allow(clippy::disallowed_types, reason = "the user asks for a random seed")]
-    pub fn with_random_seed(id: NodeId) -> Self {
-        use std::hash::{BuildHasher as _, RandomState};
-        Self::new(id, RandomState::new().hash_one(id))
     }
 
     /// Returns how long a leader waits for a snapshot transfer that reports no progress. A transfer that
@@ -278,7 +259,7 @@ mod tests {
 
     #[test]
     fn defaults_are_valid_and_invalid_configs_are_rejected() {
-        let valid = Config::new(NodeId(1), 7);
+        let valid = Config::new(NodeId(1));
         assert_eq!(valid.validate(), Ok(()));
         assert_eq!(Config { id: NodeId(0), ..valid }.validate(), Err(ConfigError::ZeroId));
         let too_short = Config { election_ticks: 1, ..valid }.validate();
@@ -295,7 +276,7 @@ mod tests {
         for (election_ticks, expected) in
             [(10, (100, 50)), (30, (300, 150)), (u32::MAX, (u32::MAX, u32::MAX))]
         {
-            let config = Config { election_ticks, ..Config::new(NodeId(1), 7) };
+            let config = Config { election_ticks, ..Config::new(NodeId(1)) };
             assert_eq!((config.snapshot_ticks(), config.write_stall_ticks()), expected);
         }
     }

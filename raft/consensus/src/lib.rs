@@ -182,7 +182,7 @@ pub use types::{EntryId, LogIndex, NodeId, Term};
 pub use bytes::{Bytes, BytesMut};
 pub use slog::Logger;
 
-/// Returns a logger that discards all records, for use with [`RawNode::new`].
+/// Returns a logger that discards all records, for use with a [`RawNode`].
 pub fn discard_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }

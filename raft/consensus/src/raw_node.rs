@@ -94,8 +94,8 @@ use super::{
 /// # // Under constant input, the node must reject proposals, elect itself, and then apply one.
 /// # fn main() -> Result<(), Box<dyn Error>> {
 /// # let storage = MemStorage::with_voters([NodeId(1)]);
-/// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1), 1) };
-/// # let node = RawNode::new(config, storage.clone(), quorate_consensus::discard_logger())?;
+/// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1)) };
+/// # let node = RawNode::with_seed(config, storage.clone(), quorate_consensus::discard_logger(), 1)?;
 /// # let (sender, inbox) = std::sync::mpsc::sync_channel(4096);
 /// # let (applied, done) = std::sync::mpsc::channel();
 /// # let client = std::thread::spawn(move || {
@@ -123,7 +123,8 @@ use super::{
 ///
 /// # Determinism
 ///
-/// The same calls in the same order, with the same storage and seed, give the same results, byte for byte.
+/// The same calls in the same order, with the same storage and [seed](Self::with_seed), give the same results,
+/// byte for byte.
 // `repr(C)` fixes the field order. As in `Raft`, the fields touched by every commit come first.
 #[repr(C)]
 pub struct RawNode {
@@ -170,12 +171,35 @@ impl RawNode {
     /// # Errors
     /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no
     /// crash explains.
+    #[cfg(feature = "std")]
+    #[allow(clippy::disallowed_types, reason = "the user asks for a random seed")]
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
+        use std::hash::{BuildHasher as _, RandomState};
+        let seed = RandomState::new().hash_one(config.id);
+        Self::with_seed(config, storage, logger, seed)
+    }
+
+    /// Like `new`, but takes the seed for election timeouts and request IDs instead of drawing a random one.
+    /// Use it in deterministic tests and simulations, and without the `std` feature.
+    ///
+    /// **In production, use a different seed for every node and every restart.** A node that reuses its seed
+    /// after a restart also reuses request IDs, so it could mistake a delayed response for a current one and
+    /// serve a stale read. Nodes with identical election timeouts would repeatedly split the vote.
+    ///
+    /// # Errors
+    /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no
+    /// crash explains.
+    pub fn with_seed(
+        config: Config,
+        storage: impl Storage + 'static,
+        logger: Logger,
+        seed: u64,
+    ) -> Result<Self, NewError> {
         let initial = storage.initial_state()?;
         // The state machine may be ahead of the stored commit index. Make the first `Ready` persist the
         // higher index, in case the node later restarts without that state machine.
         let commit = initial.hard_state.commit.max(initial.snapshot_index);
-        let raft = Raft::new(config, Box::new(storage), initial, logger)?;
+        let raft = Raft::new(config, Box::new(storage), initial, logger, seed)?;
         if cfg!(debug_assertions) {
             check_state(&raft);
         }
@@ -706,7 +730,7 @@ impl RawNode {
     #[inline]
     fn take_back(&mut self, ready: &Ready) {
         let is_expected =
-            self.awaits_advance() && (ready.number, ready.seed) == (self.advanced + 1, self.raft.config.seed);
+            self.awaits_advance() && (ready.number, ready.seed) == (self.advanced + 1, self.raft.seed);
         self.advanced += 1;
         if !is_expected {
             self.fail(UsageError::UnexpectedReady { number: ready.number });
@@ -765,7 +789,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     if raft.log.has_restore() {
         ready.restore = raft.log.take_restore();
     }
-    ready.seed = raft.config.seed;
+    ready.seed = raft.seed;
     (ready.number, ready.snapshot) = raft.log.take_unwritten(&mut ready.entries);
     if is_leader || !raft.outbox.immediate.is_empty() {
         swap(&mut raft.outbox.immediate, &mut ready.messages);

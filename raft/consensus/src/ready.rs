@@ -36,7 +36,7 @@ pub struct Ready {
     /// at 1.
     pub number: u64,
 
-    /// The node's [seed](crate::Config::seed), used to detect a `Ready` returned to the wrong node.
+    /// The node's [seed](crate::RawNode::with_seed), used to detect a `Ready` returned to the wrong node.
     pub seed: u64,
 
     /// The leader and the role of this node, if either has changed since the last `Ready`.

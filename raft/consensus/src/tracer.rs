@@ -103,7 +103,7 @@ mod tests {
 
     fn node() -> RawNode {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        RawNode::new(Config::new(NodeId(1), 0), MemStorage::with_voters([NodeId(1)]), logger).unwrap()
+        RawNode::with_seed(Config::new(NodeId(1)), MemStorage::with_voters([NodeId(1)]), logger, 0).unwrap()
     }
 
     /// Guards against tracer-based checks passing vacuously.

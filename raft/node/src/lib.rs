@@ -83,8 +83,8 @@ pub use self::{
     export::{Export, ImportError},
     handle::{Handle, leadership_changes::LeadershipChanges, status_changes::StatusChanges},
     metrics::node::Totals,
-    node::{Node, host::Host},
-    options::{Options, OptionsError},
+    node::{Node, builder::NodeBuilder, host::Host},
+    options::{GroupConfig, Options, OptionsError},
     request::{
         consistency::Consistency,
         outcome::{

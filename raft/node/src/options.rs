@@ -2,11 +2,23 @@
 
 use std::time::Duration;
 
+use crate::consensus::Config;
+
+/// The settings of one node in a Raft group. Use [`NodeBuilder::configure`](crate::NodeBuilder::configure) to
+/// change them.
+#[derive(Clone, Debug)]
+pub struct GroupConfig {
+    /// The Raft configuration.
+    pub raft: Config,
+    /// The node's runtime options.
+    pub node: Options,
+}
+
 /// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of
-/// the consensus algorithm itself are in [`Config`](crate::consensus::Config).
+/// the consensus algorithm itself are in [`Config`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The length of a tick. [`Config`](crate::consensus::Config) counts its timeouts in ticks. Default: 50
+    /// The length of a tick. [`Config`] counts its timeouts in ticks. Default: 50
     /// ms. With `Config`'s defaults, followers then start an election after 0.5 to 1 s without a leader.
     ///
     /// If the tick is too short, a brief process or network stall triggers an election, and idle nodes use

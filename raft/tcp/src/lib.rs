@@ -55,8 +55,8 @@
 //! use bytes::Bytes;
 //! use quorate_log::{DiskLog, DiskOptions};
 //! use quorate_node::{
-//!     GroupId, Node, Options, BoxError, StateMachine,
-//!     consensus::{Config, EntryId, Membership, NodeId, WriteSnapshotFn},
+//!     GroupId, Node, BoxError, StateMachine,
+//!     consensus::{EntryId, Membership, NodeId, WriteSnapshotFn},
 //! };
 //! use quorate_tcp::{Identity, TcpOptions, TcpTransport};
 //! use slog::{Discard, Logger, o};
@@ -110,9 +110,7 @@
 //!     for (peer, other) in voters.into_iter().zip(&transports) {
 //!         transport.set_peer(peer, other.local_address().to_string());
 //!     }
-//!     let config = Config::with_random_seed(node);
-//!     let sender = transport.sender();
-//!     let started = Node::start(config, Options::default(), Count(0), storage, sender, logger.clone())?;
+//!     let started = Node::start(node, Count(0), storage, transport.sender())?;
 //!     transport.attach(started.handle());
 //!     nodes.push(started);
 //! }

@@ -10,7 +10,7 @@ use super::{
     choices::Choices,
     liar::{Liar, lies},
     messages::Known,
-    start::{config, disk},
+    start::{SEED, config, disk},
 };
 
 /// Creates a node with a disk that fails or returns wrong results, and makes calls. `data` decides both.
@@ -24,7 +24,7 @@ pub fn lying_disk(data: &[u8], is_verbose: bool) {
     let config = config(&mut choices);
     let writer = disk(&mut choices);
     let storage = Liar::new(writer.clone(), lies(&mut choices));
-    let Ok(mut node) = RawNode::new(config, storage, Logger::root(Discard, o!())) else { return };
+    let Ok(mut node) = RawNode::with_seed(config, storage, Logger::root(Discard, o!()), SEED) else { return };
     let (mut sent, mut written) = (VecDeque::new(), 0);
     while !choices.are_over() {
         let mut known = Known::of(&node.status(), &writer);

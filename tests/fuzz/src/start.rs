@@ -8,9 +8,12 @@ use quorate::{
 use super::{choices::Choices, messages::membership};
 use harness::log_of;
 
+/// The seed of n1.
+pub(crate) const SEED: u64 = 7;
+
 /// Returns the configuration of n1. Its limits are almost always small, so that each of them is reached.
 pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
-    let mut config = Config::new(NodeId(1), 7);
+    let mut config = Config::new(NodeId(1));
     let flags = choices.byte();
     let is_set = |bit: u8| flags >> bit & 1 == 1;
     config.pre_vote = !is_set(0);

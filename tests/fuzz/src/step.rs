@@ -14,7 +14,7 @@ use super::{
     calls::{Call, Drive},
     choices::Choices,
     messages::Known,
-    start::{config, disk},
+    start::{SEED, config, disk},
 };
 use harness::{IoMode, Node};
 
@@ -37,7 +37,7 @@ pub fn step(data: &[u8], is_verbose: bool) {
     if is_verbose {
         eprintln!("{config:#?}, {io_mode:?}, {:?}, {}", disk.initial_state(), entries_of(&disk));
     }
-    let mut world = World::around(Node::new(config, disk, io_mode));
+    let mut world = World::around(Node::new(config, disk, io_mode).with_seed(SEED));
     while !choices.are_over() {
         let call = Call::next(&mut choices, &world.known(), &mut world.sent);
         if is_verbose {
@@ -107,7 +107,8 @@ impl World {
     }
 
     fn has_unreadable_change(&self) -> bool {
-        let started = RawNode::new(self.node.config().clone(), self.node.disk().clone(), discard_logger());
+        let started =
+            RawNode::with_seed(self.node.config().clone(), self.node.disk().clone(), discard_logger(), SEED);
         matches!(started, Err(NewError::Usage(UsageError::UnreadableChange { .. })))
     }
 

@@ -69,7 +69,7 @@ impl Cluster {
         let node = |(position, id): (usize, u64)| {
             let disk = MemStorage::with_membership(membership.clone());
             fill(&disk, position);
-            let mut config = Config::new(NodeId(id), id);
+            let mut config = Config::new(NodeId(id));
             change(&mut config);
             Node::new(config, disk, IoMode::AtOnce)
         };
@@ -80,6 +80,13 @@ impl Cluster {
     #[must_use]
     pub fn from_nodes(nodes: Vec<Node>) -> Self {
         Self { nodes, network: Network::default(), lost_kinds: Vec::new(), rejected: Vec::new() }
+    }
+
+    /// Gives the nodes of a new cluster other seeds. `seed_of` maps a node's id to its seed.
+    #[must_use]
+    pub fn with_seeds(mut self, seed_of: impl Fn(u64) -> u64) -> Self {
+        self.nodes = self.nodes.into_iter().zip(1..).map(|(node, id)| node.with_seed(seed_of(id))).collect();
+        self
     }
 
     /// Returns one node.

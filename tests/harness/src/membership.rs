@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Replaces a node by one that has empty storage, and does not even know the initial members.
     pub fn start_empty(&mut self, id: u64) {
-        *self.node(id) = Node::new(Config::new(NodeId(id), id), MemStorage::new(), IoMode::AtOnce);
+        *self.node(id) = Node::new(Config::new(NodeId(id)), MemStorage::new(), IoMode::AtOnce);
     }
 
     /// Proposes a change at a node. The messages are on the network afterwards.

@@ -41,6 +41,8 @@ pub enum Task {
 /// One node. Its disk survives crashes, and unfinished writes do not.
 pub struct Node {
     config: Config,
+    /// The value from which each start derives its seed.
+    seed: u64,
     io_mode: IoMode,
     /// The order of the work with [`IoMode::AtOnce`].
     pub order: [Task; 3],
@@ -81,7 +83,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node that starts with the contents of `disk`.
+    /// Creates a node that starts with the contents of `disk`. Its seed is its id.
     ///
     /// # Panics
     /// Panics if the core rejects it.
@@ -91,6 +93,7 @@ impl Node {
             bootstrap: disk.initial_state().expect("memory can be read").membership,
             memberships: BTreeMap::new(),
             synced: disk.hard_state(),
+            seed: config.id.0,
             config,
             io_mode,
             order: [Task::Write, Task::Apply, Task::Read],
@@ -114,6 +117,15 @@ impl Node {
         };
         node.restart();
         node
+    }
+
+    /// Gives a new node another seed.
+    #[must_use]
+    pub fn with_seed(mut self, seed: u64) -> Self {
+        self.seed = seed;
+        self.lives = 0;
+        self.restart();
+        self
     }
 
     /// Returns the core.
@@ -465,7 +477,7 @@ impl Node {
     pub fn restart_with_machine(&mut self) {
         self.lives += 1;
         // Each start uses another seed.
-        let seed = self.config.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let seed = self.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         self.restart_with_logger(seed, discard_logger());
     }
 
@@ -474,8 +486,8 @@ impl Node {
     /// # Panics
     /// Panics if the core rejects the contents of the disk.
     pub fn restart_with_logger(&mut self, seed: u64, logger: Logger) {
-        let config = Config { seed, applied: self.machine.index(), ..self.config.clone() };
-        let raw = RawNode::new(config, self.disk.clone(), logger).expect("the disk is sound");
+        let config = Config { applied: self.machine.index(), ..self.config.clone() };
+        let raw = RawNode::with_seed(config, self.disk.clone(), logger, seed).expect("the disk is sound");
         self.dispatched = self.machine.index();
         self.memberships = [(self.dispatched.max(self.snapshot_index()), raw.membership().clone())].into();
         self.raw = Some(raw);

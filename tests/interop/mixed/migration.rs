@@ -187,9 +187,9 @@ fn log_that_is_copied_field_by_field_is_rejected() {
                 commit: LogIndex(commit),
                 ..HardState::default()
             });
-            let mut config = Config::new(NodeId(1), 1);
+            let mut config = Config::new(NodeId(1));
             config.applied = LogIndex(applied);
-            let error = RawNode::new(config, storage.clone(), discard_logger()).err();
+            let error = RawNode::with_seed(config, storage.clone(), discard_logger(), 1).err();
             assert!(matches!(error, Some(NewError::Usage(UsageError::UnreadableChange { .. }))), "{error:?}");
         }
     }

@@ -18,6 +18,7 @@ pub(crate) struct Ours<W> {
     settings: Settings,
     requests: u64,
     config: Config,
+    seed: u64,
     raw: Option<RawNode>,
     disk: W,
     machine: Machine,
@@ -49,7 +50,7 @@ impl Ours<MemStorage> {
 impl<W: StorageWriter> Ours<W> {
     /// Starts a node with an empty state machine.
     pub(crate) fn with_storage(id: u64, seed: u64, settings: &Settings, disk: W) -> Self {
-        let mut config = Config::new(NodeId(id), seed);
+        let mut config = Config::new(NodeId(id));
         config.election_ticks = Settings::ELECTION_TICKS;
         config.pre_vote = settings.pre_vote;
         config.check_quorum = settings.check_quorum;
@@ -64,6 +65,7 @@ impl<W: StorageWriter> Ours<W> {
             settings: settings.clone(),
             requests: 0,
             config,
+            seed,
             raw: None,
             disk,
             machine: Machine::default(),
@@ -225,9 +227,9 @@ impl<W: StorageWriter> Node for Ours<W> {
 
     fn restart(&mut self) {
         // Each start uses another seed.
-        self.config.seed = self.config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+        self.seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         self.config.applied = LogIndex(self.machine.index());
-        let raw = RawNode::new(self.config.clone(), self.disk.reader(), discard_logger());
+        let raw = RawNode::with_seed(self.config.clone(), self.disk.reader(), discard_logger(), self.seed);
         self.raw = Some(raw.expect("a crash leaves a sound disk"));
     }
 

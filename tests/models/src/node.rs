@@ -233,7 +233,7 @@ fn copy(disk: &MemStorage) -> MemStorage {
 }
 
 fn core(id: NodeId, disk: &MemStorage) -> RawNode {
-    let mut config = Config::new(id, id.0);
+    let mut config = Config::new(id);
     // The schedule decides which nodes campaign and when, and whether a node is considered unreachable.
     config.pre_vote = false;
     config.check_quorum = false;
@@ -241,7 +241,7 @@ fn core(id: NodeId, disk: &MemStorage) -> RawNode {
     config.forward_proposals = false;
     // With a single entry in each append, there are more possible orders.
     config.max_message_bytes = 0;
-    RawNode::new(config, disk.clone(), discard_logger()).expect("a crash leaves a sound disk")
+    RawNode::with_seed(config, disk.clone(), discard_logger(), id.0).expect("a crash leaves a sound disk")
 }
 
 fn lines(disk: &MemStorage) -> Vec<Line> {

@@ -77,7 +77,8 @@ fn node<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         write(&mut storage, &Ready { entries, ..ready(0, &[], Some(hard_state(1, None, index))) })?;
     }
     let storage = subject.reopen(storage);
-    let config = Config { applied: LogIndex(2), ..Config::new(NodeId(4), 1) };
-    let node = RawNode::new(config, storage.reader(), discard_logger()).map_err(|error| error.to_string());
+    let config = Config { applied: LogIndex(2), ..Config::new(NodeId(4)) };
+    let node =
+        RawNode::with_seed(config, storage.reader(), discard_logger(), 1).map_err(|error| error.to_string());
     same("the membership of the node", &node.as_ref().map(RawNode::membership), &Ok(&voters(5)))
 }

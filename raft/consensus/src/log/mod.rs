@@ -499,7 +499,7 @@ mod tests {
     fn check_detects_commit_index_beyond_log() {
         let storage = MemStorage::with_voters([NodeId(1)]);
         let initial = storage.initial_state().unwrap();
-        let mut log = Log::new(Box::new(storage), &Config::new(NodeId(1), 0), &initial).unwrap();
+        let mut log = Log::new(Box::new(storage), &Config::new(NodeId(1)), &initial).unwrap();
         log.committed = log.last_index().next();
         log.check();
     }

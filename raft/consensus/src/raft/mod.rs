@@ -80,6 +80,8 @@ pub(super) struct Raft {
     pub(super) outbox: Outbox,
     pub(super) log: Log,
     pub(super) membership: Membership,
+    /// The seed of `random`, which also identifies this node's `Ready`s.
+    pub(super) seed: u64,
     pub(super) config: Config,
 
     pub(super) vote: Option<NodeId>,
@@ -113,6 +115,7 @@ impl Raft {
         storage: Box<dyn Storage>,
         initial: RaftState,
         logger: Logger,
+        seed: u64,
     ) -> Result<Self, NewError> {
         config.validate()?;
         let log = Log::new(storage, &config, &initial)?;
@@ -126,7 +129,7 @@ impl Raft {
         if term > Term::MAX || log.last_index().0 > LogIndex::MAX.0 / 2 * 3 {
             return Err(NewError::Overflow { term, last: log.last_index() });
         }
-        let mut random = Pcg64Mcg::seed_from_u64(config.seed);
+        let mut random = Pcg64Mcg::seed_from_u64(seed);
         let mut raft = Self {
             id: config.id,
             term,
@@ -159,6 +162,7 @@ impl Raft {
             previous_leader: None,
             transfers: Vec::new(),
             outbox: Outbox::default(),
+            seed,
             config,
             logger,
             random,

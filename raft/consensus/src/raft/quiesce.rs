@@ -92,7 +92,7 @@ mod tests {
         fn new() -> Self {
             let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
             let logger = Logger::root(Discard, o!());
-            let node = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), logger).unwrap();
+            let node = RawNode::with_seed(Config::new(NodeId(1)), storage.clone(), logger, 1).unwrap();
             Self { node, storage, sent: Vec::new() }
         }
 

@@ -21,7 +21,7 @@ fn follower_with_live_leader_does_not_campaign() {
 #[test]
 fn followers_elect_a_new_leader_within_two_election_timeouts() {
     for seed in 0..500 {
-        let mut cluster = Cluster::with_config(3, |config| config.seed = 4 * seed + config.id.0);
+        let mut cluster = Cluster::of(3).with_seeds(|id| 4 * seed + id);
         cluster.elect(1);
         cluster.crash(1);
         cluster.pass(2 * ELECTION);
@@ -37,7 +37,7 @@ fn followers_elect_a_new_leader_within_two_election_timeouts() {
 fn election_timeout_is_one_to_two_times_configured_value() {
     let mut seen = [0_u32; 20];
     for seed in 0..500 {
-        let mut cluster = Cluster::with_config(3, |config| config.seed = seed);
+        let mut cluster = Cluster::of(3).with_seeds(|_| seed);
         let waited = (1..=20).find(|_| {
             cluster.tick(1, 1);
             cluster.role(1) == StateRole::PreCandidate
@@ -134,7 +134,7 @@ fn split_vote_is_resolved_in_later_term() {
 fn split_votes_are_rare() {
     let mut first_try = 0;
     for seed in 0..100 {
-        let mut cluster = Cluster::with_config(5, |config| config.seed = seed * 100 + config.id.0);
+        let mut cluster = Cluster::of(5).with_seeds(|id| seed * 100 + id);
         cluster.pass(2 * ELECTION);
         first_try += usize::from(cluster.leader().is_some_and(|id| cluster.term(id) == 1));
     }

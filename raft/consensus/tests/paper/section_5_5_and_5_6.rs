@@ -111,7 +111,7 @@ fn no_leader_without_timely_messages() {
 #[test]
 fn election_timeout_below_the_heartbeat_is_rejected() {
     for (election_ticks, heartbeat_ticks) in [(1, 1), (3, 5)] {
-        let mut config = Config::new(NodeId(1), 1);
+        let mut config = Config::new(NodeId(1));
         (config.election_ticks, config.heartbeat_ticks) = (election_ticks, heartbeat_ticks);
         assert!(matches!(config.validate(), Err(ConfigError::ElectionTimeoutTooShort { .. })));
     }
@@ -121,7 +121,7 @@ fn election_timeout_below_the_heartbeat_is_rejected() {
 #[test]
 fn failover_completes_within_a_few_election_timeouts() {
     for seed in 0..20 {
-        let mut cluster = Cluster::with_config(5, |config| config.seed = seed * 100 + config.id.0);
+        let mut cluster = Cluster::of(5).with_seeds(|id| seed * 100 + id);
         cluster.elect(1);
         cluster.crash(1);
         cluster.pass(6 * ELECTION);

@@ -136,7 +136,7 @@ impl Profile {
 
     /// Picks the configuration shared by all nodes. Most limits are small, so that each is reached.
     pub(crate) fn configure(&self, random: &mut Pcg64Mcg) -> Config {
-        let mut config = Config::new(NodeId(1), 0);
+        let mut config = Config::new(NodeId(1));
         config.election_ticks = random.random_range(5..=10);
         config.pre_vote = random.random_bool(0.8);
         config.check_quorum = self.has_leases || random.random_bool(0.8);

@@ -75,13 +75,14 @@ impl World {
             .chain(unknown)
             .map(|(id, membership)| {
                 let mut config = shared.clone();
-                (config.id, config.seed) = (id, seed.wrapping_mul(64) + id.0);
+                config.id = id;
                 if !are_equal {
                     profile.differ(&mut config, &mut random);
                 }
                 let is_at_once = random.random_bool(f64::from(are_at_once) / 2.0);
                 let io_mode = if is_at_once { IoMode::AtOnce } else { IoMode::OnRequest };
-                let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode);
+                let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode)
+                    .with_seed(seed.wrapping_mul(64) + id.0);
                 add_tracers(&mut node);
                 node
             })

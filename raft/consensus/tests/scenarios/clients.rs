@@ -75,7 +75,7 @@ fn unsent_forward_is_rejected_after_leader_loss() {
 fn leader_enforces_its_limits_on_forwarded_proposals() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let limit = quorate_consensus::Config::new(NodeId(1), 0).max_entry_bytes;
+    let limit = quorate_consensus::Config::new(NodeId(1)).max_entry_bytes;
     let passed_on = |origin, size: usize| {
         let context = ForwardId { origin: NodeId(origin), sequence: 1 }.to_context();
         let proposal = Proposal { context, ..Proposal::command(vec![0; size].into()) };

@@ -23,8 +23,8 @@ struct Node {
 impl Node {
     fn start(id: u64, storage: MemStorage, applied: LogIndex) -> Self {
         // No entries stay in memory, so a follower gets a snapshot as soon as the storage is compacted.
-        let config = Config { applied, max_log_bytes_in_memory: 0, ..Config::new(NodeId(id), id) };
-        let raw = RawNode::new(config, storage.clone(), discard_logger()).unwrap();
+        let config = Config { applied, max_log_bytes_in_memory: 0, ..Config::new(NodeId(id)) };
+        let raw = RawNode::with_seed(config, storage.clone(), discard_logger(), id).unwrap();
         Self { raw, storage, state: Vec::new(), answers: Vec::new() }
     }
 
@@ -423,4 +423,20 @@ fn snapshot_at_earlier_index_keeps_membership_and_later_commands() {
         restarted.run();
         assert_eq!(restarted.state, b"abc");
     }
+}
+
+/// With reused IDs, a restarted node could mistake a delayed response for a current one.
+#[test]
+fn restart_with_a_cloned_config_does_not_reuse_request_ids() {
+    let config = Config::new(NodeId(2));
+    let first_ids = || {
+        let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
+        let mut node = RawNode::new(config.clone(), storage, discard_logger()).unwrap();
+        node.step(envelope(1, 2, 1, Message::CommitNotice { commit: LogIndex::ZERO })).unwrap();
+        (node.read_index().unwrap(), node.propose("a").unwrap())
+    };
+    let (read, forward) = first_ids();
+    let (next_read, next_forward) = first_ids();
+    assert_ne!(read, next_read);
+    assert_ne!(forward, next_forward);
 }

@@ -66,11 +66,11 @@ fn lease_read_waits_for_first_commit_of_term() {
 /// <https://github.com/tikv/raft-rs/issues/141>
 #[test]
 fn leases_need_check_quorum() {
-    let mut config = Config::new(NodeId(1), 1);
+    let mut config = Config::new(NodeId(1));
     config.lease_reads = true;
     config.check_quorum = false;
     let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
-    let node = RawNode::new(config, storage, Logger::root(Discard, o!()));
+    let node = RawNode::with_seed(config, storage, Logger::root(Discard, o!()), 1);
     assert!(matches!(node, Err(NewError::Config(ConfigError::LeaseWithoutCheckQuorum))));
 
     let mut without = Cluster::of(3);

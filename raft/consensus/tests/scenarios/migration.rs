@@ -121,7 +121,7 @@ fn change_that_was_copied_field_by_field_is_an_error() {
         let node = cluster.node(2);
         for applied in [LogIndex::ZERO, id.index] {
             let config = Config { applied, ..node.config().clone() };
-            let started = RawNode::new(config, node.disk().clone(), discard_logger());
+            let started = RawNode::with_seed(config, node.disk().clone(), discard_logger(), 2);
             assert!(matches!(started, Err(NewError::Usage(error)) if error == expected));
         }
         node.raw().step(envelope(1, 2, 1, Message::CommitNotice { commit: id.index })).unwrap();

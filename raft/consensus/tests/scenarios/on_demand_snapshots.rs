@@ -68,9 +68,9 @@ impl Database {
     }
 
     fn start_node(&self) -> Result<RawNode, NewError> {
-        let mut config = Config::new(NodeId(1), 1);
+        let mut config = Config::new(NodeId(1));
         config.applied = self.state().applied.index;
-        RawNode::new(config, self.clone(), discard_logger())
+        RawNode::with_seed(config, self.clone(), discard_logger(), 1)
     }
 
     /// Handles all of the node's `Ready`s, and returns their messages.
@@ -130,7 +130,8 @@ fn restarted_leader_keeps_its_state_and_sends_an_on_demand_snapshot() {
     leader.propose("b").unwrap();
 
     let mut learner_log = MemStorage::new();
-    let mut learner = RawNode::new(Config::new(NodeId(2), 2), learner_log.clone(), discard_logger()).unwrap();
+    let mut learner =
+        RawNode::with_seed(Config::new(NodeId(2)), learner_log.clone(), discard_logger(), 2).unwrap();
     let mut restored = None;
     for _ in 0..20 {
         leader.tick();

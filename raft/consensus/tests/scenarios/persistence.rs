@@ -20,9 +20,9 @@ pub(crate) fn disk(terms: &[u64], term: u64, commit: u64) -> MemStorage {
 }
 
 fn start(disk: MemStorage, applied: u64) -> Result<RawNode, NewError> {
-    let mut config = Config::new(NodeId(1), 1);
+    let mut config = Config::new(NodeId(1));
     config.applied = LogIndex(applied);
-    RawNode::new(config, disk, Logger::root(Discard, o!()))
+    RawNode::with_seed(config, disk, Logger::root(Discard, o!()), 1)
 }
 
 /// C11: A node refused to start because its state machine had applied entries beyond the stored commit index.

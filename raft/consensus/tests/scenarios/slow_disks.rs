@@ -62,7 +62,7 @@ fn node_whose_disk_hangs_is_not_elected() {
 #[test]
 fn slow_vote_write_does_not_depose_new_leader() {
     for seed in 0..20 {
-        let mut cluster = Cluster::with_config(3, |config| config.seed += 3 * seed);
+        let mut cluster = Cluster::of(3).with_seeds(|id| id + 3 * seed);
         cluster.crash(3);
         cluster.hold_writes(2);
         cluster.on(1, RawNode::campaign).unwrap();
@@ -91,10 +91,8 @@ fn slow_vote_write_does_not_depose_new_leader() {
 #[test]
 fn election_timer_starts_once_vote_is_durable() {
     for seed in 0..20 {
-        let mut cluster = Cluster::with_config(3, |config| {
-            config.pre_vote = false;
-            config.seed += 3 * seed;
-        });
+        let mut cluster =
+            Cluster::with_config(3, |config| config.pre_vote = false).with_seeds(|id| id + 3 * seed);
         cluster.hold_writes(2);
         cluster.on(1, RawNode::campaign).unwrap();
         cluster.deliver(|m| m.to == NodeId(2));
@@ -150,10 +148,8 @@ impl Disks {
 /// Returns a cluster in which the leader, which had the highest id, has just crashed.
 fn after_leader_crash(survivors: usize, pre_vote: bool, seed: u64) -> Cluster {
     let leader = survivors as u64 + 1;
-    let mut cluster = Cluster::with_config(leader, |config| {
-        config.pre_vote = pre_vote;
-        config.seed += leader * seed;
-    });
+    let mut cluster =
+        Cluster::with_config(leader, |config| config.pre_vote = pre_vote).with_seeds(|id| id + leader * seed);
     cluster.elect(leader);
     cluster.crash(leader);
     cluster

@@ -468,7 +468,7 @@ fn compacted_entries_that_were_not_applied_are_restored_from_storage() {
     let hard_state = Some(HardState { term: Term(1), commit: LogIndex(4), ..HardState::default() });
     storage.append(&log_of(&[1, 1, 1, 1, 1])).unwrap();
     storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
-    let mut node = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), discard_logger()).unwrap();
+    let mut node = RawNode::with_seed(Config::new(NodeId(1)), storage.clone(), discard_logger(), 1).unwrap();
     let (last, membership) = (EntryId::new(1, 3), Membership::of_voters((1..=4).map(NodeId)));
     storage.compact(Snapshot { last, membership: membership.clone(), data: Bytes::new().into() }, 1).unwrap();
 
@@ -490,8 +490,8 @@ fn leader_has_another_ready_after_restore_from_storage() {
     let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
     storage.append(&log_of(&[1, 1, 1])).unwrap();
     storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
-    let config = Config { pre_vote: false, ..Config::new(NodeId(1), 1) };
-    let mut node = RawNode::new(config, storage.clone(), discard_logger()).unwrap();
+    let config = Config { pre_vote: false, ..Config::new(NodeId(1)) };
+    let mut node = RawNode::with_seed(config, storage.clone(), discard_logger(), 1).unwrap();
     let handle_ready = |node: &mut RawNode| {
         let ready = node.ready().unwrap();
         storage.clone().write(&ready).unwrap();

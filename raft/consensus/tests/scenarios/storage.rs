@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 40;
 
 /// Old entries are read from the disk, two at a time.
 fn config() -> Config {
-    let mut config = Config::new(NodeId(1), 1);
+    let mut config = Config::new(NodeId(1));
     (config.pre_vote, config.max_log_bytes_in_memory) = (false, 0);
     (config.max_message_bytes, config.overrides.max_committed_bytes_per_ready) = (PAGE_BYTES, PAGE_BYTES);
     config
@@ -143,7 +143,7 @@ impl Follower {
 /// calls are repeated. Returns how often something failed, and whether so many reads have happened at all.
 fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
     let reads_left = Arc::clone(&reader.reads_left);
-    let mut node = RawNode::new(config(), reader, logger()).unwrap();
+    let mut node = RawNode::with_seed(config(), reader, logger(), 1).unwrap();
     reads_left.store(reads, Ordering::Relaxed);
     let mut follower = Follower { log: log_of(&[1, 1, 1, 1, 1, 1, 2]), matched: LogIndex(1) };
     let (mut answers, mut applied, mut failures) = (VecDeque::new(), Vec::new(), 0);
@@ -199,7 +199,7 @@ fn failed_read_is_not_treated_as_empty() {
 fn leader_of_an_empty_follower(mut disk: MemStorage, error: StorageError) -> RawNode {
     let reader = Reader::new(&disk);
     let next_error = Arc::clone(&reader.next_error);
-    let mut node = RawNode::new(config(), reader, logger()).unwrap();
+    let mut node = RawNode::with_seed(config(), reader, logger(), 1).unwrap();
     node.campaign().unwrap();
     for answer in [
         Message::VoteResponse { granted: true, committed: None },
@@ -245,7 +245,7 @@ fn permanently_unreadable_snapshot_is_reported() {
 fn excess_entries_from_storage_are_ignored() {
     let disk = disk(&[1; 6], 1, 3);
     let generous = |disk| Reader { is_generous: true, ..Reader::new(disk) };
-    let mut node = RawNode::new(config(), generous(&disk), logger()).unwrap();
+    let mut node = RawNode::with_seed(config(), generous(&disk), logger(), 1).unwrap();
     let mut pages = Vec::new();
     let (previous, entries) = (EntryId::new(1, 6), Entries::EMPTY);
     node.step(envelope(2, 1, 1, Message::AppendRequest { previous, entries, commit: LogIndex(3) })).unwrap();
@@ -287,7 +287,7 @@ fn node_with_incomplete_storage_does_not_start() {
         reader.reads_left.store(reads, Ordering::Relaxed);
         let mut config = config();
         config.applied = LogIndex(applied);
-        RawNode::new(config, reader, logger()).map(|_| ())
+        RawNode::with_seed(config, reader, logger(), 1).map(|_| ())
     };
     let never = usize::MAX;
     let without_log = disk(&[], 1, 3);
@@ -302,11 +302,17 @@ fn node_with_incomplete_storage_does_not_start() {
     let without_its_beginning = disk(&[1, 1, 1], 1, 3);
     compact(&without_its_beginning, EntryId::new(1, 2));
     let reader = Reader { has_lost_snapshot: true, ..Reader::new(&without_its_beginning) };
-    assert!(matches!(RawNode::new(config(), reader, logger()), Err(NewError::SnapshotMissing { .. })));
+    assert!(matches!(
+        RawNode::with_seed(config(), reader, logger(), 1),
+        Err(NewError::SnapshotMissing { .. })
+    ));
     // The log has only entry 3.
     for index in [1, 4] {
         let reader = Reader { snapshot_index: Some(LogIndex(index)), ..Reader::new(&without_its_beginning) };
-        assert!(matches!(RawNode::new(config(), reader, logger()), Err(NewError::SnapshotOutsideLog { .. })));
+        assert!(matches!(
+            RawNode::with_seed(config(), reader, logger(), 1),
+            Err(NewError::SnapshotOutsideLog { .. })
+        ));
     }
     let sound = disk(&[1, 1, 1], 1, 3);
     for reads in 0..2 {

@@ -37,7 +37,7 @@ pub(crate) fn cluster(arguments: &mut Arguments<'_>) -> Result<Transcript> {
 
 fn configs(arguments: &mut Arguments<'_>, count: usize) -> Result<Vec<Config>> {
     // Entries leave the memory as soon as they are applied, so that a compacted log is really gone.
-    let new = |id| Config { max_log_bytes_in_memory: 0, ..Config::new(NodeId(id), id) };
+    let new = |id| Config { max_log_bytes_in_memory: 0, ..Config::new(NodeId(id)) };
     let mut configs: Vec<_> = (1..).take(count).map(new).collect();
     macro_rules! set {
         ($($key:literal => $($field:ident).+ $(as $wrap:ident)?,)+) => {$(

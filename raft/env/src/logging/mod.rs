@@ -1,7 +1,7 @@
 //! Loggers and log destinations.
 //!
-//! A `Server` logs without any setup: it writes warnings and errors to stderr. With the `tracing` feature, it
-//! sends its messages to the `tracing` subscriber instead. Use `ServerBuilder::logger` to change this. Lower
+//! A `Server` or `Node` logs without any setup: it writes warnings and errors to stderr. With the `tracing` feature,
+//! it sends its messages to the `tracing` subscriber instead. Use its builder's `logger` method to change this. Lower
 //! layers, such as `Node`, always require a [`Logger`].
 //!
 //! These functions create a logger:
@@ -102,7 +102,7 @@ pub fn discard() -> Logger {
     Logger::root(Discard, o!())
 }
 
-/// Returns the logger that a server uses if none is configured.
+/// Returns the logger that a server or node uses if none is configured.
 ///
 /// Warnings require operator action, so they must be visible even if the application does not set up logging.
 /// Lower levels would only clutter its output.

@@ -100,6 +100,7 @@ impl Driver {
         mut state_machine: S,
         storage: &impl StorageWriter,
         conditions: Conditions,
+        seed: u64,
     ) -> Result<(Self, Applier<S>), StartError> {
         let log = storage.reader();
         let context = Context::new(&config, options, conditions);
@@ -112,7 +113,6 @@ impl Driver {
         };
         let mut applier = Applier::new(state_machine, context.options.epoch);
         applier.recover(&log, snapshot, &mut config.applied)?;
-        let seed = config.seed;
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
@@ -121,7 +121,7 @@ impl Driver {
             is_durable: applier.is_durable,
             reads: Arc::clone(&storage_reads),
         };
-        let raw = RawNode::new(config, streaming, context.logger().clone())?;
+        let raw = RawNode::with_seed(config, streaming, context.logger().clone(), seed)?;
         let index = raw.applied();
         let applied = EntryId { term: log.term(index)?, index };
         let guards = GuardIssuer::new(&context, applier.report().epoch);

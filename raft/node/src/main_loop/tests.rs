@@ -88,7 +88,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 impl Bench {
     /// Creates node 1 of a cluster with `size` nodes.
     fn new(size: u64) -> Self {
-        Self::with_config(size, Config::new(NodeId(1), 1))
+        Self::with_config(size, Config::new(NodeId(1)))
     }
 
     fn with_config(size: u64, config: Config) -> Self {
@@ -98,14 +98,20 @@ impl Bench {
     fn with_options(size: u64, config: Config, options: &Options) -> Self {
         let mut options = Options { tick: TICK, ..options.clone() };
         options.overrides.max_events_per_iteration = LIMIT;
-        Self::open(config, &options, MemStorage::with_voters((1..=size).map(NodeId)), Duration::ZERO)
+        Self::open(config, &options, MemStorage::with_voters((1..=size).map(NodeId)), Duration::ZERO, 1)
     }
 
     /// Starts a node at the time `now`.
-    pub(crate) fn open(config: Config, options: &Options, storage: MemStorage, now: Duration) -> Self {
+    pub(crate) fn open(
+        config: Config,
+        options: &Options,
+        storage: MemStorage,
+        now: Duration,
+        seed: u64,
+    ) -> Self {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
         let (driver, applier) =
-            Driver::open(config, options.clone(), Journal::default(), &storage, conditions).unwrap();
+            Driver::open(config, options.clone(), Journal::default(), &storage, conditions, seed).unwrap();
         let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);
         let to_loop = LoopSender { node: KEY, events };
         let shared =
@@ -256,7 +262,7 @@ fn peer_flood_does_not_starve_ticks() {
 fn queues_are_bounded_and_drained_by_the_loop() {
     let mut options = Options { max_pending_requests: 2, ..Options::default() };
     options.overrides.max_pending_messages = 3;
-    let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
+    let mut bench = Bench::with_options(3, Config::new(NodeId(1)), &options);
     for round in 1..=2 {
         bench.propose(2);
         assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::Rejected(_))));
@@ -274,7 +280,7 @@ fn queues_are_bounded_and_drained_by_the_loop() {
 fn full_queue_accepts_acknowledged_snapshot() {
     let mut options = Options::default();
     options.overrides.max_pending_messages = 3;
-    let bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
+    let bench = Bench::with_options(3, Config::new(NodeId(1)), &options);
     (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
     let snapshot = Snapshot {
         last: EntryId::new(1, 9),
@@ -360,7 +366,7 @@ fn stop_preempts_and_rejects_queued_requests() {
 fn full_message_queue_does_not_block_internal_reports() {
     let mut bench = Bench::with_options(
         1,
-        Config::new(NodeId(1), 1),
+        Config::new(NodeId(1)),
         &Options { compact_after_bytes: 1, ..Options::default() },
     );
     let fill = |bench: &Bench| {
@@ -386,7 +392,7 @@ fn full_message_queue_does_not_block_internal_reports() {
 #[test]
 fn slow_iteration_warns_if_it_risks_an_election() {
     let mut bench = Bench::new(3);
-    let half_timeout = TICK * Config::new(NodeId(1), 1).election_ticks / 2;
+    let half_timeout = TICK * Config::new(NodeId(1)).election_ticks / 2;
     let mut is_slow_with = |message: Option<Message>, pause| {
         message.into_iter().for_each(|message| bench.deliver(message));
         bench.main_loop.clock.pause.set(pause);

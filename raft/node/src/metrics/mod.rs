@@ -5,7 +5,7 @@
 //!
 //! ```
 //! # use quorate_node::{
-//! #     Node, Options, BoxError, consensus::{Config, EntryId, MemStorage, NodeId, WriteSnapshotFn},
+//! #     Node, BoxError, consensus::{EntryId, MemStorage, NodeId, WriteSnapshotFn},
 //! #     transport::MemNetwork,
 //! # };
 //! # use quorate_node::StateMachine;
@@ -21,14 +21,8 @@
 //! #     fn restore(&mut self, _last: EntryId, _: &mut dyn std::io::Read) -> Result<(), BoxError> { Ok(()) }
 //! # }
 //! # let network = MemNetwork::new();
-//! # let node = Node::start(
-//! #     Config::new(NodeId(1), 1),
-//! #     Options::default(),
-//! #     Nothing,
-//! #     MemStorage::with_voters([NodeId(1)]),
-//! #     network.transport(NodeId(1)),
-//! #     slog::Logger::root(slog::Discard, slog::o!()),
-//! # )?;
+//! # let storage = MemStorage::with_voters([NodeId(1)]);
+//! # let node = Node::start(NodeId(1), Nothing, storage, network.transport(NodeId(1)))?;
 //! let page = node.handle().metrics().render();
 //! assert!(page.contains("quorate_running{node=\"n1\"} 1\n"));
 //! # Ok::<(), quorate_node::StartError>(())

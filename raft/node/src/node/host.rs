@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use slog::{Logger, o};
+use slog::o;
 
 use crate::{
     applier::{
@@ -28,7 +28,6 @@ use crate::{
     fetcher::Fetcher,
     group::GroupId,
     health::Conditions,
-    logging,
     main_loop::{
         MainLoop,
         commit_notices::CommitNotices,
@@ -66,7 +65,7 @@ use crate::{
 /// latencies and batch sizes of all nodes.
 ///
 /// ```
-/// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
+/// use quorate_node::{Host, Node, consensus::{MemStorage, NodeId}, transport::MemNetwork};
 /// # use quorate_node::{BoxError, StateMachine, consensus::{EntryId, WriteSnapshotFn}};
 /// # struct Counter;
 /// # impl StateMachine for Counter {
@@ -82,13 +81,11 @@ use crate::{
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let host = Host::new(2)?;
 /// let mut nodes = Vec::new();
-/// for group in 0..100 {
+/// for _ in 0..100 {
 ///     // Each node is a separate cluster with one member.
-///     let config = Config::new(NodeId(1), group);
 ///     let storage = MemStorage::with_voters([NodeId(1)]);
 ///     let transport = MemNetwork::new().transport(NodeId(1));
-///     let logger = slog::Logger::root(slog::Discard, slog::o!("group" => group));
-///     nodes.push(host.start(config, Options::default(), Counter, storage, transport, logger)?);
+///     nodes.push(Node::builder(NodeId(1)).host(&host).start(Counter, storage, transport)?);
 /// }
 /// # Ok(())
 /// # }
@@ -164,33 +161,6 @@ impl Host {
         Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }
 
-    /// Starts a node from the state in `storage`.
-    ///
-    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does,
-    /// the node receives nothing.
-    ///
-    /// # Errors
-    /// [`StartError`] if the node cannot be started.
-    ///
-    /// # Panics
-    /// Panics if the state machine panics during the restore.
-    pub fn start<S: StateMachine>(
-        &self,
-        config: Config,
-        options: Options,
-        state_machine: S,
-        storage: impl StorageWriter + 'static,
-        transport: impl Transport + 'static,
-        logger: Logger,
-    ) -> Result<Node<S>, StartError> {
-        let conditions = Conditions::new(logging::non_blocking(logger));
-        let started = self.start_machine(config, options, state_machine, storage, transport, &conditions);
-        logging::flush();
-        let mut node = started?;
-        node.flushes_log = true;
-        Ok(node)
-    }
-
     /// Assigns a new node to a loop, round-robin.
     #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
     fn next_sender(&self) -> LoopSender {
@@ -251,7 +221,7 @@ pub trait HostExt: Sized {
     /// Like [`new`](Host::new), but prefixes the thread names with `name`.
     fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self>;
 
-    /// Like [`start`](Host::start), but for any kind of state machine and with a shared condition registry.
+    /// Like [`NodeBuilder::start`](crate::NodeBuilder::start), but with a shared condition registry.
     fn start_machine<S: StateMachine>(
         &self,
         config: Config,
@@ -303,7 +273,7 @@ impl HostExt for Host {
 
     fn start_machine<S: StateMachine>(
         &self,
-        mut config: Config,
+        config: Config,
         options: Options,
         state_machine: S,
         storage: impl StorageWriter + 'static,
@@ -317,8 +287,9 @@ impl HostExt for Host {
         }
         // Use a fresh seed, because the IDs of forwarded commands and reads derive from it. With an earlier
         // run's seed, the node would mistake stale responses for current ones.
-        config.seed = crate::env::random_u64();
-        let (mut driver, mut applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
+        let seed = crate::env::random_u64();
+        let (mut driver, mut applier) =
+            Driver::open(config, options, state_machine, &storage, conditions, seed)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
         let inner = &self.inner;
         let to_loop = self.next_sender();

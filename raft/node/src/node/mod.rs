@@ -1,15 +1,14 @@
 //! Starts and stops a node.
 
+pub(crate) mod builder;
 pub(crate) mod host;
 pub(crate) mod validate;
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use slog::Logger;
-
 use crate::{
     applier::pool::ApplyTask,
-    consensus::{Config, StorageWriter},
+    consensus::{NodeId, StorageWriter},
     env::Instant,
     error::{Component, StartError, StopReason},
     handle::Handle,
@@ -18,8 +17,7 @@ use crate::{
         event::{Control, Event},
         shared::Shared,
     },
-    node::{host::Host, host::HostExt as _},
-    options::Options,
+    node::{builder::NodeBuilder, host::Host},
     state_machine::StateMachine,
     transport::Transport,
     util::latch::Latch,
@@ -81,7 +79,8 @@ impl Threads {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Starts a node from the state in `storage`.
+    /// Starts node `id` from the state in `storage`, with the default settings. To change them, use
+    /// [`builder`](Self::builder).
     ///
     /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives
     /// nothing.
@@ -96,16 +95,17 @@ impl<S: StateMachine> Node<S> {
     /// # Panics
     /// Panics if the state machine panics during the restore.
     pub fn start(
-        config: Config,
-        options: Options,
+        id: NodeId,
         state_machine: S,
         storage: impl StorageWriter + 'static,
         transport: impl Transport + 'static,
-        logger: Logger,
     ) -> Result<Self, StartError> {
-        let host = Host::named(&format!("quorate-{}", config.id), 1, &options.overrides)
-            .map_err(StartError::Thread)?;
-        host.start(config, options, state_machine, storage, transport, logger)
+        Self::builder(id).start(state_machine, storage, transport)
+    }
+
+    /// Returns a builder for node `id`, to start it with other settings, with a logger, or on a [`Host`].
+    pub fn builder(id: NodeId) -> NodeBuilder<S> {
+        NodeBuilder::new(id)
     }
 }
 
@@ -126,7 +126,8 @@ impl<S> Node<S> {
     ///
     /// A leader first transfers leadership, so that the other nodes need not wait for an election timeout.
     /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration.
-    /// This takes at most [`Options::stop_transfer_ticks`]. Dropping a node skips this graceful shutdown.
+    /// This takes at most [`Options::stop_transfer_ticks`](crate::Options::stop_transfer_ticks). Dropping a
+    /// node skips this graceful shutdown.
     ///
     /// Waiting would deadlock on a main loop, or in one of this node's [callbacks](crate::Ticket::on_done). There,
     /// this method only starts the shutdown.

@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn start_fails_if_entries_exceed_message_limit() {
-        let mut config = Config::new(NodeId(1), 1);
+        let mut config = Config::new(NodeId(1));
         assert!(check_settings(&config, &Options::default(), 16 << 20).is_ok());
         config.max_entry_bytes = 50 << 20;
         let rejected = check_settings(&config, &Options::default(), 16 << 20).unwrap_err().to_string();
@@ -69,8 +69,11 @@ mod tests {
 
         let storage = MemStorage::with_voters([NodeId(1)]);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let started =
-            Node::start(config, Options::default(), Journal::default(), storage, Narrow(16 << 20), logger);
+        let started = Node::builder(config.id).logger(logger).configure(|group| group.raft = config).start(
+            Journal::default(),
+            storage,
+            Narrow(16 << 20),
+        );
         assert!(matches!(started.err(), Some(StartError::MessageTooLarge { name: "max_message_bytes", .. })));
     }
 }

@@ -7,11 +7,10 @@
 //! use std::{collections::VecDeque, time::Duration};
 //!
 //! use quorate_node::{
-//!     Node, Options, Replicated, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork,
+//!     Node, Replicated, consensus::{MemStorage, NodeId}, transport::MemNetwork,
 //!     typed::{self, Typed},
 //! };
 //! use serde::{Deserialize, Serialize};
-//! use slog::{Discard, Logger, o};
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
 //! struct Queue(VecDeque<String>);
@@ -44,9 +43,7 @@
 //! let state_machine = Typed::<Queue>::default();
 //! let storage = MemStorage::with_voters([id]);
 //! let transport = MemNetwork::new().transport(id);
-//! let logger = Logger::root(Discard, o!());
-//! let options = Options::default();
-//! let node = Node::start(Config::new(id, 1), options, state_machine, storage, transport, logger)?;
+//! let node = Node::start(id, state_machine, storage, transport)?;
 //!
 //! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
 //! let _add = propose(Command::Add("paint the fence".into()))?;

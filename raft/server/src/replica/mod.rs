@@ -20,10 +20,10 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-pub use self::config::GroupConfig;
 #[cfg(test)]
 pub(crate) use self::machine::tests as test_support;
 pub(crate) use self::{
+    config::named_group_config,
     digests::Digests,
     factory::{ReplicaFactory, Stores},
     failure::Failures,
@@ -39,6 +39,7 @@ use self::{
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
 };
+pub(crate) use crate::node::GroupConfig;
 use crate::{
     consensus::{LogIndex, NodeId, StateRole},
     env::{Instant, sync::Mutex},

@@ -14,7 +14,9 @@ use std::{
 
 use slog::{Logger, error};
 
-use super::{CloseReason, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Runtime, slot::HUNG};
+use super::{
+    CloseReason, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Runtime, named_group_config, slot::HUNG,
+};
 use crate::{
     consensus::{NodeId, StorageError},
     env::sync::RwLock,
@@ -52,7 +54,7 @@ impl Replicas {
     /// Creates the service with empty slots for the metadata and main groups.
     pub(crate) fn new(main: Arc<ReplicaSlot>, factory: &Arc<ReplicaFactory>) -> Self {
         let metadata = Arc::clone(&factory.metadata);
-        let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(&metadata), main.config.for_named_group()));
+        let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(&metadata), named_group_config(&main.config)));
         Self {
             metadata,
             runtime: Arc::clone(&factory.runtime),

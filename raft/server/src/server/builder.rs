@@ -61,9 +61,9 @@ pub(super) struct Settings {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerConfig {
-    /// The Raft configuration. The server chooses the node ID and the random seed itself, and derives the
-    /// election priority from [`ServerBuilder::leader_priority`]. It always [forwards
-    /// proposals](Config::forward_proposals), because any server accepts commands.
+    /// The Raft configuration. The server chooses the node ID itself, and derives the election priority from
+    /// [`ServerBuilder::leader_priority`]. It always [forwards proposals](Config::forward_proposals), because
+    /// any server accepts commands.
     pub raft: Config,
     /// Node runtime options.
     pub node: Options,
@@ -151,7 +151,7 @@ impl BootstrapMode {
 impl<R: State> ServerBuilder<R> {
     pub(super) fn new(directory: &Path) -> Self {
         let config = ServerConfig {
-            raft: Config::new(NodeId(1), 0),
+            raft: Config::new(NodeId(1)),
             node: Options::default(),
             disk: DiskOptions::default(),
             // A server receives snapshots into files, so only its disk limits their size.

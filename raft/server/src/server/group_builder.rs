@@ -14,7 +14,7 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{GroupChange, MetadataCommand},
     node::StopReason,
-    replica::{CloseReason, GroupConfig, ReplicaFactory, ReplicaSlot, Replicas},
+    replica::{CloseReason, GroupConfig, ReplicaFactory, ReplicaSlot, Replicas, named_group_config},
     state::{InitialState, StartArgument, State},
 };
 
@@ -61,7 +61,7 @@ impl GroupBuilder {
             on: Vec::new(),
             timeout: Duration::MAX,
             logger: server.logger.clone(),
-            config: server.config.for_named_group(),
+            config: named_group_config(&server.config),
         }
     }
 
@@ -100,7 +100,12 @@ impl GroupBuilder {
         self
     }
 
-    /// Changes the settings of the group's replica on this server. See [`GroupConfig`] for the defaults.
+    /// Changes the settings of the group's replica on this server. The server sets the node ID and the
+    /// election priority itself.
+    ///
+    /// The defaults are the main group's settings, except that a named group retains less of its log, because
+    /// there may be thousands of groups: 64 KiB [in memory](crate::consensus::Config::max_log_bytes_in_memory),
+    /// and 8 MiB on disk [before compaction](crate::node::Options::compact_after_bytes).
     pub fn configure(mut self, change: impl FnOnce(&mut GroupConfig)) -> Self {
         change(&mut self.config);
         self

@@ -69,7 +69,7 @@ use crate::{
 };
 pub use crate::{
     error::{JoinError, ServerError},
-    replica::GroupConfig,
+    node::GroupConfig,
 };
 
 const CANNOT_WAIT: &str = "a read closure or state machine method cannot wait for a server to stop";

@@ -61,7 +61,7 @@ macro_rules! settings {
         /// The library's defaults, except for smaller log segments, because simulated disks are in memory.
         impl Default for NodeSettings {
             fn default() -> Self {
-                let config = Config::new(NodeId(1), 0);
+                let config = Config::new(NodeId(1));
                 let options = Options::default();
                 Self {
                     $($config: config.$config,)*
@@ -77,13 +77,12 @@ macro_rules! settings {
         impl NodeSettings {
             /// Returns the core configuration for one node.
             #[must_use]
-            pub fn config(&self, id: NodeId, seed: u64) -> Config {
+            pub fn config(&self, id: NodeId) -> Config {
                 let position = usize::try_from(id.0.saturating_sub(1)).unwrap_or(usize::MAX);
                 let priority = self.priorities.get(position).copied().unwrap_or_default();
                 let overrides = ConfigOverrides { learners_need_snapshot: false, $($core: self.$core.into(),)* };
                 Config {
                     id,
-                    seed,
                     election_priority: priority,
                     overrides,
                     // The runtime sets the applied index at startup.

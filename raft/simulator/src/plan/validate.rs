@@ -102,7 +102,7 @@ impl Plan {
         within("clients.count", self.clients.count as u64, 0..=CLIENTS_MAX)?;
         within("nodes.segment_bytes", self.nodes.segment_bytes, SEGMENT_BYTES)?;
         within("clients.lost", self.clients.lost, 0..=1000)?;
-        self.nodes.config(NodeId(1), self.seed).validate()?;
+        self.nodes.config(NodeId(1)).validate()?;
         self.nodes.options().validate()?;
         lasting("nodes.tick", self.nodes.tick)?;
         lasting("clients.pause", self.clients.pause)?;

@@ -321,7 +321,7 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 fn builder<S: State>(context: &Context, (host, directory): (usize, &str)) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
     Server::builder(directory).leader_priority(priority(&context.plan, host)).insecure().configure(|config| {
-        config.raft = nodes.config(NodeId(host as u64 + 1), 0);
+        config.raft = nodes.config(NodeId(host as u64 + 1));
         config.node = nodes.options();
         config.tcp.secret = secret(&context.plan, Role::Server);
         config.disk.segment_bytes = nodes.segment_bytes;

@@ -299,12 +299,14 @@ impl Program {
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
         let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
         let storage = FallibleStorage { log, program: self.clone() };
-        // Reuse the same seed on every restart, as a careless application would.
-        let config = plan.nodes.config(id, id.0);
         let database = if plan.on_disk { Some(Database::open(Path::new("/"))?) } else { None };
         let is_inline = !plan.on_disk && self.world.lock().random.per_mille(500);
         let ledger = Ledger { database, is_inline, ..Ledger::default() };
-        let node = Node::start(config, plan.nodes.options(), ledger, storage, self.clone(), logger)?;
+        let builder = Node::builder(id).logger(logger).configure(|config| {
+            config.raft = plan.nodes.config(id);
+            config.node = plan.nodes.options();
+        });
+        let node = builder.start(ledger, storage, self.clone())?;
         for (name, body) in
             [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]
         {

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     GroupId, NodeId,
-    consensus::{Config, EntryId, Membership, StateRole, WriteSnapshotFn},
+    consensus::{EntryId, Membership, StateRole, WriteSnapshotFn},
     log::{DiskLog, DiskOptions},
     node::{BoxError, Handle, Node, Options, Outcome, RejectionReason, StateMachine},
     transport::MemNetwork,
@@ -74,8 +74,9 @@ impl Cluster {
             );
             let storage = log.unwrap().group(GroupId::DEFAULT, node, Membership::of_voters(voters)).unwrap();
             let options = Options { tick: Duration::from_millis(10), ..Options::default() };
-            let (config, transport) = (Config::new(node, node.0), network.transport(node));
-            let started = Node::start(config, options, Count(0), storage, transport, logger.clone()).unwrap();
+            let builder =
+                Node::builder(node).logger(logger.clone()).configure(|config| config.node = options);
+            let started = builder.start(Count(0), storage, network.transport(node)).unwrap();
             network.attach(node, started.handle());
             started
         };

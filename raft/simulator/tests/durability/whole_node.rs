@@ -33,8 +33,7 @@ use harness::envelope;
 use quorate::{
     GroupId, NodeId,
     consensus::{
-        Config, Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, StorageWriter,
-        WriteSnapshotFn,
+        Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, StorageWriter, WriteSnapshotFn,
     },
     log::{DiskLog, DiskOptions, internals::Overrides},
     node::{BoxError, Node, NodeStatus, Options, StartError, StateMachine, StopReason},
@@ -172,12 +171,12 @@ impl WholeNode {
         storage: impl StorageWriter + 'static,
         texts: &Texts,
     ) -> Result<(), StartError> {
-        let config = Config { applied: texts.state().applied, ..Config::new(NodeId(1), 1) };
-        let mut options = Options::default();
-        // Each message then causes a write of its own.
-        options.overrides.max_events_per_iteration = 1;
-        let logger = Logger::root(Discard, o!());
-        self.process = Some(Node::start(config, options, texts.clone(), storage, self.sent.clone(), logger)?);
+        let builder = Node::builder(NodeId(1)).logger(Logger::root(Discard, o!())).configure(|config| {
+            config.raft.applied = texts.state().applied;
+            // Each message then causes a write of its own.
+            config.node.overrides.max_events_per_iteration = 1;
+        });
+        self.process = Some(builder.start(texts.clone(), storage, self.sent.clone())?);
         Ok(())
     }
 

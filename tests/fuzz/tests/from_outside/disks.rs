@@ -26,14 +26,14 @@ fn compacted() -> MemStorage {
 }
 
 fn config() -> Config {
-    let mut config = Config::new(NodeId(1), 7);
+    let mut config = Config::new(NodeId(1));
     config.pre_vote = false;
     config.applied = LogIndex(3);
     config
 }
 
 fn start(config: Config, storage: impl Storage + 'static) -> Result<RawNode, NewError> {
-    RawNode::new(config, storage, Logger::root(Discard, o!()))
+    RawNode::with_seed(config, storage, Logger::root(Discard, o!()), 7)
 }
 
 fn rejected(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {

@@ -25,8 +25,8 @@ impl Node {
         let directory = directory.join(id.to_string());
         let log = DiskLog::open(directory, options, discard_logger()).unwrap();
         let storage = log.group(GroupId::DEFAULT, NodeId(id), initial).unwrap();
-        let config = Config { applied, ..Config::new(NodeId(id), id) };
-        let raw = RawNode::new(config, storage.reader(), discard_logger()).unwrap();
+        let config = Config { applied, ..Config::new(NodeId(id)) };
+        let raw = RawNode::with_seed(config, storage.reader(), discard_logger(), id).unwrap();
         Self { raw, storage, restored: Vec::new(), commands: Vec::new() }
     }
 
@@ -54,7 +54,7 @@ fn first_voters() -> Membership {
 
 /// Lets ten election timeouts pass. Messages to other nodes than these are lost.
 fn run(nodes: &mut [Node]) {
-    for _ in 0..10 * Config::new(NodeId(1), 1).election_ticks {
+    for _ in 0..10 * Config::new(NodeId(1)).election_ticks {
         nodes.iter_mut().for_each(|node| node.raw.tick());
         while nodes.iter().any(|node| node.raw.has_ready()) {
             for envelope in nodes.iter_mut().flat_map(Node::run).collect::<Vec<_>>() {

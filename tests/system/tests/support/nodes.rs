@@ -368,7 +368,7 @@ impl Nodes {
                 .map(|id| (id, Disk::new(MemStorage::with_voters(voters.clone()))))
                 .collect(),
             // A follower that lags behind must get its entries from storage.
-            config: Config { max_log_bytes_in_memory: 0, ..Config::new(N1, 0) },
+            config: Config { max_log_bytes_in_memory: 0, ..Config::new(N1) },
             options: Options::default(),
             has_writer: false,
             sites: BTreeMap::new(),
@@ -405,21 +405,23 @@ impl Nodes {
 
     /// Starts a node with any state machine, and leaves it to the caller.
     pub(crate) fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
-        let config = Config { id, seed: id.0, ..self.config.clone() };
         let disk = Disk { may_block: self.has_writer, ..self.disks[&id].clone() };
-        let (options, group, logger) = (self.options.clone(), self.group, endpoints::quiet_logger());
+        let group = self.group;
+        let mut builder = Node::builder(id).logger(endpoints::quiet_logger()).configure(|config| {
+            config.raft = self.config.clone();
+            config.node = self.options.clone();
+        });
         if let Some(site) = self.sites.get(&id) {
             return site.run(move |Site { host, transport, .. }| {
-                let node =
-                    host.start(config, options, state, disk, transport.sender_of(group), logger).unwrap();
+                let node = builder.host(&host).start(state, disk, transport.sender_of(group)).unwrap();
                 transport.attach_group(group, id, node.handle()).unwrap();
                 node
             });
         }
-        let node = match &self.host {
-            Some(host) => host.start(config, options, state, disk, self.network.transport(id), logger),
-            None => Node::start(config, options, state, disk, self.network.transport(id), logger),
-        };
+        if let Some(host) = &self.host {
+            builder = builder.host(host);
+        }
+        let node = builder.start(state, disk, self.network.transport(id));
         node.inspect(|node| self.network.attach(id, node.handle())).unwrap()
     }
 

@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn proposal_does_not_time_out_while_earlier_ones_arrive() {
-        let mut pending = PendingForwards::new(&Config::new(NodeId(3), 0), 1);
+        let mut pending = PendingForwards::new(&Config::new(NodeId(3)), 1);
         let [lost, slow, last] = [(); 3].map(|()| queue(&mut pending));
         let id = EntryId::new(1, 1);
         let Message::Propose { mut proposals, .. } = pending.take_message(3, Term(1), Tick(0)) else {
@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn proposal_behind_a_full_window_is_rejected_when_the_leader_is_silent() {
-        let config = Config { max_inflight_messages: 1, ..Config::new(NodeId(3), 0) };
+        let config = Config { max_inflight_messages: 1, ..Config::new(NodeId(3)) };
         let mut pending = PendingForwards::new(&config, 1);
         let [sent, held] = [(); 2].map(|()| queue(&mut pending));
         pending.take_message(1, Term(1), Tick(0));

@@ -349,8 +349,8 @@ mod tests {
     fn sole_voter_accumulates_no_lease_rounds() {
         use crate::{Config, MemStorage, RawNode, StorageWriter as _, discard_logger};
         let mut storage = MemStorage::with_voters([NodeId(1)]);
-        let config = Config { lease_reads: true, ..Config::new(NodeId(1), 1) };
-        let mut node = RawNode::new(config, storage.reader(), discard_logger()).unwrap();
+        let config = Config { lease_reads: true, ..Config::new(NodeId(1)) };
+        let mut node = RawNode::with_seed(config, storage.reader(), discard_logger(), 1).unwrap();
         for _ in 0..100 {
             node.tick();
             while node.has_ready() {

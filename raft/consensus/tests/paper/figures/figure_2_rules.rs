@@ -79,7 +79,7 @@ fn granted_vote_restarts_the_timer() {
         // The test ends one tick before the longest possible timeout.
         let mut stood = 0;
         for seed in 0..20 {
-            let mut cluster = Cluster::with_logs_and_config(&[&[1], &[], &[]], |config| config.seed = seed);
+            let mut cluster = Cluster::with_logs(&[&[1], &[], &[]]).with_seeds(|_| seed);
             cluster.tick(1, ELECTION - 1);
             cluster.step(envelope(2, 1, 1, vote_request(last)));
             cluster.tick(1, ELECTION - 1);

@@ -134,7 +134,7 @@ fn joint_election_succeeds_when_longest_logs_have_stale_term() {
             let disk = MemStorage::with_membership(membership.clone());
             disk.append(&log_of(terms)).unwrap();
             disk.set_hard_state(HardState { term: Term(term), ..HardState::default() });
-            *cluster.node(id) = Node::new(Config::new(NodeId(id), id), disk, IoMode::AtOnce);
+            *cluster.node(id) = Node::new(Config::new(NodeId(id)), disk, IoMode::AtOnce);
         }
         cluster.pass(8 * ELECTION);
         let leader = cluster.leader().expect("the high term is told with the refusals");

@@ -149,8 +149,8 @@ fn veto_of_a_candidate_expires() {
         let mut cluster = Cluster::with_config(5, |config| {
             let is_first = config.id == NodeId(1);
             (config.election_priority, config.pre_vote) = (is_first.into(), !is_first);
-            config.seed = 8 * seed + config.id.0;
-        });
+        })
+        .with_seeds(|id| 8 * seed + id);
         for one in 1..=5 {
             for other in (one + 1..=5).filter(|other| ![(1, 2), (2, 3)].contains(&(one, *other))) {
                 cluster.network.cut(NodeId(one), NodeId(other));

@@ -33,7 +33,7 @@ fn nodes_joining_with_empty_storage_survive_loss_of_initial_voter() {
 fn joining_node_with_wrong_initial_voters_learns_them_from_the_log() {
     let mut cluster = Cluster::with_spares(2, 2);
     let storage = MemStorage::with_voters([1, 2, 5].map(NodeId));
-    *cluster.node(4) = Node::new(Config::new(NodeId(4), 4), storage, IoMode::AtOnce);
+    *cluster.node(4) = Node::new(Config::new(NodeId(4)), storage, IoMode::AtOnce);
     cluster.elect(1);
     for step in [add_voter(3), remove(2), add_learner(4)] {
         cluster.change_by(1, step);
@@ -47,7 +47,7 @@ fn joining_node_with_wrong_initial_voters_learns_them_from_the_log() {
 fn with_joiner(voters: &[u64]) -> Cluster {
     let mut cluster = Cluster::with_spares(1, 1);
     let storage = MemStorage::with_voters(voters.iter().copied().map(NodeId));
-    *cluster.node(2) = Node::new(Config::new(NodeId(2), 2), storage, IoMode::AtOnce);
+    *cluster.node(2) = Node::new(Config::new(NodeId(2)), storage, IoMode::AtOnce);
     cluster.elect(1);
     cluster.propose(1, "ours");
     cluster

@@ -358,7 +358,7 @@ fn smaller_quorum_completes_waiting_operations() {
 fn operations_on_a_node_without_a_cluster_are_rejected() {
     let mut cluster = Cluster::of(1);
     let nowhere = MemStorage::with_membership(Membership::default());
-    *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, IoMode::AtOnce);
+    *cluster.node(1) = Node::new(Config::new(NodeId(1)), nowhere, IoMode::AtOnce);
     cluster.tick(1, 50);
     assert_eq!((cluster.role(1), cluster.term(1), cluster.take_sent()), (StateRole::Follower, 0, vec![]));
     let add = single(add_voter(1));

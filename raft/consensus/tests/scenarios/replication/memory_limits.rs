@@ -71,7 +71,8 @@ fn campaign_scans_unapplied_log_in_pages() {
     });
 
     let storage = WatchedDisk { disk, most: Arc::clone(&most) };
-    let mut node = RawNode::new(Config::new(NodeId(1), 1), storage, Logger::root(Discard, o!())).unwrap();
+    let mut node =
+        RawNode::with_seed(Config::new(NodeId(1)), storage, Logger::root(Discard, o!()), 1).unwrap();
     node.campaign().unwrap();
     assert_eq!(node.role(), StateRole::PreCandidate);
     let most = most.load(Ordering::Relaxed);
@@ -108,7 +109,8 @@ fn backlog_of_a_slow_state_machine_is_read_back_from_storage() {
     let mut disk = MemStorage::with_voters([NodeId(1)]);
     let most = Arc::new(AtomicUsize::new(0));
     let storage = WatchedDisk { disk: disk.clone(), most: Arc::clone(&most) };
-    let mut node = RawNode::new(Config::new(NodeId(1), 1), storage, Logger::root(Discard, o!())).unwrap();
+    let mut node =
+        RawNode::with_seed(Config::new(NodeId(1)), storage, Logger::root(Discard, o!()), 1).unwrap();
     let command = quorate_consensus::Bytes::from(vec![0; 1_000_000]);
     let mut dispatched = 0;
     node.campaign().unwrap();

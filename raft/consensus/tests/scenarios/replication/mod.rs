@@ -244,7 +244,7 @@ fn follower() -> Node {
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
     disk.append(&run_after(0, &[1, 1, 2])).unwrap();
     disk.set_hard_state(HardState { term: Term(2), vote: None, commit: LogIndex(1), ..HardState::default() });
-    Node::new(Config::new(NodeId(1), 1), disk, IoMode::AtOnce)
+    Node::new(Config::new(NodeId(1)), disk, IoMode::AtOnce)
 }
 
 /// B12: A follower crashed when it received an append that began before the first entry in its compacted log.
@@ -306,7 +306,7 @@ fn follower_that_lost_its_log_causes_no_endless_retries() {
     // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange
     // of messages.
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
-    *cluster.node(3) = Node::new(Config::new(NodeId(3), 9), disk, IoMode::AtOnce);
+    *cluster.node(3) = Node::new(Config::new(NodeId(3)), disk, IoMode::AtOnce).with_seed(9);
     cluster.propose(1, "c");
     // The test would fail here if the messages never stopped.
     cluster.pass(5);

@@ -463,7 +463,8 @@ mod tests {
         // Only a leader can create a `Progress`.
         let membership = Membership { learners: vec![NodeId(2)], ..Membership::of_voters([NodeId(1)]) };
         let mut storage = MemStorage::with_membership(membership);
-        let mut leader = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), discard_logger()).unwrap();
+        let mut leader =
+            RawNode::with_seed(Config::new(NodeId(1)), storage.clone(), discard_logger(), 1).unwrap();
         leader.campaign().unwrap();
         let ready = leader.ready().unwrap();
         storage.write(&ready).unwrap();

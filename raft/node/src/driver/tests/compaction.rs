@@ -181,7 +181,7 @@ fn slow_restore_under_steady_writes() {
     cluster.cut_off.clear();
     cluster.stalled.insert(3);
     // Run for longer than both the leader's snapshot timeout and its log retention.
-    let ticks = 20 * Config::new(NodeId(1), 1).election_ticks;
+    let ticks = 20 * Config::new(NodeId(1)).election_ticks;
     let (mut snapshots_sent, mut cuts) = (0, 0);
     for _ in 0..ticks {
         cluster.propose(1, "x").on_done(drop);

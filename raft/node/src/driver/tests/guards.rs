@@ -177,7 +177,7 @@ fn token_epoch_defaults_to_options_epoch() {
 fn guard_survives_state_machine_lag() {
     let mut timed = Timed::new();
     for ((node, storage), id) in timed.cluster.nodes.iter_mut().zip(&timed.cluster.storages).zip(1..) {
-        let config = Config { max_applying_bytes: 1, ..Config::new(NodeId(id), id) };
+        let config = Config { max_applying_bytes: 1, ..Config::new(NodeId(id)) };
         *node = Member::new(config, storage, &options());
     }
     timed.cluster.settle();

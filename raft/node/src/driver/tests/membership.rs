@@ -148,8 +148,8 @@ fn membership_survives_snapshot_and_restart() {
     assert_eq!(again.driver.status().core.membership.to_string(), "voters=[n1 n2]");
 
     // Node 2 has no snapshot, so it learns the membership from its log.
-    let config = Config { applied: cluster.node(2).dispatch.applied, ..Config::new(NodeId(2), 7) };
-    let durable = Member::new(config, &cluster.storages[1], &options());
+    let config = Config { applied: cluster.node(2).dispatch.applied, ..Config::new(NodeId(2)) };
+    let durable = Member::with_seed(config, &cluster.storages[1], &options(), 7);
     assert_eq!(durable.driver.status().core.membership.to_string(), "voters=[n1 n2]");
 }
 

@@ -73,9 +73,10 @@ impl Driver {
         config: Config,
         options: Options,
         storage: &impl StorageWriter,
+        seed: u64,
     ) -> (Self, Applier<Extended<Journal>>) {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
-        Self::open(config, options, Extended::default(), storage, conditions).unwrap()
+        Self::open(config, options, Extended::default(), storage, conditions, seed).unwrap()
     }
 
     fn run(&mut self, outgoing: &mut Outgoing) {
@@ -148,7 +149,12 @@ impl Driver {
 
 impl Member {
     fn new(config: Config, storage: &MemStorage, options: &Options) -> Self {
-        let (driver, applier) = Driver::open_journal(config, options.clone(), storage);
+        let seed = config.id.0;
+        Self::with_seed(config, storage, options, seed)
+    }
+
+    fn with_seed(config: Config, storage: &MemStorage, options: &Options, seed: u64) -> Self {
+        let (driver, applier) = Driver::open_journal(config, options.clone(), storage, seed);
         Self { driver, writer: Writer::new(storage.clone()), applier }
     }
 
@@ -191,7 +197,7 @@ impl Member {
 
 fn node(id: NodeId, storage: &MemStorage, options: &Options) -> Member {
     // Keep no entries in memory, so that a follower that is behind needs a snapshot.
-    let config = Config { max_log_bytes_in_memory: 0, ..Config::new(id, id.0) };
+    let config = Config { max_log_bytes_in_memory: 0, ..Config::new(id) };
     Member::new(config, storage, options)
 }
 

@@ -64,13 +64,10 @@ impl Schedule {
     fn new(seed: u64) -> Self {
         let options = Options { compact_after_bytes: 300, ..with_request_timeout(30) };
         let voters = [1, 2, 3].map(NodeId);
-        let slow = |id| {
-            let config = Config {
-                max_log_bytes_in_memory: 0,
-                max_applying_bytes: 100,
-                ..Config::new(id, 3 * seed + id.0)
-            };
-            let mut member = Member::new(config, &MemStorage::with_voters(voters), &options);
+        let slow = |id: NodeId| {
+            let config = Config { max_log_bytes_in_memory: 0, max_applying_bytes: 100, ..Config::new(id) };
+            let mut member =
+                Member::with_seed(config, &MemStorage::with_voters(voters), &options, 3 * seed + id.0);
             // Behave as with a real disk.
             member.driver.writes.defers_commit_writes = true;
             Slow { member, writes: VecDeque::new(), applies: VecDeque::new(), snapshot: None }

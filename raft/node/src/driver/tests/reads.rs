@@ -13,7 +13,7 @@ fn cluster_with_leases() -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, &options());
     for node in &mut cluster.nodes {
         let (id, storage) = (node.driver.raw.id(), MemStorage::with_voters([1, 2, 3].map(NodeId)));
-        *node = Member::new(Config { lease_reads: true, ..Config::new(id, id.0) }, &storage, &options());
+        *node = Member::new(Config { lease_reads: true, ..Config::new(id) }, &storage, &options());
     }
     // With lease reads, nodes do not vote for a while after startup.
     cluster.tick(60);
@@ -87,7 +87,7 @@ fn lease_read_on_follower_goes_through_leader() {
 #[test]
 fn lease_query_is_answered_when_leases_are_disabled() {
     let storage = MemStorage::with_voters([NodeId(1)]);
-    let mut node = Member::new(Config::new(NodeId(1), 1), &storage, &options());
+    let mut node = Member::new(Config::new(NodeId(1)), &storage, &options());
     node.driver.raw.campaign().unwrap();
     let mut ticket = node.driver.query(Consistency::Lease);
     node.run(&mut Outgoing::default());

@@ -59,8 +59,8 @@ impl Node {
     fn new() -> Self {
         let recorder =
             Recorder { inner: MemStorage::with_voters([1, 2].map(NodeId)), events: Arc::default() };
-        let config = Config { pre_vote: false, ..Config::new(NodeId(1), 1) };
-        let (driver, applier) = Driver::open_journal(config, options(), &recorder);
+        let config = Config { pre_vote: false, ..Config::new(NodeId(1)) };
+        let (driver, applier) = Driver::open_journal(config, options(), &recorder, 1);
         Self { driver, writer: Writer::new(recorder.clone()), applier, recorder }
     }
 

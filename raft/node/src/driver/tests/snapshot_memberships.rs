@@ -46,7 +46,7 @@ fn node_with_empty_storage_makes_no_snapshot_until_it_knows_the_members() {
     let mut cluster = Cluster::new(3, &options());
     cluster.propose_many(1);
     let storage = MemStorage::new();
-    let mut config = Config::new(NodeId(4), 4);
+    let mut config = Config::new(NodeId(4));
     config.overrides.max_committed_bytes_per_ready = 0;
     cluster.nodes.push(Member::new(config, &storage, &short_log()));
     cluster.storages.push(storage.clone());

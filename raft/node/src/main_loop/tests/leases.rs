@@ -8,7 +8,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 impl Bench {
     /// Creates node 1 of three as a leader that holds a lease, because n2 responds to it.
     fn with_lease() -> Self {
-        let mut bench = Self::with_config(3, Config { lease_reads: true, ..Config::new(NodeId(1), 1) });
+        let mut bench = Self::with_config(3, Config { lease_reads: true, ..Config::new(NodeId(1)) });
         for _ in 0..40 {
             bench.pass(TICK);
             bench.iterate();

@@ -4,7 +4,7 @@ use super::*;
 use crate::consensus::Proposal;
 
 fn leader() -> Bench {
-    let mut bench = Bench::with_config(1, Config { max_entry_bytes: 1000, ..Config::new(NodeId(1), 1) });
+    let mut bench = Bench::with_config(1, Config { max_entry_bytes: 1000, ..Config::new(NodeId(1)) });
     bench.handle.campaign();
     bench.run();
     bench

@@ -121,7 +121,7 @@ fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
     let open = || {
         let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
         let options = Options { tick: TICK, ..Options::default() };
-        Bench::open(Config::new(NodeId(1), 1), &options, storage, Duration::ZERO)
+        Bench::open(Config::new(NodeId(1)), &options, storage, Duration::ZERO, 1)
     };
     let ticks_until_it_stands = |bench: &mut Bench| {
         let driver = &mut bench.node_mut().driver;

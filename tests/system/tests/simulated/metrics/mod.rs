@@ -7,7 +7,7 @@ use quorate::{
     NodeId,
     consensus::{Config, MemStorage},
     metrics::{Encoder, Histogram, MetricSource},
-    node::{Handle, Node, Options},
+    node::{Handle, Node},
     tcp::{Identity, TcpOptions, TcpTransport},
     transport::{MemNetwork, Transport},
 };
@@ -16,7 +16,7 @@ use self::page::Page;
 use crate::support::{nodes::Journal, *};
 
 fn start(network: &MemNetwork, id: NodeId, voters: &[NodeId]) -> Node<Journal> {
-    let mut config = Config::new(id, id.0);
+    let mut config = Config::new(id);
     config.max_entry_bytes = 1_000;
     start_with(config, network, voters)
 }
@@ -30,7 +30,8 @@ fn start_with(config: Config, network: &MemNetwork, voters: &[NodeId]) -> Node<J
 
 fn start_over(transport: impl Transport + 'static, config: Config, voters: &[NodeId]) -> Node<Journal> {
     let storage = MemStorage::with_voters(voters.to_vec());
-    Node::start(config, Options::default(), Journal::default(), storage, transport, log::to_trace()).unwrap()
+    let builder = Node::builder(config.id).logger(log::to_trace()).configure(|group| group.raft = config);
+    builder.start(Journal::default(), storage, transport).unwrap()
 }
 
 /// Renders pages until one is as it should be.
@@ -106,7 +107,7 @@ fn elections_that_are_not_won_are_counted_as_lost() {
         let (network, voters) = (MemNetwork::new(), [1, 2].map(NodeId));
         let outcome = |page: &Page, outcome| page.value("quorate_elections_total", outcome).unwrap();
         // Without a peer and without pre-vote, the node keeps starting elections.
-        let mut config = Config::new(NodeId(1), 1);
+        let mut config = Config::new(NodeId(1));
         config.pre_vote = false;
         let first = start_with(config, &network, &voters);
         let page = page_with(&first.handle(), |page| outcome(page, "outcome=\"lost\"") >= 2.0);
@@ -163,7 +164,7 @@ fn documentation_matches_the_page() {
             let identity = Identity { cluster: 7, node: voters[at], incarnation: 1_000 + voters[at].0 };
             let tcp = TcpTransport::bind(&addresses[at], identity, options.clone(), log::to_trace()).unwrap();
             tcp.set_peer(voters[1 - at], addresses[1 - at].clone());
-            let node = start_over(tcp.sender(), Config::new(voters[at], voters[at].0), &voters);
+            let node = start_over(tcp.sender(), Config::new(voters[at]), &voters);
             tcp.attach(node.handle());
             node.handle().metrics().add(tcp.metrics());
             (node, tcp)

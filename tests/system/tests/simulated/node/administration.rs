@@ -162,14 +162,7 @@ fn mem_network_rejects_node_with_lost_storage() {
         drop(nodes.take(N1));
         let start = || {
             let (disk, transport) = (Nodes::new(3).disk(N1), nodes.network.transport(N1));
-            Node::start(
-                Config::new(N1, 9),
-                Options::default(),
-                Journal::default(),
-                disk,
-                transport,
-                log::to_trace(),
-            )
+            Node::builder(N1).logger(log::to_trace()).start(Journal::default(), disk, transport)
         };
         assert!(matches!(start(), Err(StartError::StorageLost { node: N1 })));
         nodes.network.forget(N1);

@@ -19,8 +19,8 @@ fn printed(error: impl Error + 'static) -> String {
 /// Returns what a program prints if a node cannot start with this id and these options.
 fn of_start(id: NodeId, options: Options) -> String {
     let (disk, transport) = (Nodes::new(1).disk(N1), MemNetwork::new().transport(N1));
-    let node = Node::start(Config::new(id, 1), options, Journal::default(), disk, transport, log::to_trace());
-    printed(node.unwrap_err())
+    let builder = Node::builder(id).logger(log::to_trace()).configure(|config| config.node = options);
+    printed(builder.start(Journal::default(), disk, transport).unwrap_err())
 }
 
 #[test]

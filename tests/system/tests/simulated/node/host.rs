@@ -100,8 +100,9 @@ fn start_alone(
 ) -> Node<Journal> {
     // With a timeout, commands wait for the election.
     let options = Options { request_timeout: Some(TIMEOUT), compact_after_bytes, ..Options::default() };
-    let (config, transport) = (Config::new(N1, 1), MemNetwork::new().transport(N1));
-    let node = host.start(config, options, Journal::default(), storage, transport, log::to_trace()).unwrap();
+    let builder =
+        Node::builder(N1).host(host).logger(log::to_trace()).configure(|config| config.node = options);
+    let node = builder.start(Journal::default(), storage, MemNetwork::new().transport(N1)).unwrap();
     node.handle().campaign();
     node
 }

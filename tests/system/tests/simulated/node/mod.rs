@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use quorate::{
     NodeId,
-    consensus::{Config, LogIndex, MemStorage, StateRole},
+    consensus::{LogIndex, MemStorage, StateRole},
     node::{Node, Options, Outcome, RejectionReason, StopReason, UnknownReason},
     transport::MemNetwork,
 };

@@ -107,14 +107,7 @@ fn state_machine_must_cover_last_compacted_command() {
         }
         let empty = Counter::default();
         let transport = nodes.network.transport(N1);
-        let started = Node::start(
-            Config::new(N1, 1),
-            Options::default(),
-            empty,
-            nodes.disk(N1),
-            transport,
-            logging::discard(),
-        );
+        let started = Node::builder(N1).logger(logging::discard()).start(empty, nodes.disk(N1), transport);
         assert!(matches!(started, Err(StartError::StateLost { .. })));
     });
 }

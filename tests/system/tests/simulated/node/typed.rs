@@ -312,8 +312,7 @@ fn versioned_state_machine_is_rejected() {
         let state = Typed::<Lease<2>>::default();
         let transport = MemNetwork::new().transport(N1);
         let logger = quorate::logging::discard();
-        let started =
-            Node::start(Config::new(N1, 1), Options::default(), state, MemStorage::new(), transport, logger);
+        let started = Node::builder(N1).logger(logger).start(state, MemStorage::new(), transport);
         assert!(started.unwrap_err().to_string().contains("VERSION 2"));
     });
 }
@@ -325,11 +324,10 @@ fn first_proposal_with_default_options_waits_for_the_first_election() {
         let voters = [1, 2, 3].map(NodeId);
         let network = MemNetwork::new();
         let nodes = voters.map(|id| {
-            let config = Config::with_random_seed(id);
             let state = Typed::<Words>::default();
             let storage = MemStorage::with_voters(voters);
             let logger = quorate::logging::discard();
-            let node = Node::start(config, Options::default(), state, storage, network.transport(id), logger);
+            let node = Node::builder(id).logger(logger).start(state, storage, network.transport(id));
             let node = node.unwrap();
             network.attach(id, node.handle());
             node

@@ -31,8 +31,8 @@ impl Alone {
     fn new(storage: impl StorageWriter + 'static) -> Self {
         let ((sender, sent), journal) = (unbounded(), Journal::default());
         let options = Options { tick: 3600 * SECOND, stop_transfer_ticks: 0, ..Options::default() };
-        let node =
-            Node::start(Config::new(N1, 1), options, journal.clone(), storage, Sent(sender), log::to_trace());
+        let builder = Node::builder(N1).logger(log::to_trace()).configure(|config| config.node = options);
+        let node = builder.start(journal.clone(), storage, Sent(sender));
         Self { node: node.unwrap(), sent, journal }
     }
 

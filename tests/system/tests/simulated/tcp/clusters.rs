@@ -10,9 +10,9 @@ use std::{
 };
 
 use quorate::{
-    consensus::{Config, Membership},
+    consensus::Membership,
     log::{DiskLog, DiskOptions},
-    node::Options,
+    node::Node,
 };
 use quorate_simulator::os::{self, net::TcpStream};
 
@@ -152,11 +152,8 @@ fn node_that_starts_without_members_can_be_added() {
                 let log = DiskLog::open("/data", small, log::to_trace()).unwrap();
                 let (storage, sender) =
                     (log.group(GroupId::DEFAULT, id, members).unwrap(), site.transport.sender());
-                let (config, state) = (Config::new(id, id.0), Journal::default());
-                let node = site
-                    .host
-                    .start(config, Options::default(), state, storage, sender, log::to_trace())
-                    .unwrap();
+                let builder = Node::builder(id).host(&site.host).logger(log::to_trace());
+                let node = builder.start(Journal::default(), storage, sender).unwrap();
                 site.transport.attach(node.handle());
                 (node, site)
             })

@@ -80,11 +80,11 @@ impl Servers {
     /// Starts a process on the server's storage, replacing any running process.
     pub(super) fn start(&mut self, server: usize) {
         self.lives += 1;
-        let mut config = Config::new(NodeId(server as u64 + 1), self.lives);
+        let mut config = Config::new(NodeId(server as u64 + 1));
         (self.config)(&mut config);
         let mut options = Options { tick: TICK, ..Options::default() };
         options.overrides.clients_retry = true;
-        let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now);
+        let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now, self.lives);
         let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
         let to_loop = bench.handle.shared.to_loop.clone();
         let call = move |call| to_loop.control(Control::Quiesce(call));
