@@ -34,14 +34,14 @@ struct Counter {
 
 impl StateMachine for Counter {
     /// The total after the command, or `None` if the command was invalid.
-    type Response = Option<i64>;
+    type Reply = Option<i64>;
     type Query = ();
     type Answer = i64;
 
     /// Every node calls this for every command, in the same order. It must be deterministic, so it must not
     /// use the clock, random numbers, or other external input.
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Option<i64>, BoxError> {
-        // An error would stop the node, so an invalid command is reported in the response.
+        // An error would stop the node, so an invalid command is reported in the reply.
         let amount = String::from_utf8_lossy(command).parse().ok();
         let total = amount.and_then(|amount| self.total.checked_add(amount));
         self.total = total.unwrap_or(self.total);

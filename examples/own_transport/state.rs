@@ -43,7 +43,7 @@ pub(crate) struct Numbers {
 
 impl StateMachine for Numbers {
     /// `None` for a join, or for a delayed duplicate that arrives after the client's next request.
-    type Response = Option<u64>;
+    type Reply = Option<u64>;
     type Query = ();
     type Answer = u64;
 

@@ -62,13 +62,13 @@ impl<S: Replicated> PanicSafe<S> {
 
 impl<S: Replicated> StateMachine for PanicSafe<S> {
     /// The reply, or an error if the command panicked.
-    type Response = Result<S::Reply>;
+    type Reply = Result<S::Reply>;
     /// An encoded `S::Query`, because that type may not be `Send`.
     type Query = Bytes;
     /// The answer, or an error if the query panicked.
     type Answer = Result<S::Answer>;
 
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError> {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Reply, BoxError> {
         match catch_panic(|| self.state.apply(id, command)) {
             Ok(reply) => {
                 self.backup.get_mut().since.push(Entry::command(id, command.clone()));

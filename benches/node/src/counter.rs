@@ -20,7 +20,7 @@ impl Counter {
 }
 
 impl StateMachine for Counter {
-    type Response = u64;
+    type Reply = u64;
     type Query = ();
     type Answer = u64;
 

@@ -31,7 +31,7 @@ pub(super) struct Journal {
 
 impl StateMachine for Journal {
     /// The number of lines, including the new one.
-    type Response = usize;
+    type Reply = usize;
     type Query = ();
     type Answer = Vec<String>;
 
@@ -69,7 +69,7 @@ pub(super) struct Extended<S> {
 }
 
 impl<S: StateMachine> StateMachine for Extended<S> {
-    type Response = S::Response;
+    type Reply = S::Reply;
     type Query = S::Query;
     type Answer = S::Answer;
 
@@ -77,7 +77,7 @@ impl<S: StateMachine> StateMachine for Extended<S> {
         S::check(command)
     }
 
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<S::Response, BoxError> {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<S::Reply, BoxError> {
         self.epoch = if command == "epoch 5" { 5 } else { self.epoch };
         self.inner.apply(id, command)
     }

@@ -65,7 +65,7 @@
 //! struct Count(u64);
 //!
 //! impl StateMachine for Count {
-//!     type Response = u64;
+//!     type Reply = u64;
 //!     type Query = ();
 //!     type Answer = u64;
 //!     fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {

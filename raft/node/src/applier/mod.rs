@@ -121,7 +121,7 @@ pub(crate) struct Applier<S: StateMachine> {
     /// Whether a client is waiting for any entry in the backlog.
     is_awaited: bool,
     /// Outcomes in the current batch that clients may be waiting for.
-    outcomes: Vec<(LogIndex, Outcome<S::Response>)>,
+    outcomes: Vec<(LogIndex, Outcome<S::Reply>)>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
     /// The last applied entry. After a restart, entries up to this one may be delivered again and are
@@ -426,7 +426,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Applies an entry. If the state machine skips it, the outcome is unknown, because the entry may still
     /// be applied after a restart.
-    fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
+    fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Reply>, StopReason> {
         debug_assert!(self.applying < Some(entry.id.index), "entries must be applied in log order");
         let index = entry.id.index;
         self.applying = Some(index);
@@ -446,7 +446,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(response.map_or(Outcome::Unknown(UnknownReason::Undecided), Outcome::Applied))
     }
 
-    fn call_apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, BoxError> {
+    fn call_apply(&mut self, entry: &Entry) -> Result<Option<S::Reply>, BoxError> {
         let is_intercepted = match self.state_machine.extension() {
             Some(extension) => extension.intercept(entry)?,
             None => false,

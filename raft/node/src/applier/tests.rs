@@ -29,7 +29,7 @@ struct Counter {
 }
 
 impl StateMachine for Counter {
-    type Response = usize;
+    type Reply = usize;
     type Query = ();
     type Answer = usize;
 

@@ -60,13 +60,13 @@ impl<S: StateMachine> Handle<S> {
     /// If no leader is known, the command waits for one for up to
     /// [`Options::leader_timeout`](crate::Options::leader_timeout). As long as the leader does not change, a
     /// caller's commands are applied in the order proposed.
-    pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
+    pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Reply> {
         let (completion, ticket) = self.ticket();
         self.shared.propose(command.into(), completion);
         ticket
     }
 
-    /// Proposes a batch of commands, which are applied in order. A single ticket returns all responses.
+    /// Proposes a batch of commands, which are applied in order. A single ticket returns all replies.
     ///
     /// Batching is cheaper than calling [`propose`](Self::propose) repeatedly. A leader accepts either all of
     /// the commands or none. If it then loses leadership, only a prefix might be applied: see
@@ -75,7 +75,7 @@ impl<S: StateMachine> Handle<S> {
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
-    ) -> Ticket<Vec<S::Response>> {
+    ) -> Ticket<Vec<S::Reply>> {
         self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
     }
 
@@ -90,7 +90,7 @@ impl<S: StateMachine> Handle<S> {
     ///
     /// ```
     /// # use quorate_node::{Handle, Outcome, StateMachine, Ticket};
-    /// # fn example<S: StateMachine<Query = (), Answer = u64>>(handle: &Handle<S>) -> Option<Ticket<S::Response>> {
+    /// # fn example<S: StateMachine<Query = (), Answer = u64>>(handle: &Handle<S>) -> Option<Ticket<S::Reply>> {
     /// let term = handle.status().core.hard_state.term;
     /// let Ok(Outcome::Applied(count)) = handle.query(()).wait(std::time::Duration::from_secs(1)) else {
     ///     return None; // no leader responded in time
@@ -103,7 +103,7 @@ impl<S: StateMachine> Handle<S> {
     /// The term check protects against other leaders, but not against other clients, whose commands may still
     /// be applied between the read and the proposal. If that can happen, include the expected state in the
     /// command and have the state machine compare it.
-    pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
+    pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Reply> {
         self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
     }
 
@@ -176,7 +176,7 @@ impl<S> Handle<S> {
         self.read(ReadKind::Export, consistency)
     }
 
-    /// Returns an index up to which this node's state machine has applied the log. Every response or answer
+    /// Returns an index up to which this node's state machine has applied the log. Every reply or answer
     /// that this node returned before this call reflects only entries up to that index.
     pub fn last_applied(&self) -> LogIndex {
         self.shared.activity.last_applied()
@@ -368,7 +368,7 @@ pub trait HandleExt<S> {
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
-        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+        convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
     ) -> Ticket<R>
     where
         S: StateMachine;
@@ -412,7 +412,7 @@ impl<S> HandleExt<S> for Handle<S> {
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
-        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+        convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
     ) -> Ticket<R>
     where
         S: StateMachine,

@@ -12,7 +12,7 @@
 //! # use bytes::Bytes;
 //! # struct Nothing;
 //! # impl StateMachine for Nothing {
-//! #     type Response = ();
+//! #     type Reply = ();
 //! #     type Query = ();
 //! #     type Answer = ();
 //! #     fn apply(&mut self, _: EntryId, _: &Bytes) -> Result<(), BoxError> { Ok(()) }

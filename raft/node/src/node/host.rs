@@ -69,7 +69,7 @@ use crate::{
 /// # use quorate_node::{BoxError, StateMachine, consensus::{EntryId, WriteSnapshotFn}};
 /// # struct Counter;
 /// # impl StateMachine for Counter {
-/// #     type Response = ();
+/// #     type Reply = ();
 /// #     type Query = ();
 /// #     type Answer = ();
 /// #     fn apply(&mut self, _: EntryId, _: &bytes::Bytes) -> Result<(), BoxError> { Ok(()) }

@@ -48,7 +48,7 @@ pub enum Consistency {
     /// remembers the index of its last command can read its own writes on any node.
     ///
     /// [`StateMachine::apply`](crate::StateMachine::apply) receives the index of each command. The state
-    /// machine can return it in its response, so that clients know it.
+    /// machine can return it in its reply, so that clients know it.
     ///
     /// The query sends no messages. It waits until this node has applied the given index.
     AtLeast(LogIndex),

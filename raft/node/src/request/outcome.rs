@@ -11,7 +11,7 @@ use crate::consensus::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "the command may have been rejected"]
 pub enum Outcome<T> {
-    /// The command was applied on this node, and this is the state machine's response. For a query, this is
+    /// The command was applied on this node, and this is the state machine's reply. For a query, this is
     /// the answer.
     Applied(T),
     /// The request did not take effect and never will. It is safe to retry.
@@ -21,7 +21,7 @@ pub enum Outcome<T> {
     Unknown(UnknownReason),
 }
 
-/// An [`Outcome`] without a response.
+/// An [`Outcome`] without a reply.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// See [`Outcome::Rejected`]. It is safe to retry.
@@ -202,7 +202,7 @@ quorate_consensus::debug_with_message! {
 }
 
 impl<T> Outcome<T> {
-    /// Returns the response or the answer, if there is one.
+    /// Returns the reply or the answer, if there is one.
     pub fn applied(self) -> Option<T> {
         self.into_result().ok()
     }
@@ -219,7 +219,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// Applies `change` to the response, if there is one.
+    /// Applies `change` to the reply, if there is one.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
             Self::Applied(response) => Outcome::Applied(change(response)),

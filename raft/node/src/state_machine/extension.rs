@@ -34,7 +34,7 @@ pub trait Extension {
     fn setup(&self, options: &Options) -> Result<Setup, StartError>;
 
     /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
-    /// extension applied the entry itself, without a response. An on-disk state machine then stores the
+    /// extension applied the entry itself, without a reply. An on-disk state machine then stores the
     /// entry's ID as it would a command's.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
 /// A state machine must be **deterministic**: the same commands in the same order must produce the same state
-/// and responses on every node, including when they are replayed after a restart. Do not read clocks or
+/// and replies on every node, including when they are replayed after a restart. Do not read clocks or
 /// files, generate random numbers, or depend on hash map iteration order. If a command needs the time, its
 /// proposer should include it in the command.
 ///
@@ -57,7 +57,7 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// struct Register(Bytes);
 ///
 /// impl StateMachine for Register {
-///     type Response = Bytes; // the previous value
+///     type Reply = Bytes; // the previous value
 ///     type Query = ();
 ///     type Answer = Bytes;
 ///
@@ -81,7 +81,7 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// ```
 pub trait StateMachine: Send + 'static {
     /// The result of a command, which its proposer receives.
-    type Response: Send + 'static;
+    type Reply: Send + 'static;
     /// A query, which reads the state and does not change it.
     type Query: Send + 'static;
     /// The answer to a query.
@@ -90,14 +90,14 @@ pub trait StateMachine: Send + 'static {
     /// Applies one command. Indexes are strictly increasing but may have gaps, because Raft uses some entries
     /// internally.
     ///
-    /// An invalid command is committed like any other. Report the error in the response, and make sure that
+    /// An invalid command is committed like any other. Report the error in the reply, and make sure that
     /// it is the same on every node.
     ///
     /// # Errors
     /// An error **stops this node**, which retries the command after a restart. Return one only if other
     /// nodes might succeed: after a disk failure, or [`UnknownCommand`] for a command from a newer
     /// application version.
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError>;
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Reply, BoxError>;
 
     /// Answers a query from the current state. The node first ensures that the state is fresh enough for the
     /// requested [`Consistency`](crate::Consistency).
@@ -128,7 +128,7 @@ pub trait StateMachine: Send + 'static {
     /// [`RejectionReason::UnknownCommand`](crate::RejectionReason::UnknownCommand).
     ///
     /// By default, every command is accepted, and [`apply`](Self::apply) reports invalid ones in its
-    /// response. A state machine that decodes its commands should reject undecodable ones here, so that a
+    /// reply. A state machine that decodes its commands should reject undecodable ones here, so that a
     /// client that is newer than the servers gets an error. Otherwise the command would be committed and
     /// would stop the servers.
     ///
@@ -157,7 +157,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Finishes a restore or a (possibly empty) batch of commands. The node calls this before it sends any of
-    /// the batch's responses, and before the next query, snapshot or sync. Does nothing by default.
+    /// the batch's replies, and before the next query, snapshot or sync. Does nothing by default.
     ///
     /// # Errors
     /// An error stops the node.

@@ -116,7 +116,7 @@ impl<R: Replicated> Typed<R> {
 }
 
 impl<R: Replicated> StateMachine for Typed<R> {
-    type Response = R::Reply;
+    type Reply = R::Reply;
     type Query = Box<dyn FnOnce(&R) + Send>;
     type Answer = ();
 

@@ -478,7 +478,7 @@ fn describe_dropped(fields: &BTreeSet<String>, source: &str) -> String {
 }
 
 impl StateMachine for ReplicaMachine {
-    type Response = SessionResponse;
+    type Reply = SessionResponse;
     type Query = ReplicaQuery;
     type Answer = ();
 

@@ -61,7 +61,7 @@ fn command(number: u64, after: u64, before: u64) -> Vec<u8> {
 }
 
 impl StateMachine for Ledger {
-    type Response = Contents;
+    type Reply = Contents;
     /// Whether the answer should contain the full contents instead of only the view.
     type Query = bool;
     type Answer = Contents;

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct Count(u64);
 
 impl StateMachine for Count {
-    type Response = u64;
+    type Reply = u64;
     type Query = ();
     type Answer = u64;
 

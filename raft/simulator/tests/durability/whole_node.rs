@@ -84,7 +84,7 @@ impl Texts {
 }
 
 impl StateMachine for Texts {
-    type Response = ();
+    type Reply = ();
     type Query = ();
     type Answer = ();
 

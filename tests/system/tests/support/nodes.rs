@@ -104,7 +104,7 @@ impl Drop for Journal {
 }
 
 impl StateMachine for Journal {
-    type Response = usize;
+    type Reply = usize;
     type Query = ();
     type Answer = Vec<String>;
 

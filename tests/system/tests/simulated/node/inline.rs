@@ -28,7 +28,7 @@ impl Probe {
 }
 
 impl StateMachine for Probe {
-    type Response = bool;
+    type Reply = bool;
     type Query = ();
     type Answer = ();
 

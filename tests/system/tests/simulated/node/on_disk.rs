@@ -32,7 +32,7 @@ struct Counter {
 }
 
 impl StateMachine for Counter {
-    type Response = u8;
+    type Reply = u8;
     type Query = ();
     type Answer = u8;
 

@@ -16,7 +16,7 @@ use super::*;
 struct Sink(Gate);
 
 impl StateMachine for Sink {
-    type Response = ();
+    type Reply = ();
     type Query = ();
     type Answer = ();
 
