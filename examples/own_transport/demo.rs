@@ -14,10 +14,8 @@ use std::{
 };
 
 use quorate_log::DiskLog;
-use quorate_node::{
-    consensus::NodeId,
-    typed::{decode, encode},
-};
+use quorate_node::consensus::NodeId;
+use quorate_typed::{decode, encode};
 use tempfile::TempDir;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! A service that issues consecutive numbers, using a custom transport over Unix domain sockets.
 //!
-//! The service needs `quorate-log`, and `quorate-node` with the `prost` feature. It trusts any process that
+//! The service needs `quorate-log`, `quorate-typed`, and `quorate-node` with the `prost` feature. It trusts any process that
 //! can open its sockets. `docs/guide/nodes.md` builds it step by step.
 //!
 //! Run it with `cargo run --example own_transport`.

@@ -8,10 +8,8 @@ use std::{
     time::Duration,
 };
 
-use quorate_node::{
-    consensus::{Bytes, NodeId},
-    typed::{decode, encode},
-};
+use quorate_node::consensus::{Bytes, NodeId};
+use quorate_typed::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;

@@ -10,12 +10,8 @@ use std::{
 };
 
 use quorate_log::{DiskLog, DiskOptions};
-use quorate_node::{
-    GroupId, Handle, Node,
-    consensus::Membership,
-    logging,
-    typed::{decode, encode},
-};
+use quorate_node::{GroupId, Handle, Node, consensus::Membership, logging};
+use quorate_typed::{decode, encode};
 
 use crate::{
     Result,

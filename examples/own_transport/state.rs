@@ -9,8 +9,8 @@ use std::{
 use quorate_node::{
     BoxError, StateMachine,
     consensus::{Bytes, EntryId, WriteSnapshotFn},
-    typed::{decode, decode_command, encode},
 };
+use quorate_typed::{decode, decode_command, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{protocol::Member, transport::Network};

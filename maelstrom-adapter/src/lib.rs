@@ -81,7 +81,7 @@
 //! clients wait one second or ten times the latency, whichever is longer, and all others wait five seconds.
 //!
 //! # Supported types
-//! Requests and snapshots are [encoded](quorate_node::typed#which-types) with field and variant names, so all
+//! Requests and snapshots are [encoded](quorate_typed#which-types) with field and variant names, so all
 //! serde attributes, `serde_json::Value`, and maps with arbitrary keys are supported. A node can read
 //! requests persisted by an earlier version of the application, provided that new fields have
 //! `#[serde(default)]` and no field or variant was removed. If a leader running a newer version accepts a
@@ -111,7 +111,7 @@ use serde::Serialize;
 pub use lossy_file_system::LossyFileSystem;
 pub use maelstrom::{Error, ErrorCode, Result};
 pub use options::{LogLevel, NodeOptions};
-pub use quorate_node::Replicated;
+pub use quorate_typed::Replicated;
 pub use serde;
 pub use serde_json;
 use service::Service;

@@ -15,11 +15,11 @@ use maelstrom::{
     raw::{Handler, Message, Outbox, ReturnAddress},
 };
 use quorate_node::{
-    Handle, Node, Outcome, RejectionReason, Replicated,
+    Handle, Node, Outcome, RejectionReason,
     consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
     transport::Inbox as _,
-    typed::encode,
 };
+use quorate_typed::{Replicated, encode};
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 

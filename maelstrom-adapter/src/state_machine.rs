@@ -11,11 +11,11 @@ use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 use quorate_node::{
-    BoxError, Options, Replicated, StartError, StateMachine, UnknownCommand,
+    BoxError, Options, StartError, StateMachine, UnknownCommand,
     consensus::{Entry, EntryId, WriteSnapshotFn},
-    extension::{Extension, Report, Setup},
-    typed::{Typed, decode},
+    internals::{Extension, Report, Setup},
 };
+use quorate_typed::{Replicated, Typed, decode};
 
 /// A state machine wrapper that recovers from panicking commands.
 ///
@@ -151,7 +151,7 @@ fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T> {
 mod tests {
     use std::collections::HashMap;
 
-    use quorate_node::typed::encode;
+    use quorate_typed::encode;
     use serde::{Deserialize, Serialize};
     use serde_json::{Value, json};
 

@@ -100,8 +100,8 @@ pub enum StartError {
         /// The minimum request timeout: two election timeouts.
         needed: Duration,
     },
-    /// The [`Typed`](crate::typed::Typed) state machine declares this
-    /// [`VERSION`](crate::Replicated::VERSION), but standalone nodes do not negotiate versions. Use a
+    /// The `Typed` state machine declares this
+    /// `VERSION`, but standalone nodes do not negotiate versions. Use a
     /// `Server`, or leave `VERSION` at 1 and migrate with a command.
     #[error(
         "the state machine has VERSION {0}, but standalone nodes do not negotiate versions; use a `Server`"

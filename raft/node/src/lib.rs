@@ -51,6 +51,8 @@ mod error;
 mod export;
 mod fetcher;
 mod handle;
+#[doc(hidden)]
+pub mod internals;
 mod job_queue;
 pub mod leadership;
 mod log_time;
@@ -67,7 +69,6 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod transport;
-pub mod typed;
 mod writer;
 
 pub use quorate_consensus as consensus;
@@ -82,7 +83,6 @@ pub use self::{
     error::{BoxError, Component, RestoreError, StartError, StateError, StopReason, UnknownCommand},
     export::{Export, ImportError},
     handle::{Handle, leadership_changes::LeadershipChanges, status_changes::StatusChanges},
-    metrics::node::Totals,
     node::{Node, builder::NodeBuilder, host::Host},
     options::{GroupConfig, Options, OptionsError},
     request::{
@@ -90,32 +90,8 @@ pub use self::{
         outcome::{
             MembershipError, Outcome, Rejection, RejectionReason, RequestError, SizeLimit, UnknownReason,
         },
-        ticket::{Completion, StillPending, Ticket},
+        ticket::{StillPending, Ticket},
     },
-    state_machine::{StateMachine, SyncFn, extension},
-    status::{
-        Counters, MemberStatus, NodeStatus, ReplicaRole,
-        failure::{Failure, FailureCause, Method},
-    },
-    typed::Replicated,
+    state_machine::{StateMachine, SyncFn},
+    status::{Counters, MemberStatus, NodeStatus, ReplicaRole},
 };
-
-/// Internals that the `quorate` crate needs to run replicas and serve clients. May change in any release.
-#[doc(hidden)]
-pub mod internals {
-    pub use crate::typed::{
-        encoding::{
-            answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
-            encode_within, read_state,
-        },
-        state_machine::write_state,
-        verify::write_and_verify,
-    };
-    pub use crate::{
-        applier::{activity::Call, checkpoint::checkpoint_index},
-        handle::HandleExt,
-        node::{host::HostExt, validate::check_settings},
-        options::Overrides,
-        request::batch::Outcomes,
-    };
-}

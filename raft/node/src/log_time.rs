@@ -81,7 +81,7 @@ pub struct LogClock {
     term_begin: Duration,
     /// When this node last timestamped a client command or saw a leader change.
     last_request: Duration,
-    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline). Relative to the last
+    /// See `Replicated::time_until_deadline`. Relative to the last
     /// applied command.
     time_until_deadline: Option<Duration>,
 }

@@ -124,16 +124,6 @@ pub struct Options {
     /// Default: `false`.
     pub sync_commit_index: bool,
 
-    /// Whether the node reports a hung state machine. If disabled, requests that are waiting for the state
-    /// machine also never time out while this node is the leader. A `Server` disables this because it has its
-    /// own watchdog. Default: `true`.
-    pub monitor_state_machine: bool,
-
-    /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
-    /// enables this only in its main group, because thousands of groups would otherwise report the same
-    /// unresponsive server. Default: `true`.
-    pub monitor_members: bool,
-
     #[doc(hidden)]
     pub overrides: Overrides,
 }
@@ -153,6 +143,14 @@ pub struct Overrides {
     pub snapshot_expansion_factor: u32,
     /// Whether clients look for the leader and retry, so that commands need not wait out an election here.
     pub clients_retry: bool,
+    /// Whether the node reports a hung state machine. If disabled, requests that are waiting for the state
+    /// machine also never time out while this node is the leader. A `Server` disables this because it has its
+    /// own watchdog.
+    pub monitor_state_machine: bool,
+    /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
+    /// enables this only in its main group, because thousands of groups would otherwise report the same
+    /// unresponsive server.
+    pub monitor_members: bool,
 }
 
 impl Default for Overrides {
@@ -163,6 +161,8 @@ impl Default for Overrides {
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 2,
             clients_retry: false,
+            monitor_state_machine: true,
+            monitor_members: true,
         }
     }
 }
@@ -180,8 +180,6 @@ impl Default for Options {
             sync_state_after: Duration::from_secs(1),
             epoch: 0,
             sync_commit_index: false,
-            monitor_state_machine: true,
-            monitor_members: true,
             overrides: Overrides::default(),
         }
     }

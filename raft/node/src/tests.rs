@@ -12,10 +12,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    BoxError, Completion, Options, StartError, StopReason, Ticket, UnknownCommand,
+    BoxError, Options, StartError, StopReason, Ticket, UnknownCommand,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
     consensus::{Entry, EntryId, StorageWriter, WriteSnapshotFn},
-    extension::{Extension, Report, Setup},
+    internals::{Completion, Extension, Report, Setup},
     job_queue::JobQueue,
     request::batch::Waiter,
     state_machine::StateMachine,

@@ -68,7 +68,7 @@
 //!
 //! | module | crate | contents |
 //! |---|---|---|
-//! | [`node`] | `quorate-node` | A threaded main loop for any state machine, storage and [`transport`] (`docs/guide/nodes.md`) |
+//! | [`node`] | `quorate-node`, `quorate-typed` | A threaded main loop for any state machine, storage and [`transport`] (`docs/guide/nodes.md`) |
 //! | [`tcp`] | `quorate-tcp` | The TCP transport, authenticated with secrets or certificates |
 //! | [`log`] | `quorate-log` | A durable log for any number of groups |
 //! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for your own loop (`docs/guide/raw_node.md`). Its crate documentation explains Raft |
@@ -110,7 +110,18 @@ mod task;
 
 use quorate_env::{self as env, group, health, util};
 #[doc(inline)]
-pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node, quorate_tcp as tcp};
+pub use {quorate_consensus as consensus, quorate_log as log, quorate_tcp as tcp};
+
+/// The `quorate-node` and `quorate-typed` crates, which run a server's replicas.
+pub mod node {
+    #[doc(inline)]
+    pub use quorate_node::{
+        internals::{Durations, Failure, FailureCause, Method, Totals},
+        *,
+    };
+    #[doc(inline)]
+    pub use quorate_typed::{self as typed, Replicated};
+}
 
 #[cfg(feature = "test-cluster")]
 pub use self::server::TestCluster;

@@ -160,10 +160,8 @@ use std::{
 use quorate_env::{self as env, group, health, logging, util};
 use quorate_node::{
     consensus,
-    transport::{
-        Inbox,
-        heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
-    },
+    internals::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+    transport::Inbox,
 };
 use slog::{Logger, info, o, warn};
 

@@ -13,11 +13,11 @@ const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_di
 
 /// The modules in `raft/node/src`, from lowest to highest. Each line is a layer in `docs/ARCHITECTURE.md`.
 const NODE_LAYERS: &str = "\
-    clock log_time options error request metrics leadership status state_machine export transport typed \
+    clock log_time options error request metrics leadership status state_machine export transport \
     report job_queue snapshotter writer fetcher applier \
     driver quiesce \
     main_loop \
-    handle node";
+    handle node internals";
 
 /// Returns a file's code without comments or the trailing test module.
 fn code(file: &Source) -> String {

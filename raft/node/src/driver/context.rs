@@ -85,7 +85,7 @@ impl Context {
             self.diverged_at = None;
             self.conditions.clear(Kind::LogDiverged);
         }
-        if self.options.monitor_members {
+        if self.options.overrides.monitor_members {
             self.check_silent_members(raw, contacts);
             self.check_snapshots(raw);
         }

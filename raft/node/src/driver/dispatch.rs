@@ -24,7 +24,7 @@ pub(crate) struct Dispatch {
     pub(crate) last: EntryId,
     /// The applied index, as of the applier's last report.
     pub(crate) applied: LogIndex,
-    /// The failure that [halted](crate::extension) the applier, if any.
+    /// The failure that [halted](crate::state_machine::extension) the applier, if any.
     pub(super) failure: Option<Arc<Failure>>,
     /// Whether the node runs an [on-disk state machine](StateMachine::recover).
     pub(super) is_durable: bool,
@@ -196,7 +196,7 @@ impl Dispatch {
         if self.is_syncing && is_in_sync {
             self.sync_ticks += 1;
         }
-        if !context.options.monitor_state_machine {
+        if !context.options.overrides.monitor_state_machine {
             return;
         }
         if self.stuck_ticks() >= context.request_timeout() {
@@ -220,7 +220,7 @@ impl Dispatch {
 /// on a `Server` replica that is the leader: its clients have their own timeouts and would only retry on this
 /// same node.
 fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
-    let is_leading_server = role == StateRole::Leader && !context.options.monitor_state_machine;
+    let is_leading_server = role == StateRole::Leader && !context.options.overrides.monitor_state_machine;
     !is_leading_server && is_interval_boundary(ticks, context.request_timeout())
 }
 

@@ -43,13 +43,13 @@ use crate::{
         StepError, Storage, StorageError, StorageWriter,
     },
     error::{StartError, StopReason},
-    extension::{Checks, Setup},
     fetcher::FetchReport,
     group::GroupId,
     health::Conditions,
     log_time::LogClock,
     options::Options,
     snapshotter::SnapshotMade,
+    state_machine::extension::{Checks, Setup},
     status::NodeStatus,
     writer::WriteReport,
 };
@@ -77,7 +77,7 @@ pub(crate) struct Driver {
     pub(super) snapshots: Snapshots,
     pub(super) contacts: Contacts,
     pub(super) guards: GuardIssuer,
-    /// `None` unless the state machine [measures time](crate::extension::Setup::clock).
+    /// `None` unless the state machine [measures time](crate::state_machine::extension::Setup::clock).
     pub(super) log_clock: Option<LogClock>,
     pub(super) storage_reads: Arc<StorageReads>,
     /// Whether the status has changed in a way that must be published before the next tick.

@@ -16,13 +16,13 @@ use crate::{
         StateRole, Term,
     },
     error::Component,
-    extension::Checks,
     health::event,
     request::{
         batch::Waiter,
         outcome::{Outcome, Rejection, RejectionReason},
         ticket::Completion,
     },
+    state_machine::extension::Checks,
 };
 
 /// The request timeout grows by one tick per this many bytes of the largest pending command. Otherwise a

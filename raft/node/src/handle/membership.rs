@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Handle;
+use super::{Handle, ext::HandleExt as _};
 use crate::{
     consensus::{ChangeStep, ConfChange, ConfChangeError, Membership, NodeId, StateRole, Transition},
     driver::membership::MembershipChange,
@@ -66,17 +66,6 @@ impl<S> Handle<S> {
         timeout: Duration,
     ) -> Outcome<Membership> {
         self.reach(timeout, |membership| steps_to(membership, voters, learners))
-    }
-
-    /// Replaces the membership `from` with the given members in a single change. If `from` already has
-    /// exactly these members, nothing is proposed, and the ticket only waits for the membership to settle.
-    pub fn replace_membership(
-        &self,
-        from: &Membership,
-        voters: &[NodeId],
-        learners: &[NodeId],
-    ) -> Ticket<Membership> {
-        self.take_steps(from, steps_to(from, voters, learners))
     }
 
     /// Proposes changes until the target membership is reached. `plan` returns the remaining steps from a
@@ -146,7 +135,7 @@ impl<S> Handle<S> {
         false
     }
 
-    fn take_steps(&self, from: &Membership, steps: Vec<ChangeStep>) -> Ticket<Membership> {
+    pub(super) fn take_steps(&self, from: &Membership, steps: Vec<ChangeStep>) -> Ticket<Membership> {
         self.request_change(Some(from.clone()), (!steps.is_empty()).then(|| change_of(steps)))
     }
 
@@ -173,7 +162,7 @@ fn is_temporary(reason: RejectionReason) -> bool {
 }
 
 /// Returns the steps that turn `membership` into exactly the given voters and learners.
-fn steps_to(membership: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Vec<ChangeStep> {
+pub(super) fn steps_to(membership: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Vec<ChangeStep> {
     let gone = membership.members().filter(|node| !voters.contains(node) && !learners.contains(node));
     let learners = learners
         .iter()

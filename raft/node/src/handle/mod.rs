@@ -1,27 +1,19 @@
 //! The handle through which clients and transports access a running node.
 
+pub(crate) mod ext;
 pub(crate) mod leadership_changes;
 mod membership;
 pub(crate) mod status_changes;
 
-use std::{
-    fmt,
-    marker::PhantomData,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{fmt, marker::PhantomData, sync::Arc};
 
 use bytes::Bytes;
 
-use self::{leadership_changes::LeadershipChanges, status_changes::StatusChanges};
+use self::{ext::HandleExt as _, leadership_changes::LeadershipChanges, status_changes::StatusChanges};
 use crate::{
-    applier::activity::Call,
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
-    driver::{
-        proposals::Proposal,
-        reads::{Read, ReadKind},
-    },
-    env::{Instant, sync::Mutex},
+    driver::reads::{Read, ReadKind},
+    env::Instant,
     error::StopReason,
     export::Export,
     main_loop::{
@@ -30,7 +22,7 @@ use crate::{
     },
     metrics::{
         Encoder, MetricSource, Metrics,
-        node::{NodeMetrics, RequestMetrics, Totals},
+        node::{NodeMetrics, RequestMetrics},
     },
     quiesce::QuiesceSignal,
     request::{
@@ -42,7 +34,6 @@ use crate::{
     state_machine::StateMachine,
     status::NodeStatus,
     transport::Inbox,
-    typed::{Replicated, Typed},
 };
 
 /// Proposes commands to a running node, queries its state machine, and changes the membership. Clones refer
@@ -130,32 +121,20 @@ impl<S: StateMachine> Handle<S> {
     }
 }
 
-impl<R: Replicated<Query: Send>> Handle<Typed<R>> {
-    /// Answers a query with [`Replicated::query`]. The answer is `None` if that method panics.
-    pub fn query_typed(&self, query: R::Query, consistency: Consistency) -> Ticket<Option<R::Answer>> {
-        let (completion, ticket) = self.ticket();
-        let answer = Arc::new(Mutex::new(None));
-        let shared = Arc::clone(&answer);
-        let read = Box::new(move |state: &R| *shared.lock() = Some(state.query(query)));
-        self.query_at(read, consistency).on_done(move |outcome| {
-            completion.complete(outcome.map(|()| answer.lock().take()));
-        });
-        ticket
-    }
-}
-
 impl<S> Handle<S> {
     pub(super) const fn new(shared: Arc<Shared>) -> Self {
         Self { shared, state_machine: PhantomData }
     }
 
-    /// Copies the whole state, for example for a backup. The copy includes the effect of every command that
-    /// any client knew to be applied before this call. This works on followers too.
+    /// Copies the whole state, for example for a backup. This works on followers too. With
+    /// [`Consistency::Linearizable`], the copy includes the effect of every command that any client knew to be applied
+    /// before this call. If the majority is lost, use [`Consistency::AtLeast`] with the commit index from the
+    /// [status](Self::status).
     ///
     /// An export costs the node as much as starting a snapshot ([`StateMachine::snapshot`]). The node writes
     /// nothing to disk and does not change its log. The caller's thread [writes](Export::write) the copy.
-    pub fn export(&self) -> Ticket<Export> {
-        self.export_at(Consistency::Linearizable)
+    pub fn export(&self, consistency: Consistency) -> Ticket<Export> {
+        self.read(ReadKind::Export, consistency)
     }
 
     /// Takes a snapshot of this node's state and compacts its log. Once the snapshot is durable, the ticket
@@ -170,27 +149,10 @@ impl<S> Handle<S> {
         self.shared.id
     }
 
-    /// Like [`export`](Self::export), but at the given consistency level. If the majority is lost, use
-    /// [`Consistency::AtLeast`] with the commit index from the [status](Self::status).
-    pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
-        self.read(ReadKind::Export, consistency)
-    }
-
     /// Returns an index up to which this node's state machine has applied the log. Every reply or answer
     /// that this node returned before this call reflects only entries up to that index.
     pub fn last_applied(&self) -> LogIndex {
         self.shared.activity.last_applied()
-    }
-
-    /// Returns cumulative totals since startup, summed over all nodes on this node's [`Host`](crate::Host).
-    pub fn totals(&self) -> Totals {
-        self.shared.metrics.totals()
-    }
-
-    /// Tells the node to transfer leadership and then stop, and returns immediately. Use this to stop many
-    /// nodes concurrently.
-    pub fn begin_stop(&self) {
-        self.shared.to_loop.control(Control::TransferAndStop);
     }
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this request. The outcome is
@@ -284,41 +246,6 @@ impl<S> Handle<S> {
         self.shared.request(request(completion));
         ticket
     }
-
-    /// Holds back new commands for `time`, for example to copy several groups at the same point in time. A
-    /// duration of zero lifts the pause. Commands forwarded by other nodes are not held back.
-    ///
-    /// The ticket completes with the commit index once earlier commands are decided, or after `time / 2`,
-    /// whichever comes first. A later call replaces the pause, and rejects this ticket if it is still pending.
-    pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
-        self.request(|completion| Request::Pause(time, completion))
-    }
-
-    /// Returns a ticket that completes when the [status](Self::status) next shows a new leader. Losing the
-    /// leader does not complete the ticket, and it stays pending if the node stops.
-    pub fn next_leader(&self) -> Ticket<()> {
-        let (completion, ticket) = self.ticket();
-        let mut waiters = self.shared.leader_waiters.lock();
-        waiters.retain(|waiter| !waiter.is_abandoned());
-        waiters.push(completion);
-        ticket
-    }
-
-    /// Returns whether blocking on this node would deadlock the current thread. That is the case inside this
-    /// node's state machine, and inside a callback run by its applier or by a main loop.
-    pub fn would_deadlock(&self) -> bool {
-        self.shared.activity.role().needs_this_thread()
-    }
-
-    pub(crate) fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
-        Completion::ticket_of(self.shared.activity.role())
-    }
-
-    /// Stops the node immediately, without a leadership transfer. [`stop_reason`](Self::stop_reason) then
-    /// returns `reason`.
-    pub fn fail(&self, reason: StopReason) {
-        self.shared.to_loop.send(Event::Stop(reason));
-    }
 }
 
 /// Messages and reports are dropped if the node's queue is full. Raft retransmits messages and does not
@@ -358,119 +285,5 @@ impl<S> Clone for Handle<S> {
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("status", &self.status()).finish()
-    }
-}
-
-/// Node operations for internal use by the `quorate` crate.
-pub trait HandleExt<S> {
-    /// Proposes commands as a batch. `convert` combines their outcomes into the ticket's outcome.
-    fn propose_batch<R: Send + 'static>(
-        &self,
-        commands: Vec<Bytes>,
-        term: Option<Term>,
-        convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
-    ) -> Ticket<R>
-    where
-        S: StateMachine;
-
-    /// Like [`query_at`](Handle::query_at), but not counted in the metrics. A server's queries to its nodes
-    /// are distinct from client queries, so the server [records](Self::record_queries) the latter itself.
-    fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
-    where
-        S: StateMachine;
-
-    /// Answers a query from the current state, ahead of committed entries that are waiting to be applied.
-    fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
-    where
-        S: StateMachine;
-
-    /// Counts `count` queries with this outcome in the metrics.
-    fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize);
-
-    /// Like [`snapshot`](Handle::snapshot), but removes the entries up to `last` from the log even if
-    /// followers still need them.
-    fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex>;
-
-    /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
-    fn current_call(&self) -> Option<(Call, u64)>;
-
-    /// Returns the sequence number of the background sync in progress, if any.
-    fn current_sync(&self) -> Option<u64>;
-
-    /// Returns whether the node is quiesced, and has neither failed nor stopped.
-    fn is_idle(&self) -> bool;
-
-    /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
-    fn collect_host(&self, out: &mut Encoder<'_>);
-
-    /// Returns the total number of entries applied by named groups on the [`Host`](crate::Host).
-    fn group_entries_applied(&self) -> u64;
-}
-
-impl<S> HandleExt<S> for Handle<S> {
-    fn propose_batch<R: Send + 'static>(
-        &self,
-        commands: Vec<Bytes>,
-        term: Option<Term>,
-        convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
-    ) -> Ticket<R>
-    where
-        S: StateMachine,
-    {
-        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
-        // Check the commands here rather than in the main loop. Checking may require decoding, which client
-        // threads can do in parallel.
-        let checked = commands.iter().try_for_each(|command| self.shared.check(command));
-        let Some(waiter) = waiter else { return ticket };
-        let request = Request::Propose(Proposal { commands, term, waiter });
-        match checked {
-            Ok(()) => self.shared.request(request),
-            Err(reason) => self.shared.reject(request, reason),
-        }
-        ticket
-    }
-
-    fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
-    where
-        S: StateMachine,
-    {
-        self.read(ReadKind::Query(Box::new(query)), consistency)
-    }
-
-    fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
-    where
-        S: StateMachine,
-    {
-        self.read(ReadKind::UrgentQuery(Box::new(query)), Consistency::Local)
-    }
-
-    fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize) {
-        self.shared.metrics.queries.record(outcome, took, count);
-    }
-
-    fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex> {
-        let (completion, ticket) = self.ticket();
-        self.shared.to_loop.control(Control::DiscardLog(last, completion));
-        ticket
-    }
-
-    fn current_call(&self) -> Option<(Call, u64)> {
-        self.shared.activity.current()
-    }
-
-    fn current_sync(&self) -> Option<u64> {
-        self.shared.activity.current_sync()
-    }
-
-    fn is_idle(&self) -> bool {
-        self.shared.is_idle()
-    }
-
-    fn collect_host(&self, out: &mut Encoder<'_>) {
-        self.shared.metrics.collect(out);
-    }
-
-    fn group_entries_applied(&self) -> u64 {
-        self.shared.metrics.group_entries.load(Ordering::Relaxed)
     }
 }

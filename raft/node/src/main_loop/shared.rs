@@ -15,7 +15,6 @@ use crate::{
     driver::{Driver, proposals::Proposal},
     env::{Instant, sync::Mutex},
     error::StopReason,
-    extension::Checks,
     health::{Conditions, event},
     leadership::guard::SharedGuard,
     main_loop::event::{Event, LoopSender, OpenProposal, Request},
@@ -26,6 +25,7 @@ use crate::{
         outcome::{Outcome, RejectionReason},
         ticket::Completion,
     },
+    state_machine::extension::Checks,
     status::NodeStatus,
     util::notifier::Notifier,
 };
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     stopped: OnceLock<StopReason>,
     /// Wakes threads waiting for a status change, a leadership guard, or the node to stop.
     pub(crate) notifier: Notifier,
-    /// See [`Handle::next_leader`](crate::Handle::next_leader).
+    /// See `HandleExt::next_leader`.
     pub(crate) leader_waiters: Mutex<Vec<Completion<()>>>,
     pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,

@@ -19,6 +19,7 @@ use crate::{
     env::channel::unbounded,
     group::GroupId,
     health::Conditions,
+    internals::HandleExt as _,
     main_loop::{
         commit_notices::CommitNotices,
         event::{Control, LoopSender},

@@ -8,7 +8,7 @@ use std::{
 
 use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
-use super::Durations;
+use super::durations::Durations;
 
 /// A lock-free histogram whose bucket upper bounds are powers of two: 1, 2, 4, …
 ///
@@ -89,7 +89,7 @@ impl Histogram {
 
     /// Returns the contents of a histogram [of durations](Self::of_durations).
     #[must_use]
-    pub fn durations(&self) -> Durations {
+    pub(crate) fn durations(&self) -> Durations {
         let buckets = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
         Durations { buckets, sum_ns: self.sum.load(Ordering::Relaxed) }
     }

@@ -34,7 +34,7 @@
 //! Recording metrics on the command path takes no locks and does not allocate. Values that are part of the
 //! node's status are read when the page is rendered.
 
-mod durations;
+pub(crate) mod durations;
 mod encoder;
 mod histogram;
 pub(crate) mod node;
@@ -48,7 +48,6 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub use durations::Durations;
 pub use encoder::{Encoder, MetricSource};
 pub use histogram::Histogram;
 

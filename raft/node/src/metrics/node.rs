@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Outcome,
-    metrics::{Durations, Encoder, Histogram},
+    metrics::{Encoder, Histogram, durations::Durations},
 };
 
 /// Metrics shared by all nodes on a host. Threads update them concurrently, using only atomic operations.

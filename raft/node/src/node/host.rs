@@ -42,7 +42,6 @@ use crate::{
     snapshotter::Snapshotter,
     state_machine::StateMachine,
     transport::{Transport, heartbeat::HeartbeatTransport},
-    typed::verify::Verifier,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
     writer::{Writer, thread::WriterThread},
 };
@@ -110,8 +109,6 @@ struct Inner {
     clock: SystemClock,
     metrics: Arc<NodeMetrics>,
     budget: MemoryBudget,
-    /// Keeps the thread that verifies snapshots running between them.
-    _verifier: Arc<Verifier>,
 }
 
 /// Limit on the total size of all nodes' uncommitted commands, in bytes.
@@ -127,38 +124,6 @@ impl Host {
     /// Returns an error if the operating system cannot start a thread.
     pub fn new(loops: usize) -> io::Result<Self> {
         Self::named("quorate", loops, &Overrides::default())
-    }
-
-    /// Lets idle groups quiesce. This applies to nodes that are started after this call and that send over this
-    /// transport (`TcpTransport::sender_of`), unless their [group](Transport::group) is [`GroupId::DEFAULT`].
-    ///
-    /// Pass no transport (`None::<&TcpTransport>`) if this is the only server, so that each of its nodes is
-    /// the only member of its group.
-    ///
-    /// A quiesced group uses no CPU time. Instead, this server exchanges one message with each other server
-    /// per `heartbeat` interval, on behalf of all groups. A server is considered dead if nothing arrives from
-    /// it for `election_timeout`. Set both durations to match the nodes'
-    /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and
-    /// [`election_ticks`](crate::consensus::Config::election_ticks). All servers must call this method, or
-    /// the groups that they share will not quiesce.
-    ///
-    /// # Errors
-    /// Returns an error if the operating system cannot start a thread.
-    pub fn with_quiescence(
-        self,
-        transport: Option<&impl HeartbeatTransport>,
-        heartbeat: Duration,
-        election_timeout: Duration,
-    ) -> io::Result<Self> {
-        let heartbeat_thread =
-            HeartbeatThread::start(transport, self.inner.clock, heartbeat, election_timeout)?;
-        Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
-    }
-
-    /// Returns a handle to the same host that starts nodes with quiescence disabled.
-    #[must_use]
-    pub fn without_quiescence(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }
 
     /// Assigns a new node to a loop, round-robin.
@@ -221,6 +186,32 @@ pub trait HostExt: Sized {
     /// Like [`new`](Host::new), but prefixes the thread names with `name`.
     fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self>;
 
+    /// Lets idle groups quiesce. This applies to nodes that are started after this call and that send over this
+    /// transport (`TcpTransport::sender_of`), unless their [group](Transport::group) is [`GroupId::DEFAULT`].
+    ///
+    /// Pass no transport (`None::<&TcpTransport>`) if this is the only server, so that each of its nodes is
+    /// the only member of its group.
+    ///
+    /// A quiesced group uses no CPU time. Instead, this server exchanges one message with each other server
+    /// per `heartbeat` interval, on behalf of all groups. A server is considered dead if nothing arrives from
+    /// it for `election_timeout`. Set both durations to match the nodes'
+    /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and
+    /// [`election_ticks`](crate::consensus::Config::election_ticks). All servers must call this method, or
+    /// the groups that they share will not quiesce.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    fn with_quiescence(
+        self,
+        transport: Option<&impl HeartbeatTransport>,
+        heartbeat: Duration,
+        election_timeout: Duration,
+    ) -> io::Result<Self>;
+
+    /// Returns a handle to the same host that starts nodes with quiescence disabled.
+    #[must_use]
+    fn without_quiescence(&self) -> Self;
+
     /// Like [`NodeBuilder::start`](crate::NodeBuilder::start), but with a shared condition registry.
     fn start_machine<S: StateMachine>(
         &self,
@@ -254,7 +245,6 @@ impl HostExt for Host {
             clock,
             metrics,
             budget,
-            _verifier: Verifier::shared(),
         };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
@@ -269,6 +259,21 @@ impl HostExt for Host {
             inner.loops.push(sender);
         }
         Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
+    }
+
+    fn with_quiescence(
+        self,
+        transport: Option<&impl HeartbeatTransport>,
+        heartbeat: Duration,
+        election_timeout: Duration,
+    ) -> io::Result<Self> {
+        let heartbeat_thread =
+            HeartbeatThread::start(transport, self.inner.clock, heartbeat, election_timeout)?;
+        Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
+    }
+
+    fn without_quiescence(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }
 
     fn start_machine<S: StateMachine>(

@@ -11,7 +11,7 @@ use crate::{
     consensus::{NodeId, StorageWriter},
     env::Instant,
     error::{Component, StartError, StopReason},
-    handle::Handle,
+    handle::{Handle, ext::HandleExt as _},
     logging,
     main_loop::{
         event::{Control, Event},
@@ -35,7 +35,7 @@ use crate::{
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;
 /// - `quorate-n1-sync`, which exists only while an on-disk state machine [syncs](StateMachine::begin_sync).
 ///
-/// Once a [typed](crate::typed) state has been snapshotted, all nodes of the process also share `quorate-verify`.
+/// Once a `Typed` state has been snapshotted, all such nodes of the process also share `quorate-verify`.
 ///
 /// If a component panics, the node stops, and the stop reason names that component. Other nodes are not
 /// affected.
@@ -143,18 +143,6 @@ impl<S> Node<S> {
         }
     }
 
-    /// Like [`stop`](Self::stop), but does not wait for threads. Any thread that is still running counts as
-    /// hung.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`stop`](Self::stop).
-    pub fn stop_without_waiting(mut self) -> Result<(), StopReason> {
-        if let Some(threads) = &mut self.threads {
-            threads.timeouts = Default::default();
-        }
-        self.stop()
-    }
-
     /// Sends the `stop` event and waits for the node to stop. Returns the hung component, if any.
     fn join(&mut self, stop: Event) -> Option<Component> {
         let threads = self.threads.take()?;
@@ -174,6 +162,17 @@ impl<S> Node<S> {
         }
         hung
     }
+}
+
+/// Like [`Node::stop`], but does not wait for threads. Any thread that is still running counts as hung.
+///
+/// # Errors
+/// Returns the same errors as [`Node::stop`].
+pub fn stop_without_waiting<S>(mut node: Node<S>) -> Result<(), StopReason> {
+    if let Some(threads) = &mut node.threads {
+        threads.timeouts = Default::default();
+    }
+    node.stop()
 }
 
 impl<S> Drop for Node<S> {

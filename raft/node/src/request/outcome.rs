@@ -108,7 +108,7 @@ pub enum RejectionReason {
     #[error("this node has stopped; retry on another node")]
     Stopped,
     /// The command requires a newer state machine version that the cluster has not switched to yet
-    /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
+    /// (`Replicated::introduced_in`).
     #[error(
         "not all servers support the command yet; upgrade the application on all servers (see `quorate \
          status` and the leader's warnings)"

@@ -1,6 +1,6 @@
-//! Hooks beyond [`StateMachine`](super::StateMachine) for `Server` and [`Typed`](crate::typed::Typed). Both
+//! Hooks beyond [`StateMachine`](super::StateMachine) for `Server` and `Typed`. Both
 //! use them to measure log time, and a server also uses them to **halt** a replica whose state machine has
-//! failed. Applications do not need this module.
+//! failed.
 //!
 //! A node with a halted state machine skips committed entries but counts them as applied, so it keeps
 //! replicating, voting and processing membership changes. It takes no snapshots, so the log retains the
@@ -10,10 +10,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-pub use crate::log_time::{LogClock, Timestamp};
 use crate::{
-    BoxError, Failure, Options, StartError, UnknownCommand,
+    BoxError, Options, StartError, UnknownCommand,
     consensus::{Entry, WriteSnapshotFn},
+    log_time::LogClock,
+    status::failure::Failure,
 };
 
 /// The functions that check whether a state machine recognizes a command.
@@ -72,6 +73,6 @@ pub struct Setup {
 pub struct Report {
     /// The [epoch](crate::leadership::FencingToken::epoch) of fencing tokens.
     pub epoch: u64,
-    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline).
+    /// See `Replicated::time_until_deadline`.
     pub time_until_deadline: Option<Duration>,
 }

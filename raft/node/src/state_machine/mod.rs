@@ -1,6 +1,6 @@
 //! The replicated state machine, which the application implements.
 
-pub mod extension;
+pub(crate) mod extension;
 
 use std::io::Read;
 
@@ -31,8 +31,8 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// new state machine version on all nodes that either applies the command without panicking or ignores that
 /// index.
 ///
-/// To replicate your own type without encoding anything yourself, implement [`Replicated`](crate::Replicated)
-/// instead.
+/// [The crate documentation](crate) has an example. To replicate your own type without encoding anything yourself,
+/// implement `Replicated` from the `quorate-typed` crate instead.
 ///
 /// # On-disk state machines
 /// An in-memory state machine needs only the four required methods. One backed by a database implements three
@@ -45,40 +45,6 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// - [`recover`](Self::recover) returns the stored ID at startup. The node applies only later commands.
 ///
 /// The node then compacts its log after a `sync`, and asks for a snapshot only for a follower or an export.
-///
-/// # Example: a register
-/// ```
-/// use std::io::Read;
-///
-/// use bytes::Bytes;
-/// use quorate_node::{BoxError, StateMachine, consensus::{EntryId, WriteSnapshotFn}};
-///
-/// #[derive(Default)]
-/// struct Register(Bytes);
-///
-/// impl StateMachine for Register {
-///     type Reply = Bytes; // the previous value
-///     type Query = ();
-///     type Answer = Bytes;
-///
-///     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Bytes, BoxError> {
-///         Ok(std::mem::replace(&mut self.0, command.clone()))
-///     }
-///     fn query(&self, (): ()) -> Bytes {
-///         self.0.clone()
-///     }
-///     fn snapshot(&self) -> WriteSnapshotFn {
-///         let value = self.0.clone();
-///         Box::new(move |output| output.write_all(&value))
-///     }
-///     fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
-///         let mut value = Vec::new();
-///         snapshot.read_to_end(&mut value)?;
-///         self.0 = value.into();
-///         Ok(())
-///     }
-/// }
-/// ```
 pub trait StateMachine: Send + 'static {
     /// The result of a command, which its proposer receives.
     type Reply: Send + 'static;
@@ -213,9 +179,16 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// Returns the extra hooks used by `Server` and [`Typed`](crate::typed::Typed). Implement this only to
-    /// delegate to a wrapped state machine. The wrapper's `apply` then receives commands with a header, and
-    /// must pass them to the wrapped state machine with the header intact.
+    /// Returns the internal hooks of `Typed` and `Server`. **A wrapper around `Typed` must forward this method**, or its
+    /// log time silently stops:
+    ///
+    /// ```text
+    /// fn extension(&mut self) -> Option<&mut dyn quorate_node::internals::Extension> {
+    ///     self.typed.extension()
+    /// }
+    /// ```
+    ///
+    /// The wrapper's `apply` then receives commands with a header, and must pass them on with the header intact.
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         None
     }

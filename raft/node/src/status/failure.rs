@@ -30,18 +30,18 @@ pub struct Failure {
     pub command: Option<String>,
 }
 
-/// A [`Replicated`](crate::Replicated) method that changes the state. Displays as the method name.
+/// A `Replicated` method that changes the state. Displays as the method name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Method {
-    /// [`begin_epoch`](crate::Replicated::begin_epoch)
+    /// `begin_epoch`
     BeginEpoch,
-    /// [`advance_time`](crate::Replicated::advance_time)
+    /// `advance_time`
     AdvanceTime,
-    /// [`begin_version`](crate::Replicated::begin_version)
+    /// `begin_version`
     BeginVersion,
-    /// [`apply`](crate::Replicated::apply)
+    /// `apply`
     Apply,
 }
 

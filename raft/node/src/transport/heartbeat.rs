@@ -39,7 +39,7 @@ pub struct QuiesceNotice {
 }
 
 /// A transport that carries heartbeats between servers. A [`Host`](crate::Host) needs one to let idle groups
-/// [quiesce](crate::Host::with_quiescence).
+/// [quiesce](crate::internals::HostExt::with_quiescence).
 pub trait HeartbeatTransport: Clone + Send + 'static {
     /// Returns the random number that distinguishes this process from earlier ones on the same server.
     fn boot_id(&self) -> u64;

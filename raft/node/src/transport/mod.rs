@@ -4,7 +4,7 @@
 //! modified. This module provides a transport for tests, and the `quorate-tcp` crate provides one for real
 //! networks.
 
-pub mod heartbeat;
+pub(crate) mod heartbeat;
 mod memory;
 
 pub use memory::{MemNetwork, MemTransport};
@@ -42,8 +42,6 @@ pub trait Transport: Send {
     }
 
     /// Returns the group of the node, which is [`GroupId::DEFAULT`] by default.
-    ///
-    /// A node in any other group may quiesce, if its [`Host`](crate::Host) monitors the other servers.
     fn group(&self) -> GroupId {
         GroupId::DEFAULT
     }

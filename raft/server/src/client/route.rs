@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     client::CallError,
-    node::{Rejection, RejectionReason, StopReason, Ticket},
+    node::{Rejection, RejectionReason, StopReason, Ticket, internals::HandleExt as _},
     protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
     task::spawn_inline,

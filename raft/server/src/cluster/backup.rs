@@ -33,7 +33,7 @@ use crate::{
     group::GroupId,
     health::Kind,
     metadata::ServerId,
-    node::{Export, Outcome, RejectionReason, Ticket},
+    node::{Consistency, Export, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
     protocol::PeerRequest,
     replica::Replicas,
     task::{block_on, sleep, timeout, until},
@@ -393,7 +393,7 @@ impl Backups {
         let mut tickets = Vec::new();
         for group in groups {
             let replica = self.replicas.get(*group).ok_or(CutError::NoReplica)?;
-            tickets.push((replica.node.export(), replica));
+            tickets.push((replica.node.export(Consistency::Linearizable), replica));
         }
         let mut end = sleep(COPY_TIMEOUT);
         let mut exports = Vec::new();

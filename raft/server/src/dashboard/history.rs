@@ -2,7 +2,11 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use crate::{admin::ClusterStatus, env::Instant, metrics::Durations, node::Totals};
+use crate::{
+    admin::ClusterStatus,
+    env::Instant,
+    node::{Durations, Totals},
+};
 
 /// The minimum interval between points.
 const STEP: Duration = Duration::from_secs(5);

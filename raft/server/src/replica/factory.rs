@@ -183,7 +183,7 @@ impl ReplicaFactory {
         }
         let GroupConfig { raft, node: options } = self.config_of(slot, spec);
         // A quiesced group would not detect unresponsive members immediately.
-        let host = if options.monitor_members { &host.without_quiescence() } else { host };
+        let host = if options.overrides.monitor_members { &host.without_quiescence() } else { host };
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {
             Some(tcp) => {
@@ -222,9 +222,9 @@ impl ReplicaFactory {
         raft.forward_proposals = true;
         // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
         raft.overrides.learners_need_snapshot = matches!(spec.initial_state, Some(InitialState::OnDisk(_)));
-        options.monitor_state_machine = false;
+        options.overrides.monitor_state_machine = false;
         // The main group's status doubles as the server's.
-        options.monitor_members = slot.group == GroupId::MAIN;
+        options.overrides.monitor_members = slot.group == GroupId::MAIN;
         options.overrides.clients_retry = true;
         GroupConfig { raft, node: options }
     }

@@ -30,7 +30,7 @@ use crate::{
     health::{Conditions, Kind},
     node::{
         Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
-        extension::{Extension, LogClock, Report, Setup, Timestamp},
+        internals::{Extension, LogClock, Report, Setup, Timestamp},
     },
     sessions::{
         FormatError, Reply, SessionCommand, SessionRejection, SessionResponse, SessionTable, SessionUsage,

@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     consensus::LogIndex,
-    node::{Completion, Consistency, Handle, Outcome, RejectionReason, internals::HandleExt as _},
+    node::{
+        Consistency, Handle, Outcome, RejectionReason,
+        internals::{Completion, HandleExt as _},
+    },
     protocol::ReadResult,
     state::UserState,
     util::{blocking_pool::BlockingPool, oneshot},

@@ -22,7 +22,7 @@ use crate::{
     env::sync::RwLock,
     error::ServerError,
     group::GroupId,
-    node::{StateError, StopReason},
+    node::{StateError, StopReason, internals::HandleExt as _},
     util::{blocking_pool::BlockingPool, latch::LatchGuard, oneshot},
 };
 

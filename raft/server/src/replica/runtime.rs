@@ -2,7 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::{env::sync::RwLock, log::DiskLog, node::Host, util::latch::LatchGuard};
+use crate::{
+    env::sync::RwLock,
+    log::DiskLog,
+    node::{Host, typed::internals::Verifier},
+    util::latch::LatchGuard,
+};
 
 /// The service that owns the log and the node threads. It releases them at shutdown, so that the handles that
 /// the application still holds do not keep the data directory locked.
@@ -15,6 +20,7 @@ pub(crate) struct Resources {
     pub(crate) host: Host,
     /// Shutdown waits until all clones are dropped, because their owners may be using the data directory.
     pub(crate) in_use: Arc<LatchGuard>,
+    pub(crate) _verifier: Verifier,
 }
 
 impl Runtime {

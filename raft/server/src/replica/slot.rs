@@ -27,7 +27,10 @@ use crate::{
     env::sync::{Condvar, Mutex, MutexGuard, unlocked},
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    node::{Component, Node, StopReason},
+    node::{
+        Component, Node, StopReason,
+        internals::{HandleExt as _, stop_without_waiting},
+    },
     state::{DatabaseError, State, StateDir, UserState},
     tcp::TcpTransport,
     util::panics::panic_message,
@@ -316,7 +319,7 @@ impl ReplicaSlot {
         let stopped = unlocked(status, || {
             // A stopping leader transfers leadership, so it must keep receiving messages until it has
             // stopped.
-            let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
+            let stopped = if waits { node.stop() } else { stop_without_waiting(node) };
             if let Some(transport) = transport {
                 transport.detach_group(self.group);
             }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::failure::TEXT_BYTES;
 use crate::{
     metadata::MetadataCommand,
-    node::{UnknownCommand, extension::Checks},
+    node::{UnknownCommand, internals::Checks},
     protocol::{ReadResult, VersionSupport},
     sessions::{FormatError, SessionCommand, SystemCommand},
     state::{self, DatabaseError, Digest, EncodingError, State},

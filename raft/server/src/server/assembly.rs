@@ -15,7 +15,7 @@ use crate::{
     health::Conditions,
     log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
     metadata::{MemberInfo, OptionalAddress},
-    node::{Host, internals::HostExt as _},
+    node::{Host, internals::HostExt as _, typed::internals::Verifier},
     repair::Repairer,
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Replicas,
@@ -164,7 +164,12 @@ impl StartingServer {
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let (in_use, released) = LatchGuard::new();
         let config = &self.settings.config;
-        let runtime = Arc::new(Runtime::new(Resources { log, host, in_use: Arc::new(in_use) }));
+        let runtime = Arc::new(Runtime::new(Resources {
+            log,
+            host,
+            in_use: Arc::new(in_use),
+            _verifier: Verifier::default(),
+        }));
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
         let stores = self.open_stores()?;
         let factory = Arc::new(ReplicaFactory {

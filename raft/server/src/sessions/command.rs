@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     consensus::{LogIndex, Term},
-    node::extension::Timestamp,
+    node::internals::Timestamp,
 };
 
 /// The error for bytes that this version cannot decode.

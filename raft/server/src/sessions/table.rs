@@ -21,7 +21,7 @@ use super::{
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
     response::{Reply, SessionRejection, SessionResponse},
 };
-use crate::{consensus::LogIndex, metrics::Encoder, node::extension::Timestamp};
+use crate::{consensus::LogIndex, metrics::Encoder, node::internals::Timestamp};
 
 /// Resource usage of a group's sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

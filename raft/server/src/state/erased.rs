@@ -19,7 +19,7 @@ use crate::{
     consensus::WriteSnapshotFn,
     node::{
         SyncFn, UnknownCommand,
-        internals::{read_state, write_state},
+        typed::internals::{read_state, write_state},
     },
     sessions::Reply,
 };

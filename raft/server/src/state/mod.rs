@@ -21,7 +21,7 @@ pub(crate) use self::{
     on_disk::RECOVER_AGAIN,
     state_dir::{StateDir, StateDirs},
 };
-pub(crate) use crate::node::internals::{
+pub(crate) use crate::node::typed::internals::{
     answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
     encode_within, write_and_verify,
 };

@@ -94,13 +94,16 @@ macro_rules! settings {
             /// Returns the runtime's options, which are the same for all nodes.
             #[must_use]
             pub fn options(&self) -> Options {
-                let overrides = Overrides { clients_retry: false, $($runtime: self.$runtime.into(),)* };
+                let overrides = Overrides {
+                    clients_retry: false,
+                    monitor_state_machine: true,
+                    monitor_members: true,
+                    $($runtime: self.$runtime.into(),)*
+                };
                 Options {
                     overrides,
                     leader_timeout: None,
                     sync_commit_index: false,
-                    monitor_state_machine: true,
-                    monitor_members: true,
                     $($option: self.$option,)*
                 }
             }

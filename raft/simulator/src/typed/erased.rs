@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     LeadershipGuard, NodeId, Replicated,
-    node::internals::answer_hash,
+    node::typed::internals::answer_hash,
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};

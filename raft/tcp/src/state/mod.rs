@@ -39,7 +39,7 @@ use claims::Claims;
 use duplicate_nodes::DuplicateDetector;
 use inboxes::Inboxes;
 use incarnations::Incarnations;
-use quorate_node::transport::heartbeat::{HeartbeatInbox, ServerHeartbeat};
+use quorate_node::internals::{HeartbeatInbox, ServerHeartbeat};
 
 /// The state that all threads of a transport share.
 pub(crate) struct Shared {

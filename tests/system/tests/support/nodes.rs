@@ -18,7 +18,9 @@ use quorate::{
         sync::{Condvar, Mutex},
         thread,
     },
-    node::{BoxError, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine},
+    node::{
+        BoxError, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine, internals::HostExt as _,
+    },
     tcp::{TcpOptions, TcpTransport},
     transport::MemNetwork,
 };

@@ -17,9 +17,10 @@ use super::{
 };
 use crate::snapshotter::SnapshotTask;
 use crate::{
-    Completion, Consistency, Outcome, RejectionReason, StopReason, Ticket, UnknownReason,
+    Consistency, Outcome, RejectionReason, StopReason, Ticket, UnknownReason,
     applier::ApplyJob,
     consensus::{MemStorage, Message, Term},
+    internals::Completion,
     request::batch::Waiter,
     tests::{Extended, Journal, many, one},
     writer::{WriteJob, Writer},

@@ -21,7 +21,7 @@ use crate::{
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::GroupId,
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand, ServerId},
-    node::{Outcome, RequestError},
+    node::{Outcome, RequestError, internals::HandleExt as _},
     replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
     util::backoff::BackoffRange,

@@ -126,7 +126,7 @@ impl RepairSource {
 
 fn copy_state(replica: &Replica) -> io::Result<Export> {
     let outcome = retry(replica, COPY_TIMEOUT, |rest| {
-        let outcome = block_on(timeout(rest, replica.node.export_at(Consistency::Local)))?;
+        let outcome = block_on(timeout(rest, replica.node.export(Consistency::Local)))?;
         let is_slow = matches!(&outcome, Outcome::Rejected(it) if it.reason == RejectionReason::ReadTimeout);
         if is_slow { None } else { Some(Ok(outcome)) }
     });

@@ -25,7 +25,7 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind},
     metadata::{Member, MemberState, Placement, ServerId},
-    node::NodeStatus,
+    node::{NodeStatus, internals::HandleExt as _},
     protocol::ReplicaProgress,
     replica::{Failures, GroupConfig, Replica, Replicas, Versions},
     util::{list, millis},

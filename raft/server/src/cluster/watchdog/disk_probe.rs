@@ -10,6 +10,7 @@ use crate::{
     data_dir::{DataDir, MetaFile, Skips},
     env::{File, FileSystem, Instant, OpenMode, sync::Mutex},
     log::{DiskUsage, internals::LogRepair as _},
+    node::internals::HandleExt as _,
     replica::{Replicas, Runtime},
     util::resource_errors::is_exhausted,
 };

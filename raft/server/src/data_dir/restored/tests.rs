@@ -7,7 +7,7 @@ use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, NodeId, Proposal, Storage as _, Term},
     data_dir::example,
     log::LocalFileSystem,
-    node::extension::Timestamp,
+    node::internals::Timestamp,
     sessions::{SessionId, stamp},
 };
 

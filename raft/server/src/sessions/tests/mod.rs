@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     consensus::{LogIndex, Term},
-    node::extension::Timestamp,
+    node::internals::Timestamp,
 };
 
 /// Returns an encoded snapshot header with these sessions.

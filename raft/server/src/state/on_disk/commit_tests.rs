@@ -13,7 +13,7 @@ use crate::{
     consensus::{Entry, EntryId, LogIndex, Term},
     node::{
         StateMachine as _,
-        extension::{Extension as _, Timestamp},
+        internals::{Extension as _, Timestamp},
     },
     replica::test_support::{Host, ReplicaMachine},
     sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},

@@ -13,7 +13,7 @@ const NEW: [NodeId; 3] = [NodeId(11), NodeId(12), NodeId(13)];
 /// Exports the state of node 3 without a quorum.
 fn export(nodes: &Nodes) -> Export {
     let commit = nodes.status(N3).core.hard_state.commit;
-    outcome(nodes.handle(N3).export_at(Consistency::AtLeast(commit))).into_result().unwrap()
+    outcome(nodes.handle(N3).export(Consistency::AtLeast(commit))).into_result().unwrap()
 }
 
 #[test]

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate::{
     consensus::{EntryId, WriteSnapshotFn},
     internals::env::thread_role::ThreadRole,
-    node::{BoxError, Handle, Host, StateMachine},
+    node::{BoxError, Consistency, Handle, Host, StateMachine},
 };
 
 use super::*;
@@ -94,7 +94,7 @@ fn only_commands_run_on_the_loop() {
         let (command, query) = (leader.propose("x"), leader.query(()));
         assert!(outcome(command).applied().is_some() && outcome(query).applied().is_some());
         outcome(leader.snapshot()).applied().unwrap();
-        outcome(leader.export()).applied().unwrap();
+        outcome(leader.export(Consistency::Linearizable)).applied().unwrap();
         let three = nodes.launch(N3, probe.clone());
         wait_until("n3 restores a snapshot", || three.handle().status().counters.snapshots_restored == 1);
         assert!(applies_on_loop(&three.handle(), "x"));

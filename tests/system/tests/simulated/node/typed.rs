@@ -2,6 +2,7 @@
 
 use quorate::{
     Consistency, Replicated,
+    node::typed::QueryTyped as _,
     state::{EncodingError, Typed, decode_command, encode},
 };
 use quorate_simulator::os::channel::unbounded;

@@ -1,15 +1,13 @@
 //! Replicates your own type, with typed commands and replies.
 //!
-//! A `Server` encodes commands for you and applies each exactly once. With a bare [`Node`](crate::Node), you
+//! A `Server` encodes commands for you and applies each exactly once. With a bare [`Node`](quorate_node::Node), you
 //! encode them yourself, and a retried command may be applied more than once:
 //!
 //! ```
 //! use std::{collections::VecDeque, time::Duration};
 //!
-//! use quorate_node::{
-//!     Node, Replicated, consensus::{MemStorage, NodeId}, transport::MemNetwork,
-//!     typed::{self, Typed},
-//! };
+//! use quorate_node::{Node, consensus::{MemStorage, NodeId}, transport::MemNetwork};
+//! use quorate_typed::{Replicated, Typed, encode};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
@@ -45,7 +43,7 @@
 //! let transport = MemNetwork::new().transport(id);
 //! let node = Node::start(id, state_machine, storage, transport)?;
 //!
-//! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
+//! let propose = |command| encode(&command).map(|command| node.handle().propose(command));
 //! let _add = propose(Command::Add("paint the fence".into()))?;
 //! let take = propose(Command::Take)?;
 //! let reply = take.wait(Duration::from_secs(10))?.into_result()?;
@@ -76,7 +74,7 @@
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
-//!   stack. A bare [`Node`](crate::Node) rejects a command of more than 100 levels as unknown;
+//!   stack. A bare [`Node`](quorate_node::Node) rejects a command of more than 100 levels as unknown;
 //! - it cannot be decoded, such as an empty list with `skip_serializing_if` but without `default`, or a
 //!   128-bit integer inside `tag`, `untagged` or `flatten`, where serde does not support it;
 //! - it would decode to a different value, such as an untagged enum variant that an earlier variant also
@@ -86,7 +84,7 @@
 //! |---|---|
 //! | a command | The call returns `CallError::Encoding`, and nothing is sent. A server rejects such a command from any other client as unknown |
 //! | a reply | The command has taken effect. Its caller gets `CallError::ReplyNotEncoded` |
-//! | the state | Snapshots and backups fail, so the log keeps growing. A warning is logged, and [`Counters::snapshots_failed`](crate::Counters::snapshots_failed) counts the failures. Change the value with a command, or fix the type and restart |
+//! | the state | Snapshots and backups fail, so the log keeps growing. A warning is logged, and [`Counters::snapshots_failed`](quorate_node::Counters::snapshots_failed) counts the failures. Change the value with a command, or fix the type and restart |
 //!
 //! The round-trip check sees only what `Serialize` exposes. It cannot detect that a `skip` field is lost,
 //! that a nested untagged enum has two variants that serialize identically (a `String` and a `PathBuf`), or
@@ -125,15 +123,18 @@
 //! - The same rules apply to queries. A server rejects a query that it does not know, and keeps running.
 //! - Unknown fields in replies, answers and states are ignored.
 //!
-//! A bare [`Node`](crate::Node) does not negotiate versions with its peers. If you use one, never change how
+//! A bare [`Node`](quorate_node::Node) does not negotiate versions with its peers. If you use one, never change how
 //! `apply` handles an existing command, and upgrade all nodes before any client uses a new command. A node
 //! rejects commands that it does not recognize. However, if a newer leader accepts such a command, older
-//! nodes [stop](crate::StopReason::UnknownCommand) when it commits, because their states would otherwise
+//! nodes [stop](quorate_node::StopReason::UnknownCommand) when it commits, because their states would otherwise
 //! diverge. Nothing is lost: once upgraded, they apply the command and continue.
 
-pub(crate) mod encoding;
-pub(crate) mod state_machine;
-pub(crate) mod verify;
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
+mod encoding;
+mod query;
+mod state_machine;
+mod verify;
 
 use std::time::Duration;
 
@@ -141,14 +142,28 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
     encoding::{Digest, EncodingError, decode, decode_command, encode},
+    query::QueryTyped,
     state_machine::Typed,
 };
 
-/// A typed state machine that is replicated to all nodes in a cluster. See the [module documentation](self).
+/// What the `quorate` crate needs to run typed state machines on a server. May change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{
+        encoding::{
+            answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
+            encode_within, read_state,
+        },
+        state_machine::write_state,
+        verify::{Verifier, write_and_verify},
+    };
+}
+
+/// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",
-    note = "implement `quorate_node::Replicated` for it, as in the first example in the crate documentation"
+    note = "implement `quorate_typed::Replicated` for it, as in the first example in the crate documentation"
 )]
 pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The commands that change the state. Usually this is an enum.
@@ -176,7 +191,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     const VERIFY_SNAPSHOTS: bool = true;
 
     /// Whether [`apply`](Self::apply), or a method that handles time or epochs, may block or take more than a few
-    /// microseconds. If not, a standalone node [calls them on its main loop](crate::StateMachine::may_block). A
+    /// microseconds. If not, a standalone node [calls them on its main loop](quorate_node::StateMachine::may_block). A
     /// `Server` ignores this setting.
     const MAY_BLOCK: bool = true;
 
@@ -191,7 +206,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// replica stops applying commands until the application is fixed or an operator skips the command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// Answers a query from `Group::query`, `Group::watch` or [`Handle::query_typed`](crate::Handle::query_typed).
+    /// Answers a query from `Group::query`, `Group::watch` or [`query_typed`](crate::QueryTyped::query_typed).
     /// A panic fails only this query.
     ///
     /// Equal states must give equal answers. Otherwise, the result depends on which server is asked, and a watch
@@ -220,7 +235,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// ```
     /// # use std::{collections::VecDeque, time::Duration};
-    /// # use quorate_node::Replicated;
+    /// # use quorate_typed::Replicated;
     /// # use serde::{Deserialize, Serialize};
     /// /// Values that are forgotten after a minute.
     /// #[derive(Clone, Default, Serialize, Deserialize)]
@@ -272,10 +287,10 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Either migrate the state here, or store the version so that [`apply`](Self::apply) can check it. Like
     /// `apply`, this method must be deterministic. If it panics, the replica stops applying commands. A bare
-    /// [`Node`](crate::Node) rejects versioned state machines.
+    /// [`Node`](quorate_node::Node) rejects versioned state machines.
     fn begin_version(&mut self, _version: u32) {}
 
-    /// Notifies the state machine of the [epoch](crate::leadership::FencingToken::epoch). Every replica calls
+    /// Notifies the state machine of the [epoch](quorate_node::leadership::FencingToken::epoch). Every replica calls
     /// this at the same log position, in three cases: before the first command, after a restore or recovery,
     /// and after `Group::begin_epoch`.
     ///
@@ -284,11 +299,11 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// epoch to at least the current Unix time in milliseconds, so epochs keep increasing as long as the
     /// restoring machine's clock is ahead of the previous epoch.
     ///
-    /// On a bare [`Node`](crate::Node), the epoch is [`Options::epoch`](crate::Options::epoch).
+    /// On a bare [`Node`](quorate_node::Node), the epoch is [`Options::epoch`](quorate_node::Options::epoch).
     fn begin_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the state machine version that introduced this command. Until that version is active, servers
-    /// reject the command with [`RejectionReason::VersionPending`](crate::RejectionReason::VersionPending),
+    /// reject the command with [`RejectionReason::VersionPending`](quorate_node::RejectionReason::VersionPending),
     /// because older servers would stop if they had to apply it.
     fn introduced_in(_command: &Self::Command) -> u32 {
         1

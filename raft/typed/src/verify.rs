@@ -5,44 +5,55 @@
 //! log that it replaces, and the backups would be equally unreadable.
 
 use std::{
+    fmt,
     io::{self, Read, Write},
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, Weak},
 };
 
-use crate::{
-    env::{
-        PerProcess,
-        channel::{Sender, bounded},
-        sync::Mutex,
-        thread,
-    },
+use quorate_env::{
+    PerProcess,
+    channel::{Sender, bounded},
+    sync::Mutex,
+    thread,
     util::{pipe::pipe, tap::Tap},
 };
 
-/// The verifier that the hosts of this process share.
-static SHARED: PerProcess<Mutex<Weak<Verifier>>> = PerProcess::new();
+/// The thread that the state machines of this process share.
+static SHARED: PerProcess<Mutex<Weak<VerifierThread>>> = PerProcess::new();
+
+/// A handle to the process's verifier thread. Each `Typed` and each `Server` holds one, so that the thread outlives a
+/// single snapshot.
+#[derive(Clone)]
+pub struct Verifier(Arc<VerifierThread>);
+
+impl Default for Verifier {
+    fn default() -> Self {
+        let shared = SHARED.get();
+        let mut shared = shared.lock();
+        let thread = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&thread);
+        Self(thread)
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
 
 /// A thread that verifies one snapshot at a time. It starts on first use, and exits when this value is dropped.
 ///
 /// Verification decodes a whole copy of the state, and glibc keeps the freed memory in the arena of the thread
 /// that allocated it. With a new thread for each snapshot, a process would accumulate such copies.
 #[derive(Default)]
-pub(crate) struct Verifier(Mutex<Option<Sender<Task>>>);
+struct VerifierThread(Mutex<Option<Sender<Task>>>);
 
 type Task = Box<dyn FnOnce() + Send>;
 
-impl Verifier {
-    /// Returns the process's verifier. Each host holds it, so that its thread outlives a single snapshot.
-    pub(crate) fn shared() -> Arc<Self> {
-        let shared = SHARED.get();
-        let mut shared = shared.lock();
-        let verifier = shared.upgrade().unwrap_or_default();
-        *shared = Arc::downgrade(&verifier);
-        verifier
-    }
-
-    /// Runs `task` on this verifier's thread, and `meanwhile` on the caller's. If the verifier is busy, the
+impl VerifierThread {
+    /// Runs `task` on this thread, and `meanwhile` on the caller's. If this thread is busy, the
     /// task gets a temporary thread, so that one slow snapshot does not hold up others.
     fn run<T>(&self, task: Task, meanwhile: impl FnOnce() -> T) -> io::Result<T> {
         let mut own = self.0.try_lock();
@@ -92,7 +103,7 @@ pub fn write_and_verify<T: Send + 'static, E: Send + 'static>(
     let failed = &mut has_verifier_failed;
     // The closure owns the pipe, so the verifier finishes when `write` does, even if `write` panics.
     let on_written = move |bytes: &[u8]| pipe.write_all(bytes).inspect_err(|_| *failed = true);
-    let (written, verified) = Verifier::shared().run(Box::new(task), || {
+    let (written, verified) = Verifier::default().0.run(Box::new(task), || {
         // Wait for the verifier even after a panic, because the caller may then delete the files that it uses.
         let written = catch_unwind(AssertUnwindSafe(|| write(&mut Tap { output, on_written })));
         (written, result.recv())
@@ -110,7 +121,7 @@ mod tests {
     use super::*;
 
     /// Runs a task, and `meanwhile` before the task is done with `verifier`. Returns the task's thread.
-    fn thread_of(verifier: &Verifier, meanwhile: impl FnOnce()) -> thread::ThreadId {
+    fn thread_of(verifier: &VerifierThread, meanwhile: impl FnOnce()) -> thread::ThreadId {
         let (sender, id) = bounded(1);
         let task = move || sender.send(thread::current().id()).unwrap();
         verifier.run(Box::new(task), meanwhile).unwrap();
@@ -119,7 +130,7 @@ mod tests {
 
     #[test]
     fn verifier_reuses_its_thread_unless_it_is_busy() {
-        let verifier = Verifier::default();
+        let verifier = VerifierThread::default();
         let own = thread_of(&verifier, || {});
         assert_eq!(thread_of(&verifier, || assert_ne!(thread_of(&verifier, || {}), own)), own);
         assert_eq!(thread_of(&verifier, || {}), own);

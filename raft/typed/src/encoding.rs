@@ -64,7 +64,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const OTHER_VALUE: &str = "it decodes to a different value";
 
 /// Encodes a value and verifies that it round-trips. Applications need this only to propose commands as
-/// bytes, for example through a [`Handle`](crate::Handle), or to store values in a database.
+/// bytes, for example through a [`Handle`](quorate_node::Handle), or to store values in a database.
 ///
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).

@@ -21,11 +21,11 @@ pub enum EncodingError {
     /// There are trailing bytes after the value.
     #[error("trailing bytes after the value, which may be from another version")]
     TrailingBytes,
-    /// A command or query has an [unknown field](crate::typed#unknown-fields). The string is its path: the enclosing
+    /// A command or query has an [unknown field](crate#unknown-fields). The string is its path: the enclosing
     /// keys and its own, joined by dots.
     #[error("unknown field `{0}`: this version ignores it, or encodes the value without that key")]
     UnknownField(Arc<str>),
-    /// The value is [nested too deeply](crate::typed#which-types).
+    /// The value is [nested too deeply](crate#which-types).
     #[error(
         "the value is nested too deeply (the limit is 100 levels for a command, otherwise 128); flatten it \
          into a list or map, or send it as text or bytes"
@@ -34,7 +34,7 @@ pub enum EncodingError {
     /// The value's `Serialize` implementation failed with this message.
     #[error("the value's `Serialize` implementation failed: {0}")]
     NotSerialized(Arc<str>),
-    /// Decoding the value would fail or return [a different value](crate::typed#which-types). The string says
+    /// Decoding the value would fail or return [a different value](crate#which-types). The string says
     /// which.
     #[error(
         "the value does not survive an encoding round trip ({0}); check its type for serde attributes such \
@@ -68,7 +68,7 @@ quorate_consensus::debug_with_message! {
 /// wrapped in an [`io::Error`]. It is one word in size, which matters because every serde call returns it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub(in crate::typed) struct Error(#[from] io::Error);
+pub(crate) struct Error(#[from] io::Error);
 
 /// Truncates `message` for use in an [`EncodingError`].
 pub(super) fn reason(message: impl Display) -> Arc<str> {

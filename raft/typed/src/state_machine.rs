@@ -7,29 +7,31 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use quorate_consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn};
+use quorate_env::util::panics::call;
+use quorate_node::{
+    BoxError, Options, StartError, StateMachine, UnknownCommand,
+    internals::{Extension, LogClock, Report, Setup, Timestamp},
+};
 
-use super::{
+use crate::{
     Replicated,
     encoding::{
         EncodingError, decode_command, decode_forwarded_command, decode_new_command, read, write,
         write_verified,
     },
-};
-use crate::{
-    BoxError, Options, StartError, StateMachine, UnknownCommand,
-    consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn},
-    extension::{Extension, LogClock, Report, Setup, Timestamp},
-    util::panics::call,
+    verify::Verifier,
 };
 
-/// A [`StateMachine`] that wraps a [`Replicated`] type. See the [module documentation](super).
+/// A [`StateMachine`] that wraps a [`Replicated`] type. See the [crate documentation](super).
 ///
 /// A query is a closure that reads the state on the state machine's thread and delivers its own result. If it
-/// panics, the state machine keeps running. Use [`Handle::query_typed`](crate::Handle::query_typed) to call
+/// panics, the state machine keeps running. Use [`query_typed`](crate::QueryTyped::query_typed) to call
 /// [`Replicated::query`] instead.
 ///
 /// ```
-/// # use quorate_node::{Handle, Replicated, typed::Typed};
+/// # use quorate_node::Handle;
+/// # use quorate_typed::{Replicated, Typed};
 /// # fn example<R: Replicated>(handle: &Handle<Typed<R>>, count: impl Fn(&R) -> usize + Send + 'static) {
 /// let (sender, receiver) = std::sync::mpsc::channel();
 /// let ticket = handle.query(Box::new(move |state| drop(sender.send(count(state)))));
@@ -47,6 +49,7 @@ pub struct Typed<R> {
     state: R,
     /// Header of the last applied command. Its epoch never decreases.
     header: Option<Header>,
+    _verifier: Verifier,
 }
 
 /// The prefix of an encoded command or state.
@@ -84,10 +87,10 @@ impl Header {
 
 impl<R: Replicated> Typed<R> {
     /// Creates a state machine with the initial `state`, which must be the same on all nodes and at every start:
-    /// see [`Node::start`](crate::Node::start).
+    /// see [`Node::start`](quorate_node::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state, header: None }
+        Self { state, header: None, _verifier: Verifier::default() }
     }
 
     /// Returns the state as of this node's last applied entry.

@@ -38,8 +38,8 @@ use super::{
 /// Digests can be summed in any order, so a database's digest is the sum of its rows' digests:
 ///
 /// ```
-/// # use quorate_node::typed::Digest;
-/// # fn main() -> Result<(), quorate_node::typed::EncodingError> {
+/// # use quorate_typed::Digest;
+/// # fn main() -> Result<(), quorate_typed::EncodingError> {
 /// let mut digest = Digest::default();
 /// for (account, balance) in [("ann", 70), ("bob", 30)] {
 ///     digest += Digest::of(&("balances", account, balance))?;
