@@ -1,33 +1,53 @@
 //! Channels between threads, mirroring the `crossbeam_channel` API.
 //!
-//! crossbeam's blocking `send` and `recv` yield several times before they park. On a busy host each yield
-//! gives a whole time slice to another process, and a message cannot wake a thread that has not parked.
-//! `select!` expands to those same calls for a single channel, so this module waits with [`Select`], which
-//! parks immediately.
+//! A crossbeam channel holds the messages, but threads wait on a [`Notifier`], which the simulator can schedule.
+//! crossbeam's blocking `send` and `recv` yield several times before they park, and on a busy host each yield gives a
+//! whole time slice to another process. Its `Select` parks immediately, but is woken under a lock that it needs next, so
+//! it often blocks again.
+//!
+//! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
-use crossbeam_channel::Select;
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 
-use super::{Instant, simulated};
+use crate::{Instant, util::notifier::Notifier};
 
 /// The sending end of a channel.
 #[derive(Debug)]
-pub struct Sender<T>(crossbeam_channel::Sender<T>, Signal);
+pub struct Sender<T> {
+    messages: crossbeam_channel::Sender<T>,
+    signal: Signal,
+}
 
 /// The receiving end of a channel.
 #[derive(Debug)]
-pub struct Receiver<T>(crossbeam_channel::Receiver<T>, Signal);
+pub struct Receiver<T> {
+    messages: crossbeam_channel::Receiver<T>,
+    signal: Signal,
+}
 
-/// Wakes simulated threads blocked on either end of a channel. Holds `None` in production.
-#[derive(Clone, Debug)]
-struct Signal(Option<Arc<()>>);
+/// Wakes the threads that are blocked on either end of a channel. Each end declares it last, so that the threads that its
+/// drop wakes find the channel disconnected.
+#[derive(Clone, Default)]
+struct Signal(Arc<Notifier>);
 
-/// Creates a channel that holds up to `capacity` messages. A simulated channel holds at least one.
+impl Drop for Signal {
+    fn drop(&mut self) {
+        self.0.notify();
+    }
+}
+
+impl fmt::Debug for Signal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Signal").finish_non_exhaustive()
+    }
+}
+
+/// Creates a channel that holds up to `capacity` messages, but at least one.
 #[must_use]
 pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
-    wrap(crossbeam_channel::bounded(capacity.max(usize::from(simulated().is_some()))))
+    wrap(crossbeam_channel::bounded(capacity.max(1)))
 }
 
 /// Creates a channel with unlimited capacity.
@@ -37,40 +57,8 @@ pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
 }
 
 fn wrap<T>(ends: (crossbeam_channel::Sender<T>, crossbeam_channel::Receiver<T>)) -> (Sender<T>, Receiver<T>) {
-    let signal = Signal(simulated().map(|_| Arc::new(())));
-    (Sender(ends.0, signal.clone()), Receiver(ends.1, signal))
-}
-
-impl Signal {
-    #[inline]
-    fn notify(&self) {
-        if let Some(key) = &self.0
-            && let Some(env) = simulated()
-        {
-            env.wake(Arc::as_ptr(key).addr(), usize::MAX);
-        }
-    }
-
-    fn notify_if_ok<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
-        if result.is_ok() {
-            self.notify();
-        }
-        result
-    }
-
-    /// Returns a function that blocks until the channel changes, or `None` in production.
-    fn waiter(&self) -> Option<impl Fn(Option<Duration>) -> bool> {
-        let key = Arc::as_ptr(self.0.as_ref()?).addr();
-        let env = simulated()?;
-        Some(move |timeout| env.wait(key, timeout))
-    }
-}
-
-impl Drop for Signal {
-    fn drop(&mut self) {
-        // This may have been the last sender or the last receiver.
-        self.notify();
-    }
+    let signal = Signal::default();
+    (Sender { messages: ends.0, signal: signal.clone() }, Receiver { messages: ends.1, signal })
 }
 
 impl<T> Sender<T> {
@@ -78,20 +66,30 @@ impl<T> Sender<T> {
     ///
     /// # Errors
     /// Returns the message if all receivers have been dropped.
-    pub fn send(&self, mut message: T) -> Result<(), SendError<T>> {
-        loop {
-            message = match self.try_send(message) {
-                Ok(()) => return Ok(()),
-                Err(TrySendError::Disconnected(message)) => return Err(SendError(message)),
-                Err(TrySendError::Full(message)) => message,
-            };
-            let Some(wait) = self.1.waiter() else {
-                let mut select = Select::new();
-                select.send(&self.0);
-                return select.select().send(&self.0, message);
-            };
-            wait(None);
-        }
+    pub fn send(&self, message: T) -> Result<(), SendError<T>> {
+        self.send_without_wakeup(message)?;
+        self.signal.0.notify();
+        Ok(())
+    }
+
+    /// Like [`send`](Self::send), but lets a waiting receiver sleep. It finds the message after the next `send`, or when
+    /// its timeout expires.
+    ///
+    /// # Errors
+    /// Returns the message if all receivers have been dropped.
+    pub fn send_without_wakeup(&self, message: T) -> Result<(), SendError<T>> {
+        let mut unsent = match self.messages.try_send(message) {
+            Ok(()) => return Ok(()),
+            Err(error) => Some(error.into_inner()),
+        };
+        self.signal.0.wait_for(|| match unsent.take().map(|message| self.messages.try_send(message)) {
+            Some(Err(TrySendError::Full(message))) => {
+                unsent = Some(message);
+                ControlFlow::Continue(Duration::MAX)
+            }
+            Some(Err(TrySendError::Disconnected(message))) => ControlFlow::Break(Err(SendError(message))),
+            Some(Ok(())) | None => ControlFlow::Break(Ok(())),
+        })
     }
 
     /// Sends `message` without blocking.
@@ -99,7 +97,9 @@ impl<T> Sender<T> {
     /// # Errors
     /// Returns the message if the channel is full or all receivers have been dropped.
     pub fn try_send(&self, message: T) -> Result<(), TrySendError<T>> {
-        self.1.notify_if_ok(self.0.try_send(message))
+        self.messages.try_send(message)?;
+        self.signal.0.notify();
+        Ok(())
     }
 }
 
@@ -117,27 +117,20 @@ impl<T> Receiver<T> {
     /// # Errors
     /// Fails on timeout, or if the channel is empty and all senders have been dropped.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        let Some(wait) = self.1.waiter() else { return self.recv_or_park(timeout) };
-        let start = Instant::now();
-        let mut has_time = true;
-        loop {
-            match self.try_recv() {
-                Ok(message) => return Ok(message),
-                Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
-                Err(TryRecvError::Empty) if !has_time => return Err(RecvTimeoutError::Timeout),
-                Err(TryRecvError::Empty) => has_time = wait(Some(timeout.saturating_sub(start.elapsed()))),
-            }
-        }
-    }
-
-    fn recv_or_park(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        if let Ok(message) = self.0.try_recv() {
+        if let Ok(message) = self.try_recv() {
             return Ok(message);
         }
-        let mut select = Select::new();
-        select.recv(&self.0);
-        let operation = select.select_timeout(timeout).map_err(|_| RecvTimeoutError::Timeout)?;
-        Ok(operation.recv(&self.0)?)
+        let start = Instant::now();
+        let message = self.signal.0.wait_for(|| match self.messages.try_recv() {
+            Ok(message) => ControlFlow::Break(Ok(message)),
+            Err(TryRecvError::Disconnected) => ControlFlow::Break(Err(RecvTimeoutError::Disconnected)),
+            Err(TryRecvError::Empty) => match timeout.saturating_sub(start.elapsed()) {
+                Duration::ZERO => ControlFlow::Break(Err(RecvTimeoutError::Timeout)),
+                time_left => ControlFlow::Continue(time_left),
+            },
+        })?;
+        self.wake_senders();
+        Ok(message)
     }
 
     /// Receives a message without blocking.
@@ -145,7 +138,16 @@ impl<T> Receiver<T> {
     /// # Errors
     /// Fails if the channel is empty.
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
-        self.1.notify_if_ok(self.0.try_recv())
+        let message = self.messages.try_recv()?;
+        self.wake_senders();
+        Ok(message)
+    }
+
+    /// Wakes any senders that are waiting for room.
+    fn wake_senders(&self) {
+        if self.messages.capacity().is_some() {
+            self.signal.0.notify();
+        }
     }
 
     /// Returns a blocking iterator that yields messages until all senders have been dropped.
@@ -160,48 +162,12 @@ impl<T> Receiver<T> {
 
     /// Returns the number of messages in the channel.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.messages.len()
     }
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), self.1.clone())
-    }
-}
-
-#[cfg(test)]
-#[cfg(target_os = "linux")]
-mod tests {
-    use std::{fs, hint, thread};
-
-    use super::*;
-
-    /// Returns this thread's number of involuntary context switches, which includes yields.
-    fn involuntary_switches() -> u32 {
-        let status = fs::read_to_string("/proc/thread-self/status").unwrap();
-        let count = status.lines().find_map(|line| line.strip_prefix("nonvoluntary_ctxt_switches:"));
-        count.unwrap().trim().parse().unwrap()
-    }
-
-    #[test]
-    fn receiver_parks_without_yielding_on_a_busy_host() {
-        const WAITS: u32 = 100;
-        let running = Arc::new(());
-        for _ in 0..2 * thread::available_parallelism().unwrap().get() {
-            let running = Arc::downgrade(&running);
-            thread::spawn(move || {
-                while running.strong_count() > 0 {
-                    hint::spin_loop();
-                }
-            });
-        }
-        let (_sender, receiver) = unbounded::<()>();
-        let before = involuntary_switches();
-        for _ in 0..WAITS {
-            assert_eq!(receiver.recv_timeout(Duration::from_millis(1)), Err(RecvTimeoutError::Timeout));
-        }
-        let switches = involuntary_switches() - before;
-        assert!(switches < WAITS / 2, "{switches} involuntary context switches in {WAITS} waits");
+        Self { messages: self.messages.clone(), signal: self.signal.clone() }
     }
 }

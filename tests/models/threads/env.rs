@@ -6,6 +6,8 @@
 
 pub(crate) use std::time::Instant;
 
+pub(crate) use crate::channel;
+
 pub(crate) mod thread {
     use std::time::Duration;
 

@@ -6,8 +6,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
+mod channels;
 mod clients;
-
 mod env;
 mod jobs;
 mod quiesce;
@@ -33,6 +33,10 @@ mod runtime {
 
     pub(crate) mod job_queue;
 
+    pub(crate) mod main_loop {
+        pub(crate) mod lazy_wakeup;
+    }
+
     pub(crate) mod request {
         pub(crate) mod batch;
         pub(crate) mod outcome;
@@ -45,6 +49,10 @@ mod runtime {
         pub(crate) use crate::quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals};
     }
 }
+
+#[path = "../../../raft/env/src/channel.rs"]
+#[expect(dead_code, unreachable_pub, reason = "other crates use it")]
+mod channel;
 
 #[path = "../../../raft/env/src/util"]
 #[expect(dead_code, unreachable_pub, reason = "other crates use it")]

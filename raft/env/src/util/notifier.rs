@@ -1,10 +1,10 @@
-//! Wakes threads that are waiting for a node's published status to change.
+//! Wakes threads that are waiting for shared data to change.
 
 use std::{ops::ControlFlow, time::Duration};
 
 use crate::sync::{Condvar, Mutex};
 
-/// A condition variable that signals changes to a node's published data. The data itself is stored elsewhere.
+/// A condition variable that signals changes, such as to a channel or to a node's status. The data itself is stored elsewhere.
 #[derive(Default)]
 pub struct Notifier {
     /// Held between checking the condition and waiting, to prevent lost wakeups.

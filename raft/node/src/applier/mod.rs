@@ -98,6 +98,17 @@ pub(crate) struct ApplyReport {
     pub(crate) slow_on_loop: Option<Duration>,
 }
 
+impl ApplyReport {
+    /// Returns whether the run only applied entries and answered queries.
+    pub(crate) const fn is_routine(&self) -> bool {
+        self.failure.is_none()
+            && !self.has_synced
+            && self.restored == 0
+            && self.snapshot_task.is_none()
+            && self.slow_on_loop.is_none()
+    }
+}
+
 /// The clients waiting for jobs that the applier has dequeued. Shared so that another thread can respond to
 /// them if the state machine hangs.
 #[derive(Default)]

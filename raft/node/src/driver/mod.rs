@@ -213,6 +213,7 @@ impl Driver {
             let waiters = self.proposals.on_committed(&entries, &self.raw, now);
             let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
             self.dispatch.apply(entries, waiters);
+            self.dispatch.expects_more = !ready.entries.is_empty();
             self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
         }
         self.dispatch.count_backlog(ready, self.raw.hard_state().commit);
@@ -485,6 +486,16 @@ impl Driver {
         self.raw.has_ready()
             || self.reads.is_time_to_ask()
             || self.proposals.has_next(&self.raw, &self.context)
+    }
+
+    /// Returns whether the driver's next step may depend on the applier's progress. Otherwise, that progress matters only once
+    /// an event or a tick arrives.
+    pub(crate) fn awaits_applier(&self) -> bool {
+        // The core holds back committed entries while the apply window is full, or a snapshot is being restored.
+        self.dispatch.last.index < self.raw.hard_state().commit
+            || self.raw.membership().auto_leave
+            || !self.membership.is_idle()
+            || self.transfers.is_stopping()
     }
 
     /// Returns whether the node may quiesce: it has no work and no pending client or operator requests.

@@ -17,7 +17,10 @@ use crate::{
     error::StopReason,
     health::{Conditions, event},
     leadership::guard::SharedGuard,
-    main_loop::event::{Event, LoopSender, OpenProposal, Request},
+    main_loop::{
+        event::{Event, LoopSender, OpenProposal, Request},
+        lazy_wakeup::LazyWakeup,
+    },
     metrics::{AddedSources, node::NodeMetrics},
     report::Reporter,
     request::{
@@ -36,6 +39,7 @@ const RESERVED_EVENTS: usize = 64;
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) to_loop: LoopSender,
+    pub(super) report_wakeup: LazyWakeup,
     pub(crate) requests: QueueLimit,
     /// The batch that new commands may join. Cleared when a request arrives that later commands must not
     /// overtake.
@@ -101,6 +105,7 @@ impl Shared {
         Self {
             id: driver.raw.id(),
             to_loop,
+            report_wakeup: LazyWakeup::default(),
             requests: QueueLimit::new(options.max_pending_requests),
             open: Mutex::default(),
             max_open_commands: options.overrides.max_events_per_iteration,
@@ -264,6 +269,10 @@ impl Shared {
     pub(crate) fn applier_reporter(self: &Arc<Self>) -> Reporter<ApplyReport> {
         let shared = Arc::clone(self);
         Arc::new(move |result| match result {
+            Ok(report) if report.is_routine() => {
+                let LoopSender { node, events } = &shared.to_loop;
+                shared.report_wakeup.send(events, (*node, Event::Applied(Box::new(report))));
+            }
             Ok(report) => shared.to_loop.send(Event::Applied(Box::new(report))),
             Err(reason) => {
                 shared.record_stopped(reason.clone());

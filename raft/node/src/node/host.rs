@@ -30,6 +30,7 @@ use crate::{
     health::Conditions,
     main_loop::{
         MainLoop,
+        apply_delay::ApplyDelay,
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
         running_node::{RunningNode, WriteMode},
@@ -335,6 +336,7 @@ impl HostExt for Host {
             applier,
             snapshotter: Snapshotter::new(Arc::clone(&inner.snapshots), report_snapshot, snapshotting.0),
             notices: CommitNotices::default(),
+            apply_delay: ApplyDelay::default(),
             quiescence,
             ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
             driver,

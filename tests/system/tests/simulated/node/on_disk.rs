@@ -12,7 +12,7 @@ use quorate::{
     node::{BoxError, StartError, StateMachine, SyncFn},
 };
 
-use super::*;
+use super::{wakeups::LONG_TICK, *};
 
 #[derive(Clone, Copy, Default)]
 struct Row {
@@ -29,6 +29,7 @@ struct Counter {
     is_broken: bool,
     /// How long a sync takes on another thread. Without this, syncs block.
     sync_time: Option<Duration>,
+    blocking_sync_time: Option<Duration>,
 }
 
 impl StateMachine for Counter {
@@ -70,6 +71,9 @@ impl StateMachine for Counter {
     }
 
     fn sync(&mut self) -> Result<(), BoxError> {
+        if let Some(time) = self.blocking_sync_time {
+            sleep(time);
+        }
         *self.synced.lock() = self.committed;
         Ok(())
     }
@@ -122,9 +126,8 @@ fn start_on_disk(
     let options = DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() };
     let log = DiskLog::open(format!("/{id}"), options, log::to_trace())?;
     let storage = log.group(GroupId::DEFAULT, id, members)?;
-    let config = Config::new(id, id.0);
-    let transport = network.transport(id);
-    let node = Node::start(config, Options::default(), counter.clone(), storage, transport, log::to_trace())?;
+    let node =
+        Node::builder(id).logger(log::to_trace()).start(counter.clone(), storage, network.transport(id))?;
     network.attach(id, node.handle());
     Ok(node)
 }
@@ -216,5 +219,19 @@ fn snapshot_on_demand_is_rejected_while_a_sync_hangs() {
         let rejected = outcome(node.handle().snapshot());
         assert_eq!(rejection_reason(&rejected), Some(RejectionReason::SnapshotFailed));
         assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(2));
+    });
+}
+
+#[test]
+fn snapshot_during_a_sync_waits_for_no_further_tick() {
+    simulate(|| {
+        let mut nodes = Nodes::new(1);
+        nodes.options.tick = LONG_TICK;
+        let counter = Counter { blocking_sync_time: Some(2 * SECOND), ..Counter::default() };
+        let node = start(&nodes, &counter);
+        outcome(node.handle().propose("x")).into_result().unwrap();
+        // The first tick starts a sync.
+        sleep(LONG_TICK + SECOND);
+        takes(SECOND / 2..4 * SECOND, || outcome(node.handle().snapshot()).into_result().unwrap());
     });
 }

@@ -9,7 +9,7 @@ use quorate_simulator::os::channel::unbounded;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::*;
+use super::{wakeups::LONG_TICK, *};
 
 /// The next version of [`Words`], which has one more command.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -335,5 +335,18 @@ fn first_proposal_with_default_options_waits_for_the_first_election() {
         });
         let ticket = nodes[0].handle().propose(encode(&add("a")).unwrap());
         assert_eq!(ticket.wait(TIMEOUT).unwrap().into_result(), Ok(1));
+    });
+}
+
+#[test]
+fn deadline_expires_at_the_first_tick_after_it() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        nodes.options.tick = LONG_TICK;
+        let [one, two, _three] = [N1, N2, N3].map(|id| launch::<Lease>(&nodes, id));
+        elect(&one);
+        call(&one, &()).into_result().unwrap();
+        sleep(LONG_TICK);
+        assert_eq!(outcome(two.handle().query_typed((), Consistency::Local)), Outcome::Applied(Some(false)));
     });
 }

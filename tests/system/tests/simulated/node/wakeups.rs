@@ -1,8 +1,11 @@
 //! Tests that a node fully processes a message even if no tick, request or other message follows.
 
 use quorate::{
-    GroupId,
-    consensus::{Entries, Entry, EntryId, Envelope, Membership, Message, StorageWriter, Term},
+    Consistency, GroupId, LeadershipChange,
+    consensus::{
+        ChangeStep, ConfChange, Entries, Entry, EntryId, Envelope, Membership, Message, StorageWriter, Term,
+        Transition,
+    },
     log::{DiskLog, DiskOptions},
     transport::{Inbox as _, Transport},
 };
@@ -89,5 +92,228 @@ fn leader_acts_on_a_message_without_waiting_for_the_next() {
         leader.receive(Message::AppendAccepted { matched: LogIndex(2) });
         assert_eq!(outcome(ticket), Outcome::Applied(1));
         assert_eq!(leader.sends("commit_notice"), Message::CommitNotice { commit: LogIndex(2) });
+    });
+}
+
+/// A tick so long that a request which waits for one fails its test.
+pub(super) const LONG_TICK: Duration = Duration::from_secs(20);
+
+/// Runs a test on three nodes with a [`LONG_TICK`], with and without writer threads. Node 1 leads. Applying a command takes
+/// some time, so that the loop sleeps before the applier reports.
+fn without_ticks(configure: impl Fn(&mut Nodes), test: impl Fn(&mut Nodes)) {
+    for has_writer in [false, true] {
+        simulate_with_panics(|| {
+            let mut nodes = Nodes::new(3);
+            nodes.options.tick = LONG_TICK;
+            nodes.has_writer = has_writer;
+            configure(&mut nodes);
+            nodes.start_all();
+            nodes.handle(N1).campaign();
+            sleep(SECOND);
+            for id in [N1, N2, N3] {
+                *nodes.journal(id).apply_time.lock() = MILLISECOND;
+            }
+            takes(Duration::ZERO..SECOND, || test(&mut nodes));
+        });
+    }
+}
+
+/// Commits two commands, so that the followers learn of the first commit together with the second entry.
+fn write_twice(nodes: &Nodes) -> usize {
+    nodes.apply(N1, "x");
+    nodes.apply(N1, "x")
+}
+
+#[test]
+fn reads_and_snapshots_wait_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            for id in [N1, N2] {
+                let handle = nodes.handle(id);
+                let count = write_twice(nodes);
+                assert_eq!(outcome(handle.query(())).applied().unwrap().len(), count);
+                let count = write_twice(nodes);
+                // The leader's no-op is the first entry.
+                let at_least = Consistency::AtLeast(LogIndex(count as u64 + 1));
+                assert_eq!(outcome(handle.query_at((), at_least)).applied().unwrap().len(), count);
+                write_twice(nodes);
+                outcome(handle.export(Consistency::Linearizable)).into_result().unwrap();
+                write_twice(nodes);
+                outcome(handle.snapshot()).into_result().unwrap();
+                nodes.apply(id, "forwarded");
+            }
+        },
+    );
+}
+
+#[test]
+fn membership_changes_and_status_changes_wait_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            let leader = nodes.handle(N1);
+            // Changing two members at once needs a joint configuration.
+            for voters in [&[N1][..], &[N1, N2, N3], &[N1, N2], &[N1, N2, N3]] {
+                let steps = [N2, N3].map(|id| {
+                    if voters.contains(&id) { ChangeStep::AddVoter(id) } else { ChangeStep::AddLearner(id) }
+                });
+                let _earlier = leader.propose_all(["x"; 5]);
+                outcome(leader.change_membership(ConfChange::of(steps, Transition::Auto)))
+                    .into_result()
+                    .unwrap();
+                wait_until("a follower shows it", || {
+                    nodes.status(N2).core.membership.voters.nodes().eq(voters.iter().copied())
+                });
+            }
+            write_twice(nodes);
+            outcome(leader.transfer_leader(N2)).into_result().unwrap();
+            nodes.apply(N2, "x");
+        },
+    );
+}
+
+#[test]
+fn full_apply_window_waits_for_no_tick() {
+    without_ticks(
+        |nodes| nodes.config.max_applying_bytes = 1,
+        |nodes| {
+            outcome(nodes.handle(N1).propose_all(["x"; 20])).into_result().unwrap();
+            write_twice(nodes);
+            assert_eq!(nodes.agree().len(), 22);
+        },
+    );
+}
+
+#[test]
+fn shutdown_waits_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            for id in [N3, N1] {
+                let ticket = nodes.handle(id).propose_all(["x"; 50]);
+                sleep(10 * MILLISECOND);
+                nodes.take(id).stop().unwrap();
+                outcome(ticket).into_result().unwrap();
+            }
+        },
+    );
+}
+
+#[test]
+fn failed_state_machine_waits_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            // The followers learn that the first command is committed together with the second one.
+            *nodes.journal(N1).apply_time.lock() = 100 * MILLISECOND;
+            let _unknown = nodes.handle(N1).propose("panic");
+            sleep(MILLISECOND / 2);
+            let _unknown = nodes.handle(N1).propose("x");
+            wait_until("all nodes stop", || nodes.ids().all(|id| nodes.handle(id).stop_reason().is_some()));
+        },
+    );
+}
+
+/// Sends the follower an append with the entry at `index`, which also commits the previous one.
+fn append_and_commit_previous(follower: &Alone, index: u64) {
+    let previous = if index == 1 { EntryId::ZERO } else { EntryId::new(1, index - 1) };
+    let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, index), "x")]).unwrap();
+    follower.receive(Message::AppendRequest { previous, entries, commit: previous.index });
+    follower.sends("append_accepted");
+}
+
+#[test]
+fn held_back_entries_are_applied_without_a_further_message() {
+    in_each_way(|follower| {
+        append_and_commit_previous(&follower, 1);
+        append_and_commit_previous(&follower, 2);
+        becomes_true(AT_ONCE, "it is applied", || follower.journal.lines() == ["x"]);
+    });
+}
+
+#[test]
+fn follower_holds_back_entries_briefly_and_only_while_nobody_needs_them() {
+    simulate(|| {
+        let follower = Alone::new(MemStorage::with_voters([N1, N2]));
+        let applied = || follower.journal.lines().len();
+        append_and_commit_previous(&follower, 1);
+        append_and_commit_previous(&follower, 2);
+        sleep(MILLISECOND);
+        assert_eq!(applied(), 0, "more entries are about to be committed");
+        append_and_commit_previous(&follower, 3);
+        sleep(3 * MILLISECOND / 2);
+        assert_eq!(applied(), 2, "a further append does not prolong the delay");
+
+        append_and_commit_previous(&follower, 4);
+        let query = follower.node.handle().query_at((), Consistency::Local);
+        assert_eq!(takes(Duration::ZERO..MILLISECOND, || outcome(query)).applied().unwrap().len(), 3);
+
+        append_and_commit_previous(&follower, 5);
+        follower.receive(Message::CommitNotice { commit: LogIndex(5) });
+        sleep(MILLISECOND);
+        assert_eq!(applied(), 5, "no further commit will follow");
+
+        append_and_commit_previous(&follower, 6);
+        append_and_commit_previous(&follower, 7);
+        follower.node.stop().unwrap();
+        assert_eq!(follower.journal.lines().len(), 6);
+    });
+}
+
+#[test]
+fn routine_apply_report_does_not_wake_the_loop() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            let iterations = || {
+                let page = nodes.handle(N1).metrics().render();
+                page.lines().find(|line| line.contains("iteration_seconds_count")).unwrap().to_owned()
+            };
+            let ticket = nodes.handle(N1).propose_all(["x"; 100]);
+            sleep(10 * MILLISECOND);
+            let before = iterations();
+            outcome(ticket).into_result().unwrap();
+            sleep(10 * MILLISECOND);
+            assert_eq!(iterations(), before);
+        },
+    );
+}
+
+#[test]
+fn watch_on_a_follower_and_a_new_epoch_wait_for_no_tick() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let builder = |address: &String| {
+            let builder = server::<Words>(address).cluster(&addresses).timeout(60 * LONG_TICK);
+            builder.configure(|config| config.node.tick = LONG_TICK)
+        };
+        let servers = start(addresses.each_ref().map(builder)).map(Result::unwrap);
+        let at = within(60 * LONG_TICK, "a server leads", || {
+            sleep(SECOND);
+            servers.iter().position(leads)
+        });
+        sleep(SECOND);
+        let [leader, follower] = [&servers[at], &servers[(at + 1) % 3]];
+        takes(Duration::ZERO..SECOND, || {
+            for seen in [0, 2, 4] {
+                let mut watch = follower.watch_async(count("b"), &seen);
+                sleep(10 * MILLISECOND);
+                for word in ["b", "a", "b"] {
+                    leader.call(add(word)).unwrap();
+                }
+                assert!(watch.wait(SECOND).unwrap() > seen);
+            }
+        });
+
+        // Each tick's heartbeats renew the guard, so the first tick after the new epoch must use it.
+        let mut changes = leader.leadership();
+        let mut started_epoch = || match changes.try_next()? {
+            LeadershipChange::Started(guard) => Some(guard.token().epoch),
+            LeadershipChange::Ended(_) => None,
+        };
+        within(15 * LONG_TICK, "it has a guard", &mut started_epoch);
+        let epoch = takes(Duration::ZERO..SECOND, || leader.begin_epoch(0).unwrap());
+        assert_eq!(within(LONG_TICK + SECOND, "it has a new guard", started_epoch), epoch);
     });
 }

@@ -1,6 +1,6 @@
 //! Tests quiescence of idle groups that share three sites.
 
-use quorate::LeadershipChange;
+use quorate::{Consistency, LeadershipChange};
 
 use super::*;
 
@@ -105,5 +105,30 @@ fn quiesced_leader_wakes_up_for_its_guard() {
         // A guard begins after an election timeout as the leader, and this one has quiesced directly after its election.
         let change = takes(ELECTION_TIMEOUT..ELECTION_TIMEOUT + 3 * TICK, || changes.next());
         assert!(matches!(change, Some(LeadershipChange::Started(_))));
+    });
+}
+
+#[test]
+fn group_quiesces_as_soon_with_long_ticks_and_still_answers_queries() {
+    simulate(|| {
+        let tick = 20 * SECOND;
+        let start =
+            |id: u8| (NodeId(id.into()), Site::start(&machine(id), id.into(), &defaults(), Some(tick)));
+        let mut nodes = Nodes::new(3);
+        nodes.sites = [1, 2, 3].map(start).into();
+        nodes.group = GroupId(1);
+        nodes.options.tick = tick;
+        nodes.start_all();
+        sleep(SECOND);
+        nodes.handle(N1).campaign();
+        nodes.apply(N1, "a");
+        nodes.apply(N1, "b");
+        // A leader quiesces in the first tick after an election timeout without a request.
+        sleep(12 * tick);
+        for id in nodes.ids() {
+            assert!(nodes.status(id).is_quiesced, "{id}");
+            let query = nodes.handle(id).query_at((), Consistency::Local);
+            assert_eq!(takes(Duration::ZERO..TICK, || outcome(query)).applied().unwrap(), ["a", "b"]);
+        }
     });
 }
