@@ -63,18 +63,22 @@ impl Row {
     /// Returns the ratio for each round. Values above 1 mean that Quorate is better.
     #[must_use]
     pub fn ratios(&self) -> Vec<f64> {
-        let rounds = self.ours.iter().zip(&self.theirs);
-        let ratio = |(ours, theirs): (&f64, &f64)| match self.better {
-            Better::Higher => ours / theirs,
-            Better::Lower => theirs / ours,
-        };
-        rounds.map(ratio).collect()
+        self.ours.iter().zip(&self.theirs).map(|(ours, theirs)| self.ratio_of(*ours, *theirs)).collect()
     }
 
-    /// Returns the median and range of the ratios.
+    /// Returns the ratio of the two medians, so that it matches the printed columns, and the range of the rounds'
+    /// ratios.
     #[must_use]
     pub fn ratio(&self) -> Spread {
-        Spread::of(&self.ratios())
+        let median = self.ratio_of(Spread::of(&self.ours).median, Spread::of(&self.theirs).median);
+        Spread { median, ..Spread::of(&self.ratios()) }
+    }
+
+    fn ratio_of(&self, ours: f64, theirs: f64) -> f64 {
+        match self.better {
+            Better::Higher => ours / theirs,
+            Better::Lower => theirs / ours,
+        }
     }
 }
 
@@ -98,7 +102,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Writes one machine-readable line per row, with the median ratio and the worst round's ratio.
+    /// Writes one machine-readable line per row, with the ratio and the worst round's ratio.
     ///
     /// # Errors
     /// Fails if writing to `output` fails.
@@ -158,10 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn ratio_is_computed_per_round() {
+    fn range_of_ratios_is_computed_per_round() {
         // The machine was three times as slow in the second round.
         let ratio = row(Better::Lower, &[1.0, 3.0, 1.0], &[2.0, 6.0, 2.0]).ratio();
         assert_eq!(ratio, Spread { median: 2.0, least: 2.0, greatest: 2.0 });
+    }
+
+    #[test]
+    fn ratio_equals_its_two_columns() {
+        let ratio = row(Better::Higher, &[2.0, 6.0, 8.0], &[2.0, 1.0, 4.0]).ratio();
+        assert_eq!(ratio, Spread { median: 3.0, least: 1.0, greatest: 6.0 });
     }
 
     #[test]
