@@ -22,7 +22,7 @@ use std::{
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use maelstrom::raw::Outbox;
+use maelstrom::raw::{LINE_BYTES_MAX, Outbox};
 use parking_lot::Mutex;
 use quorate_node::consensus::wire::{self, WireError};
 use quorate_node::{
@@ -205,6 +205,11 @@ impl Transport for PeerTransport {
         if self.encoded.capacity() > KEPT_BYTES_MAX {
             self.encoded = BytesMut::new();
         }
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        // A message must fit in one line. Base64 adds a third, and the JSON fields need far less than the rest.
+        LINE_BYTES_MAX / 2
     }
 }
 

@@ -73,6 +73,10 @@ impl Transport for Sent {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         self.0.lock().append(messages);
     }
+
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// A single-node loop. The test thread runs both the loop and the applier.
@@ -414,6 +418,10 @@ fn transport_panic_is_attributed_to_the_transport() {
         fn send(&mut self, _messages: &mut Vec<Envelope>) {
             panic!("no route");
         }
+
+        fn max_message_bytes(&self) -> usize {
+            usize::MAX
+        }
     }
     let mut bench = Bench::new(3);
     bench.node_mut().transport = Box::new(Broken);
@@ -429,6 +437,10 @@ fn messages_left_by_transport_are_not_resent() {
     impl Transport for Copying {
         fn send(&mut self, messages: &mut Vec<Envelope>) {
             self.0.send(&mut messages.clone());
+        }
+
+        fn max_message_bytes(&self) -> usize {
+            usize::MAX
         }
     }
     let mut bench = Bench::new(3);

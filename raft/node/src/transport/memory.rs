@@ -144,6 +144,10 @@ impl Transport for MemTransport {
         }
     }
 
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     fn has_participated(&self) -> bool {
         self.has_participated.load(Ordering::Relaxed)
     }

@@ -34,12 +34,13 @@ pub trait Transport: Send {
     /// nothing.
     fn flush(&mut self) {}
 
-    /// Returns the maximum message size in bytes, measured in the [wire format](crate::consensus::wire). A
-    /// node does not start if its entries could exceed it. Unlimited by default. The limit does not apply to
-    /// snapshots, whose data should be read and sent in chunks on another thread.
-    fn max_message_bytes(&self) -> usize {
-        usize::MAX
-    }
+    /// Returns the size in bytes of the largest message that reaches every peer, measured in the [wire
+    /// format](crate::consensus::wire). Consider every limit on the way, such as an HTTP server's or a proxy's
+    /// body limit: one entry that cannot be delivered blocks all later ones.
+    ///
+    /// A node does not start if its entries could exceed this size. The limit does not apply to snapshots,
+    /// whose data should be read and sent in chunks on another thread.
+    fn max_message_bytes(&self) -> usize;
 
     /// Returns the group of the node, which is [`GroupId::DEFAULT`] by default.
     fn group(&self) -> GroupId {

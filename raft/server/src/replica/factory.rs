@@ -248,6 +248,10 @@ impl Transport for NoNetwork {
         messages.clear();
     }
 
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     fn group(&self) -> GroupId {
         self.0
     }

@@ -248,6 +248,10 @@ impl Transport for Program {
             }
         }
     }
+
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 impl World {

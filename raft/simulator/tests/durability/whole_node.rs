@@ -129,6 +129,10 @@ impl Transport for Sent {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         self.0.lock().unwrap().append(messages);
     }
+
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// Node 1, with a disk that survives its processes.

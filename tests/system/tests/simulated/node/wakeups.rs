@@ -20,6 +20,10 @@ impl Transport for Sent {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         messages.drain(..).for_each(|message| self.0.send(message).unwrap());
     }
+
+    fn max_message_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// Node 1 of two, whose clock does not tick while the test lasts.
