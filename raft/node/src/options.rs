@@ -143,10 +143,10 @@ pub struct Overrides {
     pub snapshot_expansion_factor: u32,
     /// Whether clients look for the leader and retry, so that commands need not wait out an election here.
     pub clients_retry: bool,
-    /// Whether the node reports a hung state machine. If disabled, requests that are waiting for the state
-    /// machine also never time out while this node is the leader. A `Server` disables this because it has its
-    /// own watchdog.
-    pub monitor_state_machine: bool,
+    /// Whether the node raises conditions for a hung state machine and for stalled members. If disabled,
+    /// requests that are waiting for the state machine also never time out while this node is the leader. A
+    /// `Server` disables this because its watchdog reports on all groups together.
+    pub monitor_stalls: bool,
     /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
     /// enables this only in its main group, because thousands of groups would otherwise report the same
     /// unresponsive server.
@@ -161,7 +161,7 @@ impl Default for Overrides {
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 2,
             clients_retry: false,
-            monitor_state_machine: true,
+            monitor_stalls: true,
             monitor_members: true,
         }
     }

@@ -88,6 +88,11 @@ impl Contacts {
         self.heard.iter().find(|contact| contact.node == node).map(|contact| contact.tick)
     }
 
+    /// Returns the applied index in the member's last heartbeat response, if any.
+    pub(super) fn applied(&self, node: NodeId) -> Option<LogIndex> {
+        self.heard.iter().find(|contact| contact.node == node)?.applied
+    }
+
     /// Returns the time since the last message from each member, in whole ticks.
     pub(super) fn last_heard(&self, context: &Context) -> Vec<(NodeId, Duration)> {
         let mut times = Vec::with_capacity(self.heard.len());

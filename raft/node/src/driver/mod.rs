@@ -13,6 +13,7 @@ mod pending_proposals;
 pub(crate) mod proposals;
 pub(crate) mod reads;
 pub(crate) mod snapshots;
+mod stalled_members;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
@@ -31,6 +32,7 @@ use self::{
         compaction::Compaction,
         streaming::{StorageReads, StreamedSnapshots, StreamingStorage},
     },
+    stalled_members::StalledMembers,
     transfers::{TransferReason, Transfers},
     writes::Writes,
 };
@@ -76,6 +78,7 @@ pub(crate) struct Driver {
     pub(super) transfers: Transfers,
     pub(super) snapshots: Snapshots,
     pub(super) contacts: Contacts,
+    stalled_members: StalledMembers,
     pub(super) guards: GuardIssuer,
     /// `None` unless the state machine [measures time](crate::state_machine::extension::Setup::clock).
     pub(super) log_clock: Option<LogClock>,
@@ -146,6 +149,7 @@ impl Driver {
             transfers: Transfers::default(),
             snapshots: Snapshots::new(compaction, storage.snapshot_saver(), copies),
             contacts: Contacts::default(),
+            stalled_members: StalledMembers::default(),
             guards,
             log_clock: setup.clock,
             storage_reads,
@@ -160,6 +164,9 @@ impl Driver {
     pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
         self.context.counters.messages += 1;
         self.contacts.on_message(&envelope, &self.raw, self.context.now());
+        if let Message::AppendRejected { hint, .. } = envelope.message {
+            self.stalled_members.on_append_rejected(envelope.from, hint, self.context.now());
+        }
         let is_append = matches!(envelope.message, Message::AppendRequest { .. });
         if is_append && self.dispatch.is_backlog_full(&self.context) {
             return Ok(());
@@ -276,6 +283,7 @@ impl Driver {
         self.snapshots.compaction.on_tick(context.options.tick);
         self.snapshots.copies.on_tick();
         self.contacts.on_tick(raw, context.now());
+        self.stalled_members.on_tick(raw, &self.contacts, context);
         context.check_conditions(raw, &self.contacts, &self.writes);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
@@ -439,6 +447,7 @@ impl Driver {
         self.context.check_leader(&self.raw, &self.writes);
         self.guards.end();
         self.contacts.on_leadership(self.context.now());
+        self.stalled_members.on_leadership();
         self.proposals.pending.on_leadership(leadership, self.context.now());
         self.reads.ask_again();
     }
@@ -551,6 +560,7 @@ impl Driver {
             is_quiesced: false,
             last_heard: self.contacts.last_heard(&self.context),
             unresponsive_members: self.contacts.unresponsive_members(&self.raw, &self.context),
+            stalled_members: self.stalled_members.nodes(&self.context),
             guard: self.guards.guard().map(Arc::clone),
             failure: self.dispatch.failure.clone(),
             stopped: None,

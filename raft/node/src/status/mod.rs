@@ -64,6 +64,9 @@ pub struct NodeStatus {
     /// The members from which this leader has received nothing for two election timeouts. Empty if the node
     /// is not the leader.
     pub unresponsive_members: Vec<NodeId>,
+    /// The members that respond to this leader and lack entries, but have acknowledged none for five seconds
+    /// (or five election timeouts, if that is longer). Empty if the node is not the leader.
+    pub stalled_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
     /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts the

@@ -96,7 +96,7 @@ macro_rules! settings {
             pub fn options(&self) -> Options {
                 let overrides = Overrides {
                     clients_retry: false,
-                    monitor_state_machine: true,
+                    monitor_stalls: true,
                     monitor_members: true,
                     $($runtime: self.$runtime.into(),)*
                 };

@@ -380,14 +380,7 @@ struct ReplicaMonitor {
     applied: LagTimer,
     /// The term to which `followers` belong.
     term: Term,
-    followers: Vec<(NodeId, FollowerMonitor)>,
-}
-
-/// Per-follower watchdog state on a leader.
-#[derive(Clone, Copy, Default)]
-struct FollowerMonitor {
-    lag: LagTimer,
-    progress: StallTimer,
+    followers: Vec<(NodeId, LagTimer)>,
 }
 
 impl Check<'_> {
@@ -405,9 +398,6 @@ impl Check<'_> {
             && replica.node.is_idle()
         {
             monitor.ticks = StallTimer::default();
-            for (_, follower) in &mut monitor.followers {
-                follower.progress = StallTimer::default();
-            }
             return true;
         }
         let status = replica.node.status();
@@ -520,20 +510,13 @@ impl Check<'_> {
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
                 continue;
             }
-            let mut follower =
-                before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
-            let matched = progress.matched.0;
-            let commit = core.hard_state.commit.0;
-            let is_late = follower.lag.observe(matched, commit, self.time);
+            let mut lag = before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
+            let is_late = lag.observe(progress.matched.0, core.hard_state.commit.0, self.time);
             let is_silent = status.unresponsive_members.contains(node);
-            // Advice to check the disk would be misleading for a follower that is down, receiving a snapshot,
-            // or catching up. In the last two cases, the follower raises its own warning if it takes too
-            // long.
-            let must_advance = matched < commit && !is_silent && progress.snapshot.is_none();
-            if follower.progress.observe(must_advance.then_some(matched), self.time).is_some() {
+            if status.stalled_members.contains(node) {
                 self.behind.entry(ServerId::of(*node)).or_default().push(group);
             }
-            monitor.followers.push((*node, follower));
+            monitor.followers.push((*node, lag));
             if is_late || is_silent {
                 self.mark_unhealthy(group, ServerId::of(*node));
                 all_keep_up = false;

@@ -15,6 +15,7 @@ mod queries;
 mod shutdown;
 mod slow_parts;
 mod snapshots;
+mod stalled_members;
 mod storage_errors;
 mod tickets;
 mod typed;
