@@ -17,12 +17,10 @@ use crate::Result;
 pub(crate) const MAX_FRAME_BYTES: usize = 16 << 20;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) address: PathBuf,
-    /// A random number that identifies the node's log. It changes if the node loses its disk.
-    pub(crate) incarnation: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -35,8 +33,10 @@ pub(crate) enum Request {
     Leader,
     /// Asks the node to compact its log. The reply is the snapshot index.
     Snapshot,
-    /// Asks the leader to add the given node as a voter.
+    /// Asks the leader to record a node's address and make it a voter.
     Join(Member),
+    /// Asks the leader to remove a member.
+    Remove(NodeId),
     /// Peer handshake. After the reply, the peer sends its Raft messages over this connection.
     Hello(Member),
 }

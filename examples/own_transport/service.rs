@@ -10,7 +10,11 @@ use std::{
 };
 
 use quorate_log::{DiskLog, DiskOptions};
-use quorate_node::{GroupId, Handle, Node, consensus::Membership, logging};
+use quorate_node::{
+    GroupId, Handle, Node,
+    consensus::{Membership, NodeId, StorageWriter as _},
+    logging,
+};
 use quorate_typed::{decode, encode};
 
 use crate::{
@@ -25,18 +29,34 @@ pub(crate) fn open_log(directory: &Path) -> Result<DiskLog> {
     Ok(DiskLog::open(directory, options, logging::to_stderr(logging::Level::Error))?)
 }
 
-/// Starts or restarts a node. `founders` are the cluster's initial members.
-pub(crate) fn start(log: &DiskLog, own: &Member, founders: &[Member]) -> Result<Node<Numbers>> {
+/// Returns the node's ID: the random number that the log stored when it was created. A node that loses its log
+/// therefore comes back as a different node.
+pub(crate) fn node_id(log: &DiskLog) -> NodeId {
+    NodeId(log.incarnation())
+}
+
+/// Creates a cluster whose only voter is this node. An operator runs this once, before the node's first start.
+/// In a start script, it would create a second cluster whenever the node loses its disk.
+pub(crate) fn create_cluster(log: &DiskLog) -> Result {
+    if log.replica(GroupId::DEFAULT)?.is_some() {
+        return Err("the log is not empty; create a cluster only in a new directory".into());
+    }
+    let id = node_id(log);
+    log.group(GroupId::DEFAULT, id, Membership::of_voters([id]))?.sync()?;
+    Ok(())
+}
+
+/// Starts or restarts a node. With an empty log, it has no members and waits to be added.
+pub(crate) fn start(log: &DiskLog, own: &Member) -> Result<Node<Numbers>> {
     // A killed process leaves a stale socket file. Removing it is safe because we hold the log's lock.
     drop(fs::remove_file(&own.address));
     let listener = UnixListener::bind(&own.address)?;
-    let network = Arc::new(Network::new(own.clone(), founders));
+    let network = Arc::new(Network::new(own.clone()));
     let numbers = Numbers { state: State::default(), network: Arc::clone(&network) };
     let transport = UnixTransport { network: Arc::clone(&network), queues: BTreeMap::new() };
     let logger = logging::to_stderr(logging::Level::Error);
 
-    let voters = Membership::of_voters(founders.iter().map(|member| member.id));
-    let storage = log.group(GroupId::DEFAULT, own.id, voters)?;
+    let storage = log.group(GroupId::DEFAULT, own.id, Membership::default())?;
     let node = Node::builder(own.id)
         .logger(logger)
         // Demo only: forces new nodes to catch up from a snapshot.
@@ -74,11 +94,17 @@ fn execute(request: Request, handle: &Handle<Numbers>, network: &Network) -> Res
         Request::Leader => Ok(handle.status().core.leader.ok_or("no known leader")?.0),
         Request::Snapshot => Ok(handle.snapshot().wait(TIMEOUT)?.into_result()?.0),
         Request::Join(member) => {
-            network.admit(&member)?;
             handle.propose(encode(&Command::Register(member.clone()))?).wait(TIMEOUT)?.into_result()?;
             handle.add_voter(member.id, TIMEOUT).into_result()?;
             Ok(member.id.0)
         }
-        Request::Hello(peer) => network.admit(&peer).map(|()| peer.id.0),
+        Request::Remove(id) => {
+            handle.remove(id, TIMEOUT).into_result()?;
+            Ok(id.0)
+        }
+        Request::Hello(peer) => {
+            network.set_member(&peer);
+            Ok(peer.id.0)
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The state machine: the last number issued, each client's latest request, and the nodes that joined.
+//! The state machine: the last number issued, each client's latest request, and the members' addresses.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
 
 use quorate_node::{
     BoxError, StateMachine,
-    consensus::{Bytes, EntryId, WriteSnapshotFn},
+    consensus::{Bytes, EntryId, NodeId, WriteSnapshotFn},
 };
 use quorate_typed::{decode, decode_command, encode};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(crate) struct State {
     last_number: u64,
     /// Client sessions for deduplication. They never expire here, but would have to with short-lived clients.
     sessions: BTreeMap<u64, Session>,
-    joined: Vec<Member>,
+    members: BTreeMap<NodeId, Member>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -58,10 +58,8 @@ impl StateMachine for Numbers {
                 Ok((sequence == session.sequence).then_some(session.number))
             }
             Command::Register(member) => {
-                if self.state.joined.iter().all(|known| known.id != member.id) {
-                    self.network.set_member(&member);
-                    self.state.joined.push(member);
-                }
+                self.network.set_member(&member);
+                self.state.members.insert(member.id, member);
                 Ok(None)
             }
         }
@@ -80,7 +78,7 @@ impl StateMachine for Numbers {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         self.state = decode(&bytes)?;
-        for member in &self.state.joined {
+        for member in self.state.members.values() {
             self.network.set_member(member);
         }
         Ok(())

@@ -78,25 +78,16 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(own: Member, founders: &[Member]) -> Self {
-        let members = founders.iter().map(|member| (member.id, member.clone())).collect();
-        Self { own, members: Mutex::new(members), inbox: OnceLock::new() }
+    pub(crate) fn new(own: Member) -> Self {
+        Self { own, members: Mutex::default(), inbox: OnceLock::new() }
     }
 
     pub(crate) fn set_member(&self, member: &Member) {
         self.members().insert(member.id, member.clone());
     }
 
-    /// Rejects a peer that lost its disk. Unknown peers are accepted and recorded: one may have joined and
-    /// become leader while this node was down, and this node must respond to it to catch up.
-    pub(crate) fn admit(&self, peer: &Member) -> Result {
-        if self.members().entry(peer.id).or_insert_with(|| peer.clone()) != peer {
-            return Err(format!("{} has a different disk or address; join with a new ID", peer.id).into());
-        }
-        Ok(())
-    }
-
-    /// Delivers a peer's messages to the node until the connection fails.
+    /// Delivers a peer's messages to the node until the connection fails. They may be meant for a node that
+    /// had this address before it lost its disk. The node drops those, because `envelope.to` is not its ID.
     pub(crate) fn receive(&self, stream: &UnixStream) -> Result {
         loop {
             let mut envelope = wire::decode(read_frame(stream)?)?;

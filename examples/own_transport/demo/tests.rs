@@ -1,5 +1,4 @@
-//! Kills the leader process under load and checks that each number is issued exactly once. Set `KILLS=40` for
-//! a longer run.
+//! Tests the service with crashes and a lost disk.
 
 use std::{
     env, fs, slice,
@@ -9,20 +8,24 @@ use std::{
 
 use quorate_node::{
     GroupId,
-    consensus::{Membership, NodeId, Storage as _, StorageWriter as _},
+    consensus::{Membership, Storage as _, StorageWriter as _},
 };
 
 use super::{Cluster, NODE, open, retry, run_node};
 use crate::{
     Result,
     protocol::{Member, Request},
+    service,
 };
 
-/// This must remain the only test: each node re-executes the test binary, which runs all of its tests.
+/// Each node re-executes the test binary and runs only this test, which then acts as the node.
+pub(super) const NODE_TEST: &str = "numbers_are_issued_exactly_once_across_leader_crashes";
+
+/// Kills the leader process under load. Set `KILLS=40` for a longer run.
 #[test]
 fn numbers_are_issued_exactly_once_across_leader_crashes() -> Result {
-    if let Ok(id) = env::var(NODE) {
-        return run_node(id.parse()?);
+    if let Ok(machine) = env::var(NODE) {
+        return run_node(machine.parse()?);
     }
     let kills = env::var("KILLS").map_or(Ok(4), |kills| kills.parse())?;
     let mut cluster = Cluster::new()?;
@@ -62,7 +65,6 @@ fn numbers_are_issued_exactly_once_across_leader_crashes() -> Result {
 
     cluster.kill(4)?;
     assert!(has_snapshot(&cluster, 4)?, "node 4 should have received a snapshot (it never takes one)");
-    check_that_empty_disks_are_rejected(&mut cluster, fourth)?;
     println!("{kills} kills: the clients got exactly the numbers 1 to {count}, and all four nodes agree");
     Ok(())
 }
@@ -84,34 +86,54 @@ fn kill_leaders(cluster: &mut Cluster, kills: u32) -> Result {
             polls += 1;
             assert!(polls < 100_000, "clients are not making progress");
         }
-        let leader = retry(&cluster.founders, &Request::Leader)?;
+        let leader = cluster.leader()?;
         cluster.kill(leader)?;
         cluster.start(leader)?;
     }
     Ok(())
 }
 
-fn has_snapshot(cluster: &Cluster, id: u64) -> Result<bool> {
-    let (log, _) = open(cluster.directory.path(), id)?;
-    let voters = Membership::of_voters(cluster.founders.iter().map(|member| member.id));
-    Ok(log.group(GroupId::DEFAULT, NodeId(id), voters)?.reader().snapshot()?.is_some())
+fn has_snapshot(cluster: &Cluster, machine: u64) -> Result<bool> {
+    let (log, own) = open(cluster.directory.path(), machine)?;
+    Ok(log.group(GroupId::DEFAULT, own.id, Membership::default())?.reader().snapshot()?.is_some())
 }
 
-/// Node 4 is down, so a restarted node 1 can learn node 4's address and incarnation only from the snapshot.
-fn check_that_empty_disks_are_rejected(cluster: &mut Cluster, fourth: Member) -> Result {
-    let witness = [cluster.founders[0].clone()];
+#[test]
+fn wiped_node_does_not_elect_a_node_that_missed_a_write() -> Result {
+    let mut cluster = Cluster::new()?;
+    let founders = cluster.founders.clone();
+    // With the membership in its snapshot, node 3 campaigns after a restart just as after a partition.
     cluster.compact()?;
-    cluster.kill(1)?;
-    cluster.start(1)?;
-    retry(&witness, &Request::Last)?;
     cluster.kill(3)?;
-    for id in [3, 4] {
-        fs::remove_dir_all(cluster.directory.path().join(id.to_string()))?;
-        let hello = Request::Hello(cluster.member(id)?);
-        // On an overloaded machine, a call may also time out.
-        let mut errors = (0..60).map(|_| witness[0].call(&hello).unwrap_err().to_string());
-        assert!(errors.any(|error| error.contains("different disk")));
+    assert_eq!(retry(&founders, &Request::Next { client: 1, sequence: 1 })?, 1);
+    cluster.kill(1)?;
+    cluster.kill(2)?;
+    fs::remove_dir_all(cluster.directory.path().join("2"))?;
+    let wiped = cluster.member(2)?;
+    cluster.start(2)?;
+    cluster.start(3)?;
+
+    for member in [&wiped, &founders[2]] {
+        // Wait until the node is running.
+        retry(slice::from_ref(member), &Request::Hello(founders[0].clone()))?;
     }
-    retry(&witness, &Request::Hello(fourth))?;
+    // Only node 1 has the write. Each attempt to read waits for several election timeouts.
+    for _ in 0..3 {
+        let last = founders[2].call(&Request::Last).map(|(last, _)| last);
+        assert!(last.is_err(), "the write is lost: the last number is {last:?}");
+    }
+
+    cluster.start(1)?;
+    retry(&founders, &Request::Remove(founders[1].id))?;
+    retry(&founders, &Request::Join(wiped.clone()))?;
+    assert_eq!(retry(&[wiped], &Request::Last)?, 1);
+    Ok(())
+}
+
+#[test]
+fn cluster_is_created_only_in_an_empty_log() -> Result {
+    let directory = tempfile::tempdir()?;
+    service::create_cluster(&service::open_log(directory.path())?)?;
+    assert!(service::create_cluster(&service::open_log(directory.path())?).is_err());
     Ok(())
 }

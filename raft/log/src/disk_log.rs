@@ -57,7 +57,7 @@ pub struct DiskUsage {
 
 impl DiskLog {
     /// Returns the log's ID, a random number chosen when the log was created. A changed ID means that the
-    /// server lost its disk.
+    /// server lost its disk. The ID is durable once the log is open, so it can serve as the node's ID.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.open.shared.log

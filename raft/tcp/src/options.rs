@@ -63,7 +63,8 @@ pub struct TcpOptions {
     pub snapshot_directory: Option<PathBuf>,
 
     /// The file that stores peer [incarnations](super::Identity::incarnation), for example in the node's data
-    /// directory. It lets this node refuse a peer that has lost its data, even after this node restarts.
+    /// directory. It lets this node refuse a peer that has lost its data since their first connection, even
+    /// after this node restarts.
     /// Default: none, but the transport does not start unless this is set. A `Server` sets it automatically.
     pub incarnations: Option<PathBuf>,
 

@@ -51,8 +51,9 @@ pub trait Transport: Send {
     /// Such a node cannot start with empty storage, because it would forget its votes and acknowledgments.
     /// Defaults to `false`.
     ///
-    /// A transport between processes cannot know a node's history. It should instead make peers reject a node
-    /// that has lost its storage, as `TcpTransport` does.
+    /// A transport between processes cannot know a node's history, and neither can a peer that never met the
+    /// node. Instead, choose each node's ID at random and keep it in the same storage as its log, so that a
+    /// node that has lost its storage is a new node.
     fn has_participated(&self) -> bool {
         false
     }

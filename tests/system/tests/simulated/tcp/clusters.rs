@@ -10,9 +10,10 @@ use std::{
 };
 
 use quorate::{
-    consensus::Membership,
+    consensus::{MemStorage, Membership},
     log::{DiskLog, DiskOptions},
     node::Node,
+    tcp::Identity,
 };
 use quorate_simulator::os::{self, net::TcpStream};
 
@@ -59,6 +60,71 @@ fn leader_with_silent_connections_is_replaced() {
         nodes.leader_without(leader);
         os().unblock_all();
         nodes.apply_everywhere("moving again");
+    });
+}
+
+#[test]
+fn slow_link_is_not_blamed_on_the_message_limit() {
+    simulate(|| {
+        let (nodes, leader) = over_tcp(&defaults(), |_| {});
+        throttle(250_000);
+        drop(nodes.handle(leader).propose("x".repeat(2_200_000)));
+        let mut has_warned = false;
+        within(3 * TIMEOUT, "the command is applied", || {
+            for condition in nodes.status(leader).conditions() {
+                assert_contains(&condition, "check its status, disk and network");
+                has_warned = true;
+            }
+            nodes.journal(leader).lines().pop()
+        });
+        assert!(has_warned);
+    });
+}
+
+/// Cuts off node 3, commits a command, stops the others, and restarts node 2 with empty storage under its old
+/// ID. Returns whether node 3, which lacks the command, then finds a leader.
+fn wiped_node_elects_a_stale_one(mut nodes: Nodes) -> bool {
+    set_cut_off(N3, true);
+    nodes.apply(nodes.leader_without(N3), "acknowledged");
+    for id in [N1, N2] {
+        nodes.take(id).stop().unwrap();
+        nodes.sites[&id].run(|site| site.transport.stop());
+    }
+    let wiped = nodes.sites[&N2].run(|site| {
+        let identity = Identity { incarnation: 1, ..identity(2) };
+        let options = TcpOptions { insecure: true, ..defaults() };
+        let transport = bind(ON_MACHINES[1], identity, options, quiet_logger()).unwrap();
+        transport.set_peer(N3, ON_MACHINES[2]);
+        Site { transport, ..site }
+    });
+    nodes.sites.insert(N2, wiped);
+    nodes.add_storage(N2, MemStorage::with_voters([N1, N2, N3]));
+    nodes.start_node(N2);
+    set_cut_off(N3, false);
+    sleep(TIMEOUT);
+    nodes.status(N3).core.leader.is_some()
+}
+
+#[test]
+fn wiped_node_is_refused_by_a_follower_that_it_was_connected_to() {
+    simulate(|| {
+        let (nodes, _) = over_tcp(&defaults(), |_| {});
+        assert!(!wiped_node_elects_a_stale_one(nodes));
+    });
+}
+
+/// This is a limit that the guide states.
+#[test]
+fn wiped_node_is_accepted_by_a_follower_that_it_was_never_connected_to() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        let machines = [1, 2, 3].map(machine);
+        set_cut_off(N3, true);
+        for (id, machine) in (1..).zip(&machines) {
+            nodes.sites.insert(NodeId(id), Site::start(machine, id, &defaults(), None));
+        }
+        nodes.start_all();
+        assert!(wiped_node_elects_a_stale_one(nodes));
     });
 }
 
