@@ -74,8 +74,8 @@ pub struct Config {
     /// Whether a follower forwards proposals to the leader instead of rejecting them. Default: true.
     pub forward_proposals: bool,
 
-    /// The maximum size of the entries in one append message, in bytes. A single entry may be larger.
-    /// Default: 1 MiB.
+    /// The maximum [size](crate::Entry::size) of the entries in one append message, in bytes. A single entry
+    /// may be larger. Default: 1 MiB.
     ///
     /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats may
     /// wait behind large messages.
@@ -105,7 +105,7 @@ pub struct Config {
     pub max_uncommitted_bytes: usize,
 
     /// The maximum [size of a proposal](crate::Proposal::size), in bytes. Larger proposals are rejected. The
-    /// size exceeds the command's by 16 bytes, and by 33 if a follower forwards it. Default: 8 MiB.
+    /// size exceeds the command's by 48 bytes, and by 65 if a follower forwards it. Default: 8 MiB.
     pub max_entry_bytes: usize,
 
     /// The maximum size in bytes of entries dispatched to the state machine but not yet applied. Above this
@@ -222,6 +222,11 @@ impl Config {
     /// Returns how long a leader waits for a write before it steps down. Election backoff extends this limit.
     pub(crate) fn write_stall_ticks(&self) -> u32 {
         self.overrides.write_stall_ticks.unwrap_or(self.election_ticks.saturating_mul(5))
+    }
+
+    /// The most bytes of entries or sequence numbers in one message. The transport must be able to carry them.
+    pub(crate) fn max_payload_bytes(&self) -> usize {
+        self.max_message_bytes.max(self.max_entry_bytes)
     }
 
     /// Checks that a node can run with this configuration.

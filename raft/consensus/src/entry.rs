@@ -37,9 +37,11 @@ enum Content {
 }
 
 impl Entry {
-    /// Per-entry overhead in bytes, counted toward the size limits in [`Config`](super::Config) so that they
-    /// also bound the number of empty entries.
-    pub const OVERHEAD: usize = 16;
+    /// Per-entry overhead in bytes, counted toward the size limits in [`Config`](super::Config). It is the most
+    /// that the wire format adds to an entry's data and context.
+    // The worst case is an empty command: 22 bytes for the term and index, 14 for its marker, and 6 each for the
+    // tags and lengths of the entry and its context.
+    pub const OVERHEAD: usize = 48;
 
     /// Creates the no-op entry that a new leader appends in order to commit entries from earlier terms (§8).
     #[must_use]
@@ -122,10 +124,16 @@ impl Proposal {
         Self { kind: EntryKind::Normal, context: Context::NONE, data }
     }
 
-    /// The size in bytes once appended as a log entry.
+    /// The size in bytes once appended as a log entry. This is an upper bound of the size in the wire format.
     #[must_use]
+    #[inline]
     pub fn size(&self) -> usize {
-        Entry::OVERHEAD + self.data.len() + self.context.len()
+        let data = match self.kind {
+            EntryKind::Normal | EntryKind::Noop => self.data.len(),
+            // The wire format re-encodes a change. A step then grows from 9 bytes to at most 15.
+            EntryKind::ConfChange => 2 * self.data.len(),
+        };
+        Entry::OVERHEAD + data + self.context.len()
     }
 
     /// The proposal's ID, if it was forwarded by a Quorate follower.

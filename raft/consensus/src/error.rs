@@ -264,13 +264,22 @@ pub enum ConfChangeError {
         /// The transfer target.
         to: NodeId,
     },
+    /// The change, with its contexts and the current membership, does not fit in a message.
+    #[error("membership change of {size} bytes exceeds the limit of {max}; raise max_entry_bytes")]
+    TooLarge {
+        /// The entry's size in bytes.
+        size: usize,
+        /// The larger of [`Config::max_entry_bytes`](super::Config::max_entry_bytes) and
+        /// [`Config::max_message_bytes`](super::Config::max_message_bytes).
+        max: usize,
+    },
     /// The change is not possible in the current membership.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
 
 crate::debug_with_message! {
-    ConfChangeError: NotLeader, InFlight, TermNotCommitted, TransferringLeadership, Change
+    ConfChangeError: NotLeader, InFlight, TermNotCommitted, TransferringLeadership, TooLarge, Change
 }
 
 /// The reason a leadership transfer was rejected.

@@ -132,7 +132,9 @@ impl Storage for DiskReader {
         let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
         // The files are read without holding the lock. This is safe because a segment referenced by a
         // `ReadRange` may be deleted but is never recycled.
-        self.read(first, &read_ranges)
+        let entries = self.read(first, &read_ranges)?;
+        // `read_ranges` does not know the kinds of the entries, so it underestimates membership changes.
+        Ok(entries.prefix_of_bytes(max_bytes))
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {

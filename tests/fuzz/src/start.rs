@@ -22,13 +22,13 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
     config.forward_proposals = !is_set(3);
     config.election_priority = if is_set(4) { i64::from(choices.byte()) - 3 } else { 0 };
     if !is_set(5) {
-        config.max_message_bytes = 50;
+        config.max_message_bytes = 150;
         config.max_inflight_messages = 2;
-        config.max_inflight_bytes = 120;
-        config.max_uncommitted_bytes = 100;
-        config.max_entry_bytes = 50;
-        config.overrides.max_committed_bytes_per_ready = 50;
-        config.max_log_bytes_in_memory = 50;
+        config.max_inflight_bytes = 360;
+        config.max_uncommitted_bytes = 300;
+        config.max_entry_bytes = 300;
+        config.overrides.max_committed_bytes_per_ready = 150;
+        config.max_log_bytes_in_memory = 150;
     }
     if is_set(6) {
         config.overrides.snapshot_ticks = Some(5);

@@ -64,7 +64,7 @@ fn commit_notice_is_answered_once() {
 fn lagging_follower_catches_up_in_small_appends() {
     for mixture in ["oto", "ott", "too", "tot"] {
         let mut cluster = Cluster::with_settings(mixture, |_, _| Settings {
-            max_message_bytes: 64,
+            max_message_bytes: 128,
             max_inflight_messages: 3,
             ..Settings::default()
         });

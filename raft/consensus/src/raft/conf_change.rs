@@ -62,7 +62,13 @@ impl Raft {
         // Include the current membership as `base`, from which nodes that join with empty storage learn the
         // members.
         let data = ConfChange { base: Some(Box::new(self.membership.clone())), ..change.clone() }.to_data();
-        let id = self.append_own(Proposal { kind: EntryKind::ConfChange, context, data });
+        let proposal = Proposal { kind: EntryKind::ConfChange, context, data };
+        let size = proposal.size();
+        let max = self.config.max_payload_bytes();
+        if size > max {
+            return Err(ConfChangeError::TooLarge { size, max });
+        }
+        let id = self.append_own(proposal);
         // Two concurrent membership changes could be committed by disjoint majorities.
         debug_assert!(
             self.is_changing_membership(),

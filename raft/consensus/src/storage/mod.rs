@@ -95,7 +95,8 @@ pub trait Storage: Send {
     /// [`StorageError::Io`] if the read fails.
     fn initial_state(&self) -> Result<RaftState, StorageError>;
 
-    /// The entries from `first` to `last`: at most `max_bytes`, but at least one entry.
+    /// The entries from `first` to `last`: at most `max_bytes` by [`Entry::size`](crate::Entry::size), but at
+    /// least one entry.
     ///
     /// # Errors
     /// [`StorageError::Compacted`] if `first` is before the first index, [`StorageError::Unavailable`] if it

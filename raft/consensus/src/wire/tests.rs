@@ -176,6 +176,67 @@ proptest! {
     }
 }
 
+fn encoded_size(message: Message) -> usize {
+    let mut buffer = BytesMut::new();
+    encode(&sent(message), &mut buffer).unwrap();
+    buffer.len()
+}
+
+/// Generates nonzero numbers of every varint length, half of them of the longest.
+fn magnitude() -> impl Strategy<Value = u64> {
+    prop_oneof![Just(u64::MAX), (0..64_u32).prop_map(|shift| u64::MAX >> shift)]
+}
+
+/// Generates bytes that may start with the marker of an empty command, with length prefixes of up to 4 bytes.
+fn padding() -> impl Strategy<Value = Bytes> {
+    let start = prop::sample::select(vec![&b""[..], super::EMPTY_COMMAND]);
+    let length = prop::sample::select(vec![0, 0, 0, 1, 17, 1 << 7, 1 << 14, 1 << 21]);
+    (start, length).prop_map(|(start, length)| [start, &vec![0; length]].concat().into())
+}
+
+/// Generates membership changes with many steps and members, whose IDs need the longest varints.
+fn large_change() -> impl Strategy<Value = ConfChange> {
+    let nodes = |count| (0..count).map(|n| NodeId(u64::MAX - n));
+    let count = || prop::sample::select(vec![0, 1, 2, 100_u64]);
+    (change(), count(), count(), magnitude(), padding()).prop_map(
+        move |(change, steps, voters, id, context)| {
+            let steps = nodes(steps).map(ChangeStep::AddLearner).collect();
+            let base = if voters > 0 { Some(Box::new(Membership::of_voters(nodes(voters)))) } else { None };
+            ConfChange { steps, base, context, format: ChangeFormat::V1 { id }, ..change }
+        },
+    )
+}
+
+fn extreme_proposal() -> impl Strategy<Value = Proposal> {
+    let kind = prop::sample::select(vec![EntryKind::Normal, EntryKind::Noop, EntryKind::ConfChange]);
+    let changes = prop_oneof![change(), large_change()];
+    let content =
+        prop_oneof![(kind, padding()), changes.prop_map(|change| (EntryKind::ConfChange, change.to_data()))];
+    let forward_id = (magnitude(), magnitude())
+        .prop_map(|(origin, sequence)| crate::ForwardId { origin: NodeId(origin), sequence }.to_context());
+    let context = prop_oneof![padding().prop_map(Context::new), forward_id];
+    (content, context).prop_map(|((kind, data), context)| Proposal { kind, context, data })
+}
+
+proptest! {
+    /// The limits on messages count `size`, so an entry must not add more than that to a message.
+    #[test]
+    fn size_bounds_the_encoding(term in magnitude(), index in magnitude(), proposal in extreme_proposal()) {
+        let append = |entries| {
+            encoded_size(Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex::ZERO })
+        };
+        let entry = proposal.clone().into_entry(EntryId::new(term, index));
+        let size = entry.size();
+        let appended = append(Entries::of_one(entry)) - append(Entries::EMPTY);
+        prop_assert!(appended <= size, "an entry of size {size} takes {appended} bytes");
+
+        let propose = |proposals| encoded_size(Message::Propose { proposals, order: None });
+        let size = proposal.size();
+        let proposed = propose(vec![proposal]) - propose(Vec::new());
+        prop_assert!(proposed <= size, "a proposal of size {size} takes {proposed} bytes");
+    }
+}
+
 pub(crate) fn sent(message: Message) -> Envelope {
     Envelope { from: NodeId(1), to: NodeId(2), term: Term(3), message }
 }

@@ -142,20 +142,20 @@ impl Profile {
         config.check_quorum = self.has_leases || random.random_bool(0.8);
         config.lease_reads = self.has_leases;
         config.forward_proposals = random.random_bool(0.9);
-        config.max_message_bytes = random.random_range(0..200);
+        config.max_message_bytes = random.random_range(0..500);
         config.max_inflight_messages = random.random_range(1..6);
-        config.max_inflight_bytes = random.random_range(0..400);
-        config.max_uncommitted_bytes = random.random_range(0..1000);
-        config.overrides.max_committed_bytes_per_ready = random.random_range(0..200);
+        config.max_inflight_bytes = random.random_range(0..1000);
+        config.max_uncommitted_bytes = random.random_range(0..2500);
+        config.overrides.max_committed_bytes_per_ready = random.random_range(0..500);
         if random.random_bool(0.3) {
-            config.max_applying_bytes = random.random_range(1..400);
+            config.max_applying_bytes = random.random_range(1..1000);
             config.overrides.max_pending_reads = random.random_range(1..10);
         }
         if random.random_bool(0.1) {
             config.max_inflight_messages = 256;
             (config.max_inflight_bytes, config.max_uncommitted_bytes) = (1 << 20, 1 << 20);
         }
-        config.max_log_bytes_in_memory = random.random_range(0..200);
+        config.max_log_bytes_in_memory = random.random_range(0..500);
         config.overrides.snapshot_ticks = Some(30);
         config.overrides.write_stall_ticks = Some(50);
         config

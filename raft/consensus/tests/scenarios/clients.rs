@@ -195,11 +195,22 @@ fn term_beyond_the_maximum_is_rejected() {
 fn size_limit_includes_the_documented_overhead() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    for (id, overhead) in [(1, 16), (2, 33)] {
+    for (id, overhead) in [(1, 48), (2, 65)] {
         let largest = cluster.node(id).config().max_entry_bytes - overhead;
         assert!(cluster.on(id, |raw| raw.propose(vec![0; largest + 1])).is_err(), "n{id}");
         assert!(cluster.on(id, |raw| raw.propose(vec![0; largest])).is_ok(), "n{id}");
     }
+}
+
+#[test]
+fn membership_change_that_fits_no_message_is_rejected() {
+    let mut cluster = Cluster::with_config(3, |config| config.max_entry_bytes = 1);
+    cluster.elect(1);
+    let add = ConfChange::single(ChangeStep::AddLearner(NodeId(4)));
+    let large = ConfChange { context: vec![0; 1 << 20].into(), ..add.clone() };
+    let error = cluster.try_change(1, &large).unwrap_err();
+    assert!(error.to_string().contains("raise max_entry_bytes"), "{error}");
+    assert!(cluster.try_change(1, &add).is_ok(), "it fits into max_message_bytes");
 }
 
 /// J25: A leader computed a command from its current state. Before the command was appended, another node led

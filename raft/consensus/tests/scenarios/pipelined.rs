@@ -177,7 +177,7 @@ fn replacing_entries_lowers_durable_index() {
 /// <https://github.com/etcd-io/raft/commit/2e0653d>
 #[test]
 fn committed_entries_are_paged_in_order_with_applies_in_flight() {
-    let mut cluster = Cluster::with_config(1, |config| config.overrides.max_committed_bytes_per_ready = 20);
+    let mut cluster = Cluster::with_config(1, |config| config.overrides.max_committed_bytes_per_ready = 52);
     cluster.elect(1);
     let commands: Vec<_> = (0..10).map(|number| number.to_string()).collect();
     cluster.hold_writes(1);

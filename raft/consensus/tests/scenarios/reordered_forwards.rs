@@ -90,6 +90,21 @@ fn proposal_sent_to_an_earlier_leader_delays_nothing() {
 }
 
 #[test]
+fn report_of_buffered_proposals_respects_the_message_limit() {
+    let mut cluster = cluster_with_leader(|config| {
+        config.max_message_bytes = 80;
+        config.max_entry_bytes = 80;
+    });
+    let messages = forward(&mut cluster, ["a"; 40]);
+    deliver(&mut cluster, messages.into_iter().skip(1).step_by(2));
+    cluster.tick(1, 1);
+    let report = cluster.network.take(|m| kind(m) == "propose_buffered").remove(0);
+    assert_eq!(report.message.to_string(), "ProposeBuffered count=10");
+    cluster.pass(ELECTION - 2);
+    assert_eq!(cluster.applied(1).len(), 40, "later reports reveal the other gaps");
+}
+
+#[test]
 fn reorder_buffer_holds_at_most_one_window() {
     let limits: [fn(&mut Config); 2] =
         [|config| config.max_inflight_messages = 2, |config| config.max_inflight_bytes = 1_500];

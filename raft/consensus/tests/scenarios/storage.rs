@@ -19,7 +19,7 @@ use slog::{Discard, Logger, o};
 use crate::persistence::disk;
 
 /// The size of two entries of [`log_of`].
-const PAGE_BYTES: usize = 40;
+const PAGE_BYTES: usize = 104;
 
 /// Old entries are read from the disk, two at a time.
 fn config() -> Config {

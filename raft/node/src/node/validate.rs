@@ -6,7 +6,7 @@ use crate::{
     options::Options,
 };
 
-/// The maximum size of a message without its entries.
+/// The maximum size of a message without its entries, whose sizes include their framing.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
 /// Runs the checks that need no storage. `max_bytes` is the transport's maximum message size.

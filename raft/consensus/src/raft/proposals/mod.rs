@@ -222,7 +222,9 @@ impl Raft {
         for from in leader.reorder_buffer.senders() {
             self.drain_reorder_buffer(from);
             let Role::Leader(leader) = &self.role else { return };
-            let sequences = leader.reorder_buffer.sequences(from);
+            let mut sequences = leader.reorder_buffer.sequences(from);
+            // The follower fills the first gaps, and a later report reveals the others.
+            sequences.truncate(self.config.max_payload_bytes() / size_of::<u64>());
             if !sequences.is_empty() {
                 self.send(from, Message::ProposeBuffered { sequences });
             }

@@ -25,14 +25,14 @@ fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
 /// <https://github.com/cockroachdb/cockroach/issues/31618>
 #[test]
 fn uncommitted_bytes_return_to_zero() {
-    let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
+    let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 200);
     cluster.elect(1);
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
     for round in 0..20 {
         cluster.propose(1, "twenty bytes or more");
         cluster.propose(1, "twenty bytes or more");
         let rejected = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
-        assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }), "round {round}");
+        assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 136 }), "round {round}");
         cluster.settle();
         assert_eq!(cluster.status(1).uncommitted_bytes, 0);
     }
@@ -41,7 +41,7 @@ fn uncommitted_bytes_return_to_zero() {
 #[test]
 fn batch_is_accepted_atomically() {
     let mut cluster = Cluster::with_config(3, |config| {
-        config.max_uncommitted_bytes = 100;
+        config.max_uncommitted_bytes = 200;
         config.max_entry_bytes = 1_000;
     });
     cluster.elect(1);
@@ -52,7 +52,7 @@ fn batch_is_accepted_atomically() {
     assert_eq!(last, LogIndex(3), "the second follows it");
     // There is room for the first one, but not for all of them.
     let rejected = cluster.on(1, |raw| raw.propose_all(vec![command("a"), twenty(), twenty()]));
-    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }));
+    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 136 }));
     let too_large = cluster.on(1, |raw| raw.propose_all(vec![command("a"), vec![7; 2_000].into()]));
     assert!(matches!(too_large, Err(ProposeError::TooLarge { .. })));
     assert_eq!(cluster.status(1).last_index, last, "nothing of it is in the log");
@@ -73,7 +73,7 @@ fn noop_entry_does_not_count_as_uncommitted_bytes() {
     cluster.propose(1, "a");
     cluster.heal();
     cluster.step(envelope(2, 1, 1, Message::AppendAccepted { matched: LogIndex(1) }));
-    assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (1, 17), "a alone was counted");
+    assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (1, 49), "a alone was counted");
     cluster.pass(5);
     // n2 never had the entry that was acknowledged with its id. It has asked the leader to append one more
     // entry, to be sure that it has received everything.
@@ -89,14 +89,14 @@ fn uncommitted_bytes_remain_after_a_partial_commit() {
     cluster.propose(1, "b");
     cluster.settle();
     cluster.step(envelope(2, 1, 1, Message::AppendAccepted { matched: LogIndex(2) }));
-    assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (2, 17), "b still counts");
+    assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (2, 49), "b still counts");
 }
 
 /// In another implementation, a leader with a slower disk than its followers kept all entries in memory that
 /// it had not written yet.
 #[test]
 fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
-    let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
+    let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 200);
     cluster.elect(1);
     cluster.hold_writes(1);
     for _ in 0..2 {
@@ -105,7 +105,7 @@ fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
     }
     assert_eq!(cluster.committed(1), 3, "the followers hold all of it");
     let rejected = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
-    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }));
+    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 136 }));
     cluster.finish_writes(1);
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
@@ -138,14 +138,13 @@ fn uncommitted_bytes_return_to_zero_after_membership_changes() {
 #[test]
 fn inflight_bytes_are_cleared_on_reset() {
     let mut cluster = Cluster::with_config(3, |config| {
-        config.max_inflight_bytes = 100;
+        config.max_inflight_bytes = 200;
         config.max_message_bytes = 1;
     });
     cluster.elect(1);
     for round in 0..5 {
         cluster.lose("append_request");
-        (0..4)
-            .for_each(|_| assert!(cluster.on(1, |raw| raw.propose(command("weighs thirty bytes"))).is_ok()));
+        (0..4).for_each(|_| assert!(cluster.on(1, |raw| raw.propose(command("weighs 63 bytes"))).is_ok()));
         assert!(window(&cluster, 1, 2).paused, "round {round}");
         cluster.on(1, |raw| raw.report_unreachable(NodeId(2)));
         cluster.heal();

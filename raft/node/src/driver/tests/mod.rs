@@ -381,7 +381,7 @@ fn lost_read_is_retried_with_next_leader() {
 
 #[test]
 fn panicked_snapshot_is_counted_and_retried() {
-    let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
+    let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 150, ..options() });
     let fail: crate::consensus::WriteSnapshotFn = Box::new(|_| panic!("no memory"));
     assert!(cluster.node(1).take_snapshot_task().is_none());
     for _ in 0..4 {

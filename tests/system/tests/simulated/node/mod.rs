@@ -8,6 +8,7 @@ mod imports;
 mod inline;
 mod leadership;
 mod lossy_network;
+mod message_sizes;
 mod on_disk;
 mod pipeline;
 mod proposals;
