@@ -54,7 +54,7 @@ fn spawn_sender(network: Arc<Network>) -> SyncSender<Envelope> {
         let inbox = network.inbox.wait();
         let mut connection = None;
         for mut envelope in envelopes {
-            if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+            if let Message::SnapshotRequest { snapshot, .. } = &mut envelope.message {
                 let data = mem::take(&mut snapshot.data);
                 let status = network.send_snapshot(&envelope, &data);
                 inbox.report_snapshot(envelope.to, status.unwrap_or(SnapshotStatus::Failure));
@@ -91,7 +91,7 @@ impl Network {
     pub(crate) fn receive(&self, stream: &UnixStream) -> Result {
         loop {
             let mut envelope = wire::decode(read_frame(stream)?)?;
-            if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+            if let Message::SnapshotRequest { snapshot, .. } = &mut envelope.message {
                 snapshot.data = receive_snapshot(stream)?;
             }
             self.inbox.wait().deliver(envelope);

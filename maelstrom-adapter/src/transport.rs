@@ -266,7 +266,7 @@ impl Serialize for Body<'_> {
             Message::VerifyMatch { matched, .. } => body.serialize_entry("matched", &matched.index.0)?,
             Message::EntriesLost { hint, .. } => body.serialize_entry("last", &Position::of(*hint))?,
             Message::SnapshotWanted { index } => body.serialize_entry("index", &index.0)?,
-            Message::SnapshotRequest { snapshot } => {
+            Message::SnapshotRequest { snapshot, .. } => {
                 body.serialize_entry("last", &Position::of(snapshot.last))?;
             }
             Message::Heartbeat { commit, .. } | Message::CommitNotice { commit } => {

@@ -114,7 +114,8 @@ fn overdue_snapshot_is_reported_as_lost_once() {
     let membership = Membership::of_voters([1, 2, 3].map(NodeId));
     let snapshot = Box::new(Snapshot { last: EntryId::new(3, 7), membership, data: SnapshotData::default() });
     let before = Instant::now();
-    transport.append(&Envelope { message: Message::SnapshotRequest { snapshot }, ..heartbeat(1, 2) });
+    transport
+        .append(&Envelope { message: Message::SnapshotRequest { snapshot, size: None }, ..heartbeat(1, 2) });
     transport.append(&heartbeat(1, 3));
     let later = Instant::now() + SNAPSHOT_RETRY;
     assert!(!links.take_overdue_snapshot(NodeId(2), before));

@@ -420,6 +420,19 @@ pub enum StepError {
         /// The last entry of the snapshot.
         last: EntryId,
     },
+    /// The snapshot's data was lost or altered in transit. The leader sends the snapshot again.
+    #[error(
+        "node {from} sent a snapshot of {sent} bytes, but {received} bytes arrived; the transport must deliver \
+         all of the snapshot's data, which `wire::encode_without_data` omits"
+    )]
+    SnapshotSizeMismatch {
+        /// The sender.
+        from: NodeId,
+        /// The size that the sender recorded in the message.
+        sent: u64,
+        /// The size of the data in the message.
+        received: u64,
+    },
     /// Two nodes claim to lead the same term (Figure 3, Election Safety).
     #[error(
         "nodes {from} and {leader} both claim to be leader in term {term}: two nodes share an ID, or a \
@@ -511,7 +524,7 @@ pub enum StepError {
 }
 
 crate::debug_with_message! {
-    StepError: Misdirected, TermOverflow, MalformedSnapshot, SnapshotWithoutVoters, SecondLeader,
-    OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedLogDiverged, FollowerLogDiverged, CommitBeyondLog,
-    Storage
+    StepError: Misdirected, TermOverflow, MalformedSnapshot, SnapshotWithoutVoters, SnapshotSizeMismatch,
+    SecondLeader, OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedLogDiverged, FollowerLogDiverged,
+    CommitBeyondLog, Storage
 }

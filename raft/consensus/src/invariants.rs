@@ -352,7 +352,7 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         Message::Heartbeat { commit, .. } | Message::CommitNotice { commit } => {
             assert!(*commit <= committed, "{envelope}: beyond the leader's commit index {committed}");
         }
-        Message::SnapshotRequest { snapshot } => {
+        Message::SnapshotRequest { snapshot, .. } => {
             assert!(snapshot.last.index <= last.index, "{envelope}: beyond the leader's last entry {last}");
         }
         Message::PreVoteRequest { .. }

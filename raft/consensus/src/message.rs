@@ -140,6 +140,10 @@ pub enum Message {
     SnapshotRequest {
         /// The snapshot, which replaces the log entries that it covers.
         snapshot: Box<Snapshot>,
+        /// The size of the snapshot's data when the leader created this message. The receiver rejects data of
+        /// another size, so a transport that delivers different data on purpose must update this. With `None`, as
+        /// from raft-rs, there is no check.
+        size: Option<u64>,
     },
     /// *Leader → follower.* Signals that the leader is alive, and carries the commit index for **this
     /// follower**.
@@ -330,7 +334,7 @@ impl fmt::Display for Message {
                 write!(f, "VerifyMatch matched={matched} losses={losses}")
             }
             Self::EntriesLost { hint, losses } => write!(f, "EntriesLost hint={hint} losses={losses}"),
-            Self::SnapshotRequest { snapshot } => write!(f, "SnapshotRequest last={}", snapshot.last),
+            Self::SnapshotRequest { snapshot, .. } => write!(f, "SnapshotRequest last={}", snapshot.last),
             Self::Heartbeat { commit, echo, .. } => write!(f, "Heartbeat commit={commit}{}", show_echo(echo)),
             Self::HeartbeatResponse { echo, .. } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),

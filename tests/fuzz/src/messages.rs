@@ -84,7 +84,7 @@ impl Known {
             9 => Message::EntriesLost { hint: self.id(choices), losses: u32::from(choices.coin()) },
             10 => Message::AppendAccepted { matched: self.index(choices) },
             11 => Message::AppendRejected { rejected: self.index(choices), hint: self.id(choices) },
-            12 | 13 => Message::SnapshotRequest { snapshot: self.snapshot(choices) },
+            12 | 13 => Message::SnapshotRequest { snapshot: self.snapshot(choices), size: None },
             14 => Message::Heartbeat {
                 commit: self.index(choices),
                 leader_commit: LogIndex::ZERO,
@@ -171,7 +171,7 @@ impl Known {
                 let entries = Entries::EMPTY;
                 (term, Message::AppendRequest { previous: *hint, entries, commit: LogIndex(self.commit) })
             }
-            (Message::SnapshotRequest { snapshot }, true) => {
+            (Message::SnapshotRequest { snapshot, .. }, true) => {
                 (term, Message::AppendAccepted { matched: snapshot.last.index })
             }
             (Message::Heartbeat { echo, .. }, _) => {

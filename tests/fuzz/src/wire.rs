@@ -59,7 +59,7 @@ fn items(message: &Message) -> usize {
             proposals.iter().map(|one| 1 + content(one.kind, &one.data)).sum()
         }
         Message::ProposeRejected { sequences, .. } => sequences.len(),
-        Message::SnapshotRequest { snapshot } => {
+        Message::SnapshotRequest { snapshot, .. } => {
             let Membership { learners, learners_next, voters, .. } = &snapshot.membership;
             let voters = voters.incoming.nodes().len() + voters.outgoing.nodes().len();
             voters

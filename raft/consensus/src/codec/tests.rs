@@ -133,7 +133,7 @@ fn assert_change_is_rejected(data: Bytes) {
 fn assert_membership_is_rejected(membership: Membership) {
     let snapshot = Box::new(snapshot_of(membership.clone()));
     assert_eq!(snapshot.decoded(), None);
-    assert_eq!(sent(Message::SnapshotRequest { snapshot }).decoded(), None);
+    assert_eq!(sent(Message::SnapshotRequest { snapshot, size: None }).decoded(), None);
     let change = change_of(membership);
     assert_eq!(through_serde(&change), None);
     assert_change_is_rejected(change.to_data());

@@ -43,7 +43,8 @@ pub(crate) fn snapshot_for(
     };
     match snapshot {
         Ok(Some(snapshot)) if helps(snapshot.last.index) => {
-            let message = Message::SnapshotRequest { snapshot: Box::new(Snapshot::clone(&snapshot)) };
+            let size = Some(snapshot.data.size());
+            let message = Message::SnapshotRequest { snapshot: Box::new(Snapshot::clone(&snapshot)), size };
             progress.on_snapshot_sent(snapshot, now);
             Ok(Some(message))
         }
@@ -99,6 +100,7 @@ impl Raft {
         &mut self,
         leader: NodeId,
         snapshot: Box<Snapshot>,
+        size: Option<u64>,
     ) -> Result<(), StepError> {
         debug_assert!(
             self.follows(leader),
@@ -112,6 +114,12 @@ impl Raft {
         }
         if !snapshot.membership.is_known() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
+        }
+        let received = snapshot.data.size();
+        if let Some(sent) = size
+            && sent != received
+        {
+            return Err(StepError::SnapshotSizeMismatch { from: leader, sent, received });
         }
         if last.index <= self.log.committed() {
             self.require_same_committed(leader, last)?;

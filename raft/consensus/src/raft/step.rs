@@ -193,7 +193,9 @@ impl Raft {
                 return self.on_append_request(from, previous, entries, commit);
             }
             (Message::VerifyMatch { matched, losses }, Follower) => return self.on_verify_match(from, matched, losses),
-            (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
+            (Message::SnapshotRequest { snapshot, size }, Follower) => {
+                return self.on_snapshot_request(from, snapshot, size);
+            }
             (Message::Heartbeat { commit, leader_commit, echo }, Follower) => {
                 return self.on_heartbeat(from, commit, leader_commit, echo);
             }

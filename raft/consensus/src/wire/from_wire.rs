@@ -48,7 +48,10 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
             Message::AppendRejected { rejected: index, hint: EntryId::new(wire.log_term, wire.reject_hint) }
         }
         Type::AppendResponse => Message::AppendAccepted { matched: index },
-        Type::Snapshot => Message::SnapshotRequest { snapshot: Box::new(snapshot(wire.snapshot)?) },
+        Type::Snapshot => {
+            let snapshot = Box::new(snapshot(wire.snapshot.map(|boxed| *boxed))?);
+            Message::SnapshotRequest { snapshot, size: wire.snapshot_size }
+        }
         Type::Heartbeat if &wire.context[..] == COMMIT_NOTICE => Message::CommitNotice { commit },
         Type::Heartbeat if &wire.context[..] == VERIFY_MATCH => Message::VerifyMatch { matched: id, losses },
         Type::HeartbeatResponse if wire.reject => Message::EntriesLost { hint: id, losses },

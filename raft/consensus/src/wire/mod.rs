@@ -59,7 +59,7 @@ pub fn encode(envelope: &Envelope, buffer: &mut BytesMut) -> Result<(), StorageE
 }
 
 /// Appends the encoded envelope to `buffer`, omitting any snapshot data. For transports that send that data
-/// separately.
+/// separately. The receiver must put it back into the decoded message, or its node rejects the snapshot.
 pub fn encode_without_data(envelope: &Envelope, buffer: &mut BytesMut) {
     append(&to_wire::envelope(envelope), buffer);
 }

@@ -2,7 +2,7 @@
 //!
 //! A test compares them with `proto/quorate.proto`, so change both files together.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
@@ -169,8 +169,9 @@ pub(super) struct Message {
     pub(super) entries: Vec<Entry>,
     #[prost(uint64, tag = "8")]
     pub(super) commit: u64,
-    #[prost(message, optional, tag = "9")]
-    pub(super) snapshot: Option<Snapshot>,
+    /// Boxed, to keep all other messages small.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub(super) snapshot: Option<Box<Snapshot>>,
     #[prost(bool, tag = "10")]
     pub(super) reject: bool,
     #[prost(uint64, tag = "11")]
@@ -183,4 +184,8 @@ pub(super) struct Message {
     pub(super) commit_term: u64,
     #[prost(int64, tag = "16")]
     pub(super) priority: i64,
+    /// raft-rs does not have this field. It is not in `Snapshot`, where a raft-rs node could store it as an
+    /// unknown field and later send it with other data.
+    #[prost(uint64, optional, tag = "100")]
+    pub(super) snapshot_size: Option<u64>,
 }

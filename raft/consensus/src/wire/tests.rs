@@ -118,7 +118,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (index(), entry_id()).prop_map(|(rejected, hint)| Message::AppendRejected { rejected, hint }),
         (entry_id(), any::<u32>()).prop_map(|(matched, losses)| Message::VerifyMatch { matched, losses }),
         (entry_id(), any::<u32>()).prop_map(|(hint, losses)| Message::EntriesLost { hint, losses }),
-        snapshot().prop_map(|snapshot| Message::SnapshotRequest { snapshot }),
+        (snapshot(), prop::option::of(prop_oneof![Just(0), any::<u64>()]))
+            .prop_map(|(snapshot, size)| Message::SnapshotRequest { snapshot, size }),
         (index(), index(), bytes()).prop_map(|(commit, leader_commit, echo)| Message::Heartbeat {
             commit,
             leader_commit,
@@ -290,11 +291,14 @@ fn invalid_messages_are_rejected_with_a_reason() {
 fn snapshot_data_can_be_sent_separately() {
     let membership = Membership::of_voters([NodeId(1)]);
     let snapshot = Snapshot { last: EntryId::new(2, 5), membership, data: vec![1, 2, 3].into() };
-    let with_data = sent(Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()) });
+    let with_data = sent(Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()), size: Some(3) });
     let empty = Snapshot { data: Bytes::new().into(), ..snapshot };
     let mut buffer = BytesMut::new();
     super::encode_without_data(&with_data, &mut buffer);
-    assert_eq!(decode(buffer.freeze()), Ok(sent(Message::SnapshotRequest { snapshot: Box::new(empty) })));
+    assert_eq!(
+        decode(buffer.freeze()),
+        Ok(sent(Message::SnapshotRequest { snapshot: Box::new(empty), size: Some(3) }))
+    );
     assert_eq!(over_the_wire(&with_data), Ok(with_data));
 }
 
@@ -307,7 +311,11 @@ fn schema_of_structs() -> Vec<String> {
             ["pub", "super", "struct" | "enum", name] => item = name,
             ["prost", ref rest @ ..] => options = rest.to_vec(),
             ["pub", "super", name, .., rust_type] => {
-                let label = if options.contains(&"repeated") { "repeated " } else { "" };
+                let label = match options[..] {
+                    [_, "repeated", ..] => "repeated ",
+                    [scalar, "optional", ..] if scalar != "message" => "optional ",
+                    _ => "",
+                };
                 let kind = match options[0] {
                     "enumeration" => options[1],
                     "message" => rust_type,

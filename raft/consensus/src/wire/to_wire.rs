@@ -1,6 +1,6 @@
 //! Converts messages to the wire format.
 
-use alloc::vec;
+use alloc::{boxed::Box, vec};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -48,9 +48,7 @@ fn body(message: &Message) -> proto::Message {
         Message::EntriesLost { hint, losses } => {
             proto::Message { reject: true, ..about_loss(Type::HeartbeatResponse, *hint, *losses) }
         }
-        Message::SnapshotRequest { snapshot: state } => {
-            proto::Message { snapshot: Some(snapshot(state)), ..of_type(Type::Snapshot) }
-        }
+        Message::SnapshotRequest { snapshot, size } => snapshot_request(snapshot, *size),
         Message::Heartbeat { commit, leader_commit, echo } => {
             proto::Message { index: leader_commit.0, ..heartbeat(*commit, echo.clone()) }
         }
@@ -123,6 +121,11 @@ fn rejection(rejected: LogIndex, hint: EntryId) -> proto::Message {
 /// Encodes the fields shared by `VerifyMatch` and `EntriesLost`.
 fn about_loss(kind: proto::MessageType, id: EntryId, losses: u32) -> proto::Message {
     proto::Message { reject_hint: u64::from(losses), ..positioned(kind, id) }
+}
+
+fn snapshot_request(state: &Snapshot, snapshot_size: Option<u64>) -> proto::Message {
+    let snapshot = Some(Box::new(snapshot(state)));
+    proto::Message { snapshot, snapshot_size, ..of_type(proto::MessageType::Snapshot) }
 }
 
 /// Creates a heartbeat, or a message that is encoded as a heartbeat and recognized by its context.

@@ -47,5 +47,5 @@ pub(crate) fn vote(granted: bool) -> Message {
 pub(crate) fn snapshot(last: EntryId) -> Envelope {
     let membership = Membership::of_voters((1..=3).map(NodeId));
     let snapshot = Snapshot { last, membership, data: Bytes::copy_from_slice(&[0; 8]).into() };
-    envelope(2, 1, 5, Message::SnapshotRequest { snapshot: Box::new(snapshot) })
+    envelope(2, 1, 5, Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None })
 }

@@ -19,7 +19,7 @@ fn sent_snapshots(cluster: &mut Cluster) -> Vec<quorate_consensus::Snapshot> {
     let sent = cluster.network.take(|m| kind(m) == "snapshot_request");
     sent.into_iter()
         .filter_map(|m| {
-            if let Message::SnapshotRequest { snapshot } = m.message { Some(*snapshot) } else { None }
+            if let Message::SnapshotRequest { snapshot, .. } = m.message { Some(*snapshot) } else { None }
         })
         .collect()
 }

@@ -151,7 +151,7 @@ impl World {
         }
         self.note(&message);
         self.drivers[at].on_input();
-        if let Message::SnapshotRequest { snapshot } = &message.message {
+        if let Message::SnapshotRequest { snapshot, .. } = &message.message {
             self.oracle.memberships.on_snapshot_delivered(message.to, snapshot.last.index);
         }
         let (text, from) = (message.to_string(), message.from);

@@ -135,7 +135,7 @@ fn change_that_was_copied_field_by_field_is_an_error() {
 fn take_snapshots(cluster: &mut Cluster) -> Vec<u64> {
     let mut indexes = Vec::new();
     for sent in cluster.network.take(|sent| kind(sent) == "snapshot_request") {
-        if let Message::SnapshotRequest { snapshot } = sent.message {
+        if let Message::SnapshotRequest { snapshot, .. } = sent.message {
             indexes.push(snapshot.last.index.0);
         }
     }

@@ -11,7 +11,7 @@ use quorate_consensus::{
 pub(crate) fn snapshot(from: u64, to: u64, term: u64, last: EntryId) -> Envelope {
     let membership = Membership::of_voters((1..=3).map(NodeId));
     let snapshot = Snapshot { last, membership, data: Bytes::copy_from_slice(&7_u64.to_be_bytes()).into() };
-    envelope(from, to, term, Message::SnapshotRequest { snapshot: Box::new(snapshot) })
+    envelope(from, to, term, Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None })
 }
 
 /// Makes nodes read old entries from disk, so that compacted entries are really gone.
@@ -333,6 +333,25 @@ fn rejected_snapshot_leaves_nothing_behind() {
     assert!(matches!(cluster.rejected[..], [StepError::MalformedSnapshot { .. }]));
     assert_eq!((cluster.take_sent(), cluster.status(1).last_index), (vec![], LogIndex::ZERO));
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 4)));
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
+}
+
+#[test]
+fn snapshot_whose_data_has_another_size_is_rejected() {
+    let with_data = |data: &[u8]| {
+        let mut envelope = snapshot(2, 1, 1, EntryId::new(1, 4));
+        let Message::SnapshotRequest { snapshot, size } = &mut envelope.message else { panic!("{envelope}") };
+        *size = Some(8);
+        snapshot.data = data.to_vec().into();
+        envelope
+    };
+    let mut cluster = Cluster::of(3);
+    for length in [0, 7, 9] {
+        cluster.step(with_data(&vec![0; length]));
+        assert!(matches!(cluster.rejected.pop(), Some(StepError::SnapshotSizeMismatch { sent: 8, .. })));
+        assert_eq!((cluster.take_sent(), cluster.status(1).last_index), (vec![], LogIndex::ZERO));
+    }
+    cluster.step(with_data(&[0; 8]));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
 }
 

@@ -192,6 +192,8 @@ impl Context {
             raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
         } else if let StepError::FollowerLogDiverged { .. } = error {
             event!(self.conditions, "follower_diverged", "a follower rejected this leader's log: {error}");
+        } else if let StepError::SnapshotSizeMismatch { .. } = error {
+            event!(self.conditions, "snapshot_size_mismatch", "dropped a snapshot: {error}");
         } else {
             event!(
                 self.conditions,

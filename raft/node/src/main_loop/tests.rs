@@ -294,7 +294,7 @@ fn full_queue_accepts_acknowledged_snapshot() {
         membership: Membership::of_voters([1, 2, 3].map(NodeId)),
         data: Bytes::new().into(),
     };
-    bench.deliver(Message::SnapshotRequest { snapshot: Box::new(snapshot) });
+    bench.deliver(Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None });
     let status = bench.handle.status();
     assert_eq!((status.queued_messages, status.counters.messages_dropped), (4, 1));
 }

@@ -212,7 +212,7 @@ mod tests {
         let mut send = |to| {
             let (last, membership) = (EntryId::new(1, 5), Membership::of_voters([NodeId(1)]));
             let snapshot = Box::new(Snapshot { last, membership, data: "".into() });
-            let message = Message::SnapshotRequest { snapshot };
+            let message = Message::SnapshotRequest { snapshot, size: None };
             transport.send(&mut vec![Envelope { from: NodeId(1), to: NodeId(to), term: Term(1), message }]);
         };
         send(2);

@@ -232,5 +232,6 @@ pub(crate) fn snapshot(term: u64, last: u64, texts: &[&str]) -> Message {
     let data = Texts::snapshot_up_to(last, texts).into();
     Message::SnapshotRequest {
         snapshot: Box::new(Snapshot { last: EntryId::new(term, last), membership, data }),
+        size: None,
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn receive(
         return Err(error);
     }
     drop(unfinished);
-    if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+    if let Message::SnapshotRequest { snapshot, .. } = &mut envelope.message {
         snapshot.data = spool.finish().map_err(ReceiveError::Spool)?;
     }
     if !shared.deliver(group, envelope) {
@@ -91,7 +91,7 @@ impl SnapshotConnection<'_> {
         };
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
         let envelope = self.caller.checked(self.shared, group, wire::decode(frame.body)?)?;
-        let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };
+        let Message::SnapshotRequest { snapshot, .. } = &envelope.message else { return Err(misplaced()) };
         let id = SnapshotId { sender: self.caller.node, last: snapshot.last, size };
         Ok((group, envelope, id))
     }

@@ -144,7 +144,7 @@ fn send(
     message: &GroupMessage,
     backoff: &mut Backoff,
 ) -> Result<u64, SendError> {
-    let Message::SnapshotRequest { snapshot } = &message.envelope.message else {
+    let Message::SnapshotRequest { snapshot, .. } = &message.envelope.message else {
         return Err(SendError::Superseded);
     };
     let mut source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;

@@ -20,7 +20,7 @@ fn snapshot_without_voters_is_rejected() {
     let last = EntryId::new(1, 5);
     let snapshot = Box::new(Snapshot { last, membership, data: Bytes::from_static(&[0; 8]).into() });
     let mut cluster = Cluster::of(3);
-    cluster.step(envelope(2, 1, 1, Message::SnapshotRequest { snapshot }));
+    cluster.step(envelope(2, 1, 1, Message::SnapshotRequest { snapshot, size: None }));
     cluster.process(1);
     drop(cluster.on(1, RawNode::campaign));
     assert!(matches!(cluster.rejected[..], [StepError::SnapshotWithoutVoters { from: NodeId(2), .. }]));

@@ -229,7 +229,7 @@ pub(crate) fn append(from: u64, to: u64, indexes: Range<u64>, size: usize) -> En
 pub(crate) fn snapshot(from: u64, to: u64, index: u64, data: impl Into<SnapshotData>) -> Envelope {
     let membership = Membership::of_voters([1, 2].map(NodeId));
     let snapshot = Snapshot { last: EntryId::new(1, index), membership, data: data.into() };
-    envelope(from, to, Message::SnapshotRequest { snapshot: Box::new(snapshot) })
+    envelope(from, to, Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None })
 }
 
 pub(crate) fn envelope(from: u64, to: u64, message: Message) -> Envelope {

@@ -172,7 +172,7 @@ impl SpecificationTracer {
             Message::ReadIndexResponse { index, .. } if node.role() == StateRole::Follower => {
                 server.commit_index = server.commit_index.max(server.shown.min(*index));
             }
-            Message::SnapshotRequest { snapshot } => server.handle_snapshot(from, snapshot),
+            Message::SnapshotRequest { snapshot, .. } => server.handle_snapshot(from, snapshot),
             Message::AppendAccepted { matched }
                 if server.state == State::Leader && server.config.contains(from) =>
             {

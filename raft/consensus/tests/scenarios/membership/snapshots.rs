@@ -91,7 +91,7 @@ fn stale_snapshot_does_not_revert_membership() {
     let membership = Membership::of_voters((1..=3).map(NodeId));
     let snapshot =
         Snapshot { last: EntryId::new(1, 1), membership, data: 0_u64.to_be_bytes().to_vec().into() };
-    cluster.step(envelope(1, 3, 1, Message::SnapshotRequest { snapshot: Box::new(snapshot) }));
+    cluster.step(envelope(1, 3, 1, Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None }));
     cluster.settle();
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n4]");
 }
@@ -112,7 +112,7 @@ fn membership_matches_state_after_crash_during_snapshot_install() {
     let membership = Membership::of_voters([1, 2, 3, 5].map(NodeId));
     let snapshot =
         Snapshot { last: EntryId::new(1, 9), membership, data: 0_u64.to_be_bytes().to_vec().into() };
-    cluster.step(envelope(1, 3, 1, Message::SnapshotRequest { snapshot: Box::new(snapshot) }));
+    cluster.step(envelope(1, 3, 1, Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None }));
     cluster.node(3).finish_apply();
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n5]");
     // The state machine has applied the change, but the snapshot was never written.

@@ -106,7 +106,7 @@ impl Cluster {
     /// Delivers the snapshot. From now on, no messages are lost.
     fn deliver(&mut self, snapshot: &Snapshot) {
         let (from, to, term) = (NodeId(1), NodeId(3), self.node(1).status().core.hard_state.term);
-        let message = Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()) };
+        let message = Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()), size: None };
         self.is_lost = |_| false;
         self.node(3).receive(Envelope { from, to, term, message });
         self.node(1).raw.report_snapshot(to, SnapshotStatus::Finish);

@@ -84,7 +84,7 @@ fn export_membership_matches_its_last_entry_during_a_snapshot_install() {
     let last = cluster.make_snapshot(1).unwrap();
     let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let answer = Message::ReadIndexResponse { token, index: LogIndex(1) };
-    for message in [Message::SnapshotRequest { snapshot }, answer] {
+    for message in [Message::SnapshotRequest { snapshot, size: None }, answer] {
         cluster.node(3).receive(Envelope { from: NodeId(1), to: NodeId(3), term, message });
     }
     cluster.node(3).run(&mut Outgoing::default());

@@ -122,7 +122,7 @@ fn read_completes_when_snapshot_covers_its_index() {
     let mut read = cluster.query_at(3, Consistency::AtLeast(index));
     let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let term = cluster.node(1).status().core.hard_state.term;
-    let message = Message::SnapshotRequest { snapshot };
+    let message = Message::SnapshotRequest { snapshot, size: None };
     cluster.node(3).receive(Envelope { from: NodeId(1), to: NodeId(3), term, message });
     cluster.settle();
     assert_eq!(read.try_take(), answer(&["x"; 10]));

@@ -217,7 +217,7 @@ fn forward_completes_when_appended_and_committed_together() {
 fn snapshot() -> Message {
     let membership = Membership::of_voters([1, 2].map(NodeId));
     let snapshot = Snapshot { last: EntryId::new(2, 5), membership, data: "a\nb\n".into() };
-    Message::SnapshotRequest { snapshot: Box::new(snapshot) }
+    Message::SnapshotRequest { snapshot: Box::new(snapshot), size: None }
 }
 
 #[test]

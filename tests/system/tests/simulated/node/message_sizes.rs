@@ -1,7 +1,7 @@
-//! Tests transports that limit the size of messages.
+//! Tests transports that limit the size of messages, or lose the data of snapshots.
 
 use quorate::{
-    consensus::{BytesMut, Envelope, SnapshotStatus, wire},
+    consensus::{BytesMut, Envelope, SnapshotStatus, Storage as _, StorageWriter as _, wire},
     node::Handle,
     transport::Inbox,
 };
@@ -42,5 +42,32 @@ fn follower_catches_up_on_empty_commands_within_the_message_limit() {
         nodes.network.attach(N3, Encoded(nodes.handle(N3)));
         nodes.network.heal_all();
         wait_until("n3 catches up", || nodes.handle(N3).last_applied() > LogIndex(100_000));
+    });
+}
+
+#[test]
+fn snapshot_without_its_data_is_dropped_until_the_transport_is_fixed() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, |nodes| {
+            nodes.options.compact_after_bytes = 400;
+            nodes.options.catch_up_log_bytes = 0;
+        });
+        nodes.take(N3).stop().unwrap();
+        let count = eventually("the log is compacted", || {
+            Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_created >= 3)
+        });
+        let log = Log::default();
+        let journal = Journal::default();
+        let builder = Node::builder(N3).logger(log.logger());
+        let node = builder.start(journal.clone(), nodes.disk(N3), nodes.network.transport(N3)).unwrap();
+        nodes.network.attach(N3, Encoded(node.handle()));
+        sleep(10 * SECOND);
+        assert_eq!(nodes.disk(N3).reader().snapshot().unwrap(), None);
+        let rejected = usize::try_from(node.handle().status().counters.messages_rejected).unwrap();
+        let warnings = log.count("the transport must deliver");
+        assert!((1..rejected).contains(&warnings), "{warnings} warnings about {rejected} snapshots");
+
+        nodes.network.attach(N3, node.handle());
+        wait_until("n3 catches up", || journal.lines().len() == count);
     });
 }

@@ -25,7 +25,7 @@ fn pattern(size: usize) -> Vec<u8> {
 /// Waits for a snapshot, which must be the only message.
 fn arrived(endpoint: &Endpoint) -> Box<Snapshot> {
     let [envelope] = endpoint.receive(1).try_into().unwrap_or_else(|_| panic!("more has arrived"));
-    let Message::SnapshotRequest { snapshot } = envelope.message else { panic!("it is no snapshot") };
+    let Message::SnapshotRequest { snapshot, .. } = envelope.message else { panic!("it is no snapshot") };
     snapshot
 }
 
