@@ -29,10 +29,13 @@ impl<S> Handle<S> {
         self.request_change(None, Some(change))
     }
 
-    /// Makes `node` a learner, which receives the log but does not vote. An existing voter is demoted.
-    /// Otherwise behaves like [`set_membership`](Self::set_membership).
+    /// Adds `node` as a learner, which receives the log but does not vote. If it is already a member, nothing
+    /// changes, so a voter stays a voter. Otherwise behaves like [`set_membership`](Self::set_membership), which
+    /// can demote a voter.
     pub fn add_learner(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
-        self.reach(timeout, |membership| as_learner(membership, node).into_iter().collect())
+        self.reach(timeout, |membership| {
+            if membership.contains(node) { Vec::new() } else { vec![ChangeStep::AddLearner(node)] }
+        })
     }
 
     /// Makes `node` a voter once it has caught up. Otherwise behaves like

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use quorate::{
     Consistency, GroupId, NodeId,
     consensus::{
-        EntryId, Envelope, Membership, Ready, Snapshot, SnapshotSaver, StateRole, StorageError,
-        StorageWriter, WriteSnapshotFn, wire,
+        ChangeStep, ConfChange, EntryId, Envelope, Membership, Ready, Snapshot, SnapshotSaver, StateRole,
+        StorageError, StorageWriter, WriteSnapshotFn, wire,
     },
     log::{DiskLog, DiskOptions, DiskStorage},
     node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
@@ -349,7 +349,14 @@ impl Program {
     /// Makes a node a voter or learner. Often requests the opposite change first and abandons it immediately.
     fn change_role(&self, handle: &Handle<Ledger>, node: NodeId, is_voter: bool) {
         let request = |is_voter, timeout| {
-            if is_voter { handle.add_voter(node, timeout) } else { handle.add_learner(node, timeout) }
+            if is_voter {
+                handle.add_voter(node, timeout).applied()
+            } else if handle.status().core.membership.voters.contains(node) {
+                let demotion = ConfChange::single(ChangeStep::AddLearner(node));
+                handle.change_membership(demotion).wait(timeout).ok()?.applied()
+            } else {
+                handle.add_learner(node, timeout).applied()
+            }
         };
         let mut world = self.world.lock();
         let is_alone = world.hosts.iter().all(|host| host.operators == 0);
@@ -362,12 +369,12 @@ impl Program {
         if is_mistaken {
             drop(request(!is_voter, Duration::from_micros(100)));
         }
-        let outcome = request(is_voter, 100 * TICK);
+        let confirmed = request(is_voter, 100 * TICK);
         if Process::current().is_alive() {
             let mut world = self.world.lock();
             world.hosts[self.at].operators -= 1;
             if is_alone && world.changes == change {
-                world.confirmed = outcome.applied();
+                world.confirmed = confirmed;
             }
         }
     }

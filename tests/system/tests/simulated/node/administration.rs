@@ -108,6 +108,48 @@ fn new_voter_catches_up_by_snapshot_alone() {
 }
 
 #[test]
+fn repeated_add_learner_does_not_demote_a_voter() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        let handle = nodes.handle(N1);
+        nodes.start_node(N2);
+        assert_eq!(members(handle.add_learner(N2, TIMEOUT)), "voters=[n1] learners=[n2]");
+        members(handle.add_voter(N2, TIMEOUT));
+        for node in [N2, N1] {
+            assert_eq!(members(handle.add_learner(node, TIMEOUT)), "voters=[n1 n2]");
+        }
+        assert_eq!(members(handle.set_membership(&[N1], &[N2], TIMEOUT)), "voters=[n1] learners=[n2]");
+    });
+}
+
+#[test]
+fn add_learner_leaves_the_voters_of_a_joint_configuration_alone() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        let handle = nodes.handle(N1);
+        nodes.start_node(N4);
+        let change = ConfChange::of([ChangeStep::AddVoter(N4), ChangeStep::Remove(N3)], Transition::Explicit);
+        let joint = members(outcome(handle.change_membership(change)));
+        for node in [N2, N3, N4] {
+            assert_eq!(members(handle.add_learner(node, TIMEOUT)), joint);
+        }
+    });
+}
+
+#[test]
+fn add_learner_does_not_undo_a_concurrent_promotion() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        let handle = nodes.handle(N1);
+        nodes.start_node(N4);
+        let promotion = handle.change_membership(ConfChange::single(ChangeStep::AddVoter(N4)));
+        assert!(!handle.status().core.membership.contains(N4), "the promotion is still in progress");
+        assert_eq!(members(handle.add_learner(N4, TIMEOUT)), "voters=[n1 n2 n3 n4]");
+        members(outcome(promotion));
+    });
+}
+
+#[test]
 fn empty_change_succeeds_and_one_without_voters_is_rejected() {
     simulate(|| {
         let nodes = Nodes::start(1);
