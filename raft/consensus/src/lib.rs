@@ -109,7 +109,7 @@
 //! - `prost` adds the `wire` module, which uses the raft-rs protobuf format.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Envelope`], [`Entry`], [`HardState`],
 //!   [`Membership`], [`Snapshot`], [`ConfChange`] and their components. It supports both self-describing
-//!   formats, such as JSON, and others, such as postcard.
+//!   formats, such as JSON, and others, such as postcard. [`Status`] implements only `Serialize`.
 //!
 //! Both features apply the same validation when decoding. For example, they reject non-contiguous entries.
 //!

@@ -7,12 +7,13 @@ use super::{
     quorum::Membership,
     raft::role::StateRole,
     raw_node::RawNode,
-    storage::{HardState, Snapshot},
+    storage::{HardState, Snapshot, StorageError},
     types::{LogIndex, NodeId},
 };
 
 /// A point-in-time view of a node, for diagnostics and tests.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Status {
     /// The node's ID.
     pub id: NodeId,
@@ -46,6 +47,7 @@ pub struct Status {
 
 /// The leader's view of one follower (Figure 2, `matchIndex` and `nextIndex`).
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Progress {
     /// The match index: the follower's log is durable and matches the leader's up to here.
@@ -61,12 +63,21 @@ pub struct Progress {
     /// The total size of the in-flight entries, in bytes.
     pub inflight_bytes: usize,
     /// The most recently sent snapshot, retained until replication resumes. Do not compact the log past it in
-    /// the meantime, or the follower will need another snapshot.
+    /// the meantime, or the follower will need another snapshot. It is serialized as the ID of its last entry.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize_last"))]
     pub snapshot: Option<Arc<Snapshot>>,
     /// The number of snapshots sent since the follower last received one or accepted appends.
     pub snapshot_attempts: u32,
     /// Whether the follower has responded since the last quorum check.
     pub recent_active: bool,
+}
+
+#[cfg(feature = "serde")]
+fn serialize_last<S: serde::Serializer>(
+    snapshot: &Option<Arc<Snapshot>>,
+    output: S,
+) -> Result<S::Ok, S::Error> {
+    serde::Serialize::serialize(&snapshot.as_ref().map(|snapshot| snapshot.last), output)
 }
 
 /// How a leader sends appends to one follower.
@@ -116,6 +127,7 @@ impl Progress {
 
 /// Counts a node's own election attempts since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Elections {
     /// The number of pre-vote rounds started.
     pub pre_votes: u64,
@@ -170,6 +182,14 @@ impl RawNode {
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.raft.log.applied()
+    }
+
+    /// The index of the first log entry. Earlier entries have been compacted.
+    ///
+    /// # Errors
+    /// [`StorageError`] if the storage cannot be read.
+    pub fn first_index(&self) -> Result<LogIndex, StorageError> {
+        self.raft.log.first_index()
     }
 
     /// The membership in effect.

@@ -33,6 +33,7 @@ pub(crate) enum Role {
 
 /// The role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "kebab-case"))]
 pub enum StateRole {
     /// Receives entries from a leader, or waits for one.
     Follower,

@@ -546,8 +546,12 @@ impl Driver {
         if core.role == StateRole::Leader {
             leader_commit = leader_commit.min(core.last_index);
         }
+        let snapshot_index = self.snapshots.compaction.snapshot_index;
         NodeStatus {
             core,
+            // `StreamingStorage` records a read error, which then stops the node.
+            first_index: self.raw.first_index().unwrap_or(snapshot_index.next()),
+            snapshot_index,
             leader_commit,
             queued_requests: 0,
             queued_messages: 0,

@@ -6,7 +6,7 @@ pub(crate) mod metrics;
 
 use std::{sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use self::failure::Failure;
 use crate::{
@@ -29,11 +29,18 @@ use crate::{
 ///
 /// Only the leader knows the other members' progress, because a follower hears only from its leader. Ask the
 /// leader for the status of the whole cluster.
-#[derive(Clone, Debug)]
+///
+/// The status can be serialized, for example as JSON for a metrics endpoint. The output has the public fields, with
+/// `stopped` as a message, and the conditions.
+#[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The status of the consensus algorithm. May be up to one tick out of date.
     pub core: Status,
+    /// The index of the first log entry. Earlier entries have been compacted. May be up to one tick out of date.
+    pub first_index: LogIndex,
+    /// The last index that the latest snapshot covers, or 0 if there is none. May be up to one tick out of date.
+    pub snapshot_index: LogIndex,
     /// The leader's commit index, as far as this node has heard. It may be beyond the end of this node's log.
     pub leader_commit: LogIndex,
     /// The number of commands and queries in the node's queue.
@@ -68,18 +75,34 @@ pub struct NodeStatus {
     /// (or five election timeouts, if that is longer). Empty if the node is not the leader.
     pub stalled_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
+    #[serde(skip)]
     pub(crate) guard: Option<Arc<SharedGuard>>,
     /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts the
     /// entries skipped since the failure. The value may be up to one tick out of date.
+    #[serde(serialize_with = "serialize_failure")]
     pub failure: Option<Arc<Failure>>,
     /// The reason why the node stopped, or `None` while it is running. A stopped node is reported as a
     /// follower without a leader.
+    #[serde(serialize_with = "serialize_stopped")]
     pub stopped: Option<StopReason>,
+    #[serde(serialize_with = "serialize_conditions")]
     pub(crate) conditions: Conditions,
 }
 
+fn serialize_failure<S: Serializer>(failure: &Option<Arc<Failure>>, output: S) -> Result<S::Ok, S::Error> {
+    failure.as_deref().serialize(output)
+}
+
+fn serialize_stopped<S: Serializer>(reason: &Option<StopReason>, output: S) -> Result<S::Ok, S::Error> {
+    reason.as_ref().map(StopReason::to_string).serialize(output)
+}
+
+fn serialize_conditions<S: Serializer>(conditions: &Conditions, output: S) -> Result<S::Ok, S::Error> {
+    conditions.list().serialize(output)
+}
+
 /// Counts of events since the node was started.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Counters {
     /// Logical clock ticks processed.

@@ -55,7 +55,7 @@ pub(crate) struct Compaction {
     /// The indexes up to which the log may be compacted, oldest first. There is always at least one.
     points: VecDeque<CompactionPoint>,
     /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
-    pub(super) snapshot_index: LogIndex,
+    pub(crate) snapshot_index: LogIndex,
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     pub(super) is_urgent: bool,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::{
-    consensus::{Envelope, Message, SnapshotStatus},
+    consensus::{Envelope, Message, SnapshotStatus, Storage as _, StorageWriter as _},
     node::Handle,
     transport::Inbox,
 };
@@ -19,6 +19,31 @@ fn apply_until_compacted(nodes: &Nodes) -> usize {
     eventually("the log is compacted", || {
         Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_created >= 3)
     })
+}
+
+#[test]
+fn status_is_serialized_with_log_indexes_and_conditions() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, short_log);
+        let json = |handle: &Handle<Journal>| serde_json::to_value(handle.status()).unwrap();
+        let leader = nodes.handle(N1);
+        let status = json(&leader);
+        assert_eq!([&status["first_index"], &status["snapshot_index"]], [1, 0]);
+
+        nodes.network.isolate(N3);
+        apply_until_compacted(&nodes);
+        let last = outcome(leader.snapshot()).applied().unwrap();
+        wait_until("n3 is reported", || !leader.status().conditions().is_empty());
+        let status = json(&leader);
+        assert_eq!(status["snapshot_index"], last.0);
+        assert_eq!(status["first_index"], nodes.disk(N1).reader().first_index().unwrap().0);
+        assert_ne!(status["first_index"], 1);
+        assert_eq!(status["core"]["role"], "leader");
+        assert_eq!(status["conditions"][0]["server"], 3);
+
+        nodes.take(N1).stop().unwrap();
+        assert_eq!(json(&leader)["stopped"], "stopped on request");
+    });
 }
 
 #[test]
