@@ -16,6 +16,7 @@ use quorate_node::{
     internals::{Extension, Report, Setup},
 };
 use quorate_typed::{Replicated, Typed, decode};
+use slog::Logger;
 
 /// A state machine wrapper that recovers from panicking commands.
 ///
@@ -123,8 +124,11 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
 
 /// Delegates to the inner state machine so that its log time advances.
 impl<S: Replicated> Extension for PanicSafe<S> {
-    fn setup(&self, options: &Options) -> Result<Setup, StartError> {
-        self.state.setup(options)
+    fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError> {
+        let setup = self.state.setup(options, logger)?;
+        // A rollback must not undo the setup.
+        self.backup.replace(Backup::of(&self.state));
+        Ok(setup)
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {

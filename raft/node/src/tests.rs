@@ -105,7 +105,7 @@ impl<S: StateMachine> StateMachine for Extended<S> {
 }
 
 impl<S> Extension for Extended<S> {
-    fn setup(&self, _options: &Options) -> Result<Setup, StartError> {
+    fn setup(&mut self, _options: &Options, _logger: &slog::Logger) -> Result<Setup, StartError> {
         Ok(Setup::default())
     }
 

@@ -33,10 +33,10 @@ use serde::{
     de::{DeserializeOwned, IgnoredAny},
 };
 
+pub(crate) use self::digest::{Fingerprint, fingerprint};
 use self::{
     depth::Depth,
     deserializer::Deserializer,
-    digest::{Fingerprint, fingerprint},
     error::{Error, reason},
     input::{Input, Lent},
     serializer::{Overflow, serialize},
@@ -46,7 +46,7 @@ pub use self::{
     digest::{Digest, answer_hash},
     error::EncodingError,
 };
-use super::verify::write_and_verify;
+use super::{clone_check::SHARED_DATA, verify::write_and_verify};
 
 const FORMAT: u8 = 0x02;
 
@@ -181,6 +181,13 @@ fn reencode<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
+/// Returns the size of the encoded `value`. Fails early for a large value, like [`encode_within`].
+pub(super) fn encoded_size<T: Serialize>(value: &T, max_bytes: usize) -> Result<usize, Error> {
+    let mut bytes = Vec::new();
+    serialize(value, &mut bytes, Overflow::Grow { max_bytes })?;
+    Ok(bytes.len())
+}
+
 /// Streams the encoded `value` to `output`, without holding all the bytes in memory.
 pub(super) fn write<T: Serialize>(value: &T, output: &mut dyn Write) -> io::Result<()> {
     let mut rest = Vec::new();
@@ -194,13 +201,27 @@ pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
     value: &T,
     output: &mut dyn Write,
 ) -> io::Result<()> {
+    let decoded = write_and_decode(value, output)?;
+    let original = fingerprint(value)?;
+    if decoded == original {
+        return Ok(());
+    }
+    // The encoding is not at fault if the value was changing: it then round-trips now, or has changed again.
+    if write_and_decode(value, &mut io::sink())? == original || fingerprint(value)? != original {
+        return Err(io::Error::other(format!("the state changed while it was being written: {SHARED_DATA}")));
+    }
+    Err(io::Error::other(EncodingError::RoundTripMismatch(OTHER_VALUE.into())))
+}
+
+/// Like [`write()`], but returns the fingerprint of the value that the written bytes decode to.
+fn write_and_decode<T: Serialize + DeserializeOwned + 'static>(
+    value: &T,
+    output: &mut dyn Write,
+) -> io::Result<Fingerprint<T>> {
     let decode: fn(&mut dyn Read) -> _ =
         |source| fingerprint(&read::<T>(source)?).map_err(EncodingError::from);
     let decoded = write_and_verify(output, |output| write(value, output), decode)?;
-    if decoded.map_err(|error| io::Error::other(not_preserved(error)))? != fingerprint(value)? {
-        return Err(io::Error::other(EncodingError::RoundTripMismatch(OTHER_VALUE.into())));
-    }
-    Ok(())
+    decoded.map_err(|error| io::Error::other(not_preserved(error)))
 }
 
 /// Decodes a value from a stream, without holding all the bytes in memory.

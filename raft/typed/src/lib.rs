@@ -131,6 +131,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod clone_check;
 mod encoding;
 mod query;
 mod state_machine;
@@ -150,6 +151,7 @@ pub use self::{
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
+        clone_check::{CloneCheck, SHARED_DATA},
         encoding::{
             answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
             encode_within, read_state,
@@ -160,6 +162,10 @@ pub mod internals {
 }
 
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
+///
+/// **A clone must not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`. A snapshot is
+/// written from a clone, so it would include later commands, and a restart would apply them again. Persistent maps
+/// and `Arc::make_mut` are safe. Debug builds check this during the first commands of a small state, and log an error.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use quorate_consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn};
-use quorate_env::util::panics::call;
+use quorate_env::{logging::Logger, util::panics::call};
 use quorate_node::{
     BoxError, Options, StartError, StateMachine, UnknownCommand,
     internals::{Extension, LogClock, Report, Setup, Timestamp},
@@ -16,6 +16,7 @@ use quorate_node::{
 
 use crate::{
     Replicated,
+    clone_check::CloneCheck,
     encoding::{
         EncodingError, decode_command, decode_forwarded_command, decode_new_command, read, write,
         write_verified,
@@ -49,6 +50,7 @@ pub struct Typed<R> {
     state: R,
     /// Header of the last applied command. Its epoch never decreases.
     header: Option<Header>,
+    clone_check: CloneCheck,
     _verifier: Verifier,
 }
 
@@ -90,7 +92,7 @@ impl<R: Replicated> Typed<R> {
     /// see [`Node::start`](quorate_node::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state, header: None, _verifier: Verifier::default() }
+        Self { state, header: None, clone_check: CloneCheck::default(), _verifier: Verifier::default() }
     }
 
     /// Returns the state as of this node's last applied entry.
@@ -125,7 +127,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
 
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<R::Reply, BoxError> {
         let command = decode_command(self.advance(command)).map_err(UnknownCommand::new)?;
-        Ok(self.state.apply(command))
+        Ok(self.clone_check.run(&mut self.state, |state| state.apply(command)))
     }
 
     fn query(&self, query: Self::Query) {
@@ -168,10 +170,11 @@ impl<R: Replicated> StateMachine for Typed<R> {
 }
 
 impl<R: Replicated> Extension for Typed<R> {
-    fn setup(&self, options: &Options) -> Result<Setup, StartError> {
+    fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError> {
         if R::VERSION != 1 {
             return Err(StartError::Versioned(R::VERSION));
         }
+        self.clone_check = CloneCheck::new(logger);
         let epoch = options.epoch;
         let stamp = move |command: Bytes, time| Header { time, epoch }.before(&command);
         Ok(Setup { checks: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })

@@ -111,7 +111,7 @@ impl Driver {
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
         let setup = match state_machine.extension() {
-            Some(extension) => extension.setup(&context.options)?,
+            Some(extension) => extension.setup(&context.options, context.logger())?,
             None => Setup::default(),
         };
         let mut applier = Applier::new(state_machine, context.options.epoch);

@@ -9,6 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use slog::Logger;
 
 use crate::{
     BoxError, Options, StartError, UnknownCommand,
@@ -32,7 +33,7 @@ pub trait Extension {
     ///
     /// # Errors
     /// An error prevents the node from starting.
-    fn setup(&self, options: &Options) -> Result<Setup, StartError>;
+    fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError>;
 
     /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
     /// extension applied the entry itself, without a reply. An on-disk state machine then stores the

@@ -278,7 +278,9 @@ mod tests {
     fn catching_up_replica_limits_views_and_stays_due() {
         let digests = Digests::new(Some(Duration::ZERO));
         digests.state.lock().computing = vec![(GROUP, 0); COMPUTING_PER_REPLICA_MAX];
-        (1..=9).for_each(|index| digests.begin(GROUP, LogIndex(index), &InMemory(()), StateType::of::<()>()));
+        for index in 1..=9 {
+            digests.begin(GROUP, LogIndex(index), &InMemory::new(()), StateType::of::<()>());
+        }
         assert!(digests.of(GROUP).iter().all(|digest| matches!(digest.result, Some(Err(_)))));
         assert_eq!(digests.of(GROUP).len(), KEPT);
         assert_eq!(digests.state.lock().due.len(), 1);

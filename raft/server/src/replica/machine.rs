@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slog::{info, warn};
+use slog::{Logger, info, warn};
 
 use super::{
     digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
@@ -568,8 +568,9 @@ impl StateMachine for ReplicaMachine {
 }
 
 impl Extension for ReplicaMachine {
-    fn setup(&self, _options: &Options) -> Result<Setup, StartError> {
+    fn setup(&mut self, _options: &Options, logger: &Logger) -> Result<Setup, StartError> {
         static DIGEST: LazyLock<Bytes> = LazyLock::new(|| SystemCommand::Digest.encode_plain());
+        self.state.user.setup(logger);
         // The metadata group has neither sessions nor deadlines.
         let clock = (self.state.group != GroupId::METADATA).then(|| {
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)

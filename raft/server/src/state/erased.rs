@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use slog::Logger;
 
 use super::{
     Commit, DatabaseError, Digest, EncodingError, Replicated, decode, decode_command, encode_to_vec,
@@ -19,7 +20,7 @@ use crate::{
     consensus::WriteSnapshotFn,
     node::{
         SyncFn, UnknownCommand,
-        typed::internals::{read_state, write_state},
+        typed::internals::{CloneCheck, read_state, write_state},
     },
     sessions::Reply,
 };
@@ -86,6 +87,9 @@ pub trait Erase<View>: StartArgument {
 /// The type-erased state machine that a replica calls, with commands and replies as bytes. The methods mirror
 /// [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
 pub trait UserState: Send {
+    /// Called once, when the replica starts.
+    fn setup(&mut self, _logger: &Logger) {}
+
     /// Fails with [`UnknownCommand`](crate::node::UnknownCommand) if the command cannot be decoded.
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError>;
 
@@ -181,7 +185,7 @@ impl<R: Replicated> State for R {
 
 impl<R: Replicated> Erase<R> for R {
     fn open_in(self, _dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
-        Ok(Box::new(InMemory(self)))
+        Ok(Box::new(InMemory::new(self)))
     }
 
     fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {
@@ -193,46 +197,60 @@ impl<R: Replicated> Erase<R> for R {
     }
 }
 
-pub(crate) struct InMemory<R>(pub(crate) R);
+pub(crate) struct InMemory<R> {
+    state: R,
+    clone_check: CloneCheck,
+}
+
+impl<R> InMemory<R> {
+    pub(crate) fn new(state: R) -> Self {
+        Self { state, clone_check: CloneCheck::default() }
+    }
+}
 
 impl<R: Replicated> UserState for InMemory<R> {
+    fn setup(&mut self, logger: &Logger) {
+        self.clone_check = CloneCheck::new(logger);
+    }
+
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
-        Ok(encode_reply(self.0.apply(decode_command(command).map_err(UnknownCommand::new)?)))
+        let command = decode_command(command).map_err(UnknownCommand::new)?;
+        Ok(encode_reply(self.clone_check.run(&mut self.state, |state| state.apply(command))))
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.0.advance_time(passed);
+        self.state.advance_time(passed);
         Ok(())
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
-        self.0.time_until_deadline()
+        self.state.time_until_deadline()
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.0.begin_epoch(epoch);
+        self.state.begin_epoch(epoch);
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.0.begin_version(version);
+        self.state.begin_version(version);
         Ok(())
     }
 
     fn borrow_view(&self) -> Option<&dyn Any> {
-        Some(&self.0)
+        Some(&self.state)
     }
 
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
-        Ok(Box::new(self.0.clone()))
+        Ok(Box::new(self.state.clone()))
     }
 
     fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
-        write_state(self.0.clone())
+        write_state(self.state.clone())
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
         let (state, dropped) = read_state(snapshot)?;
-        self.0 = state;
+        self.state = state;
         Ok(dropped)
     }
 }

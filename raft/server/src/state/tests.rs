@@ -188,7 +188,7 @@ fn sessions_keep_replies_and_report_unknown_commands() {
     assert_eq!(machine.apply_next(second.clone()).unwrap(), before);
 
     let mut restored = host.start(2, Names::default()).0;
-    let check = restored.setup(&Options::default()).unwrap().checks.unwrap().new;
+    let check = restored.setup(&Options::default(), &crate::logging::discard()).unwrap().checks.unwrap().new;
     for newer in [apply(3, Bytes::from_static(b"\x02\x63Get")), SessionCommand::Plain("?".into()).encode()] {
         restored.restore(EntryId::new(1, 3), &mut &machine.snapshot_bytes()[..]).unwrap();
         assert_eq!(restored.apply_next(second.clone()).unwrap(), before, "the retry is deduplicated");

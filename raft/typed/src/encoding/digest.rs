@@ -88,11 +88,11 @@ impl AddAssign for Digest {
 
 /// A value's hash and, if the value is an enum, its discriminant. Only the discriminant tells apart untagged
 /// variants with equal fields.
-pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
+pub(crate) type Fingerprint<T> = (u64, Discriminant<T>);
 
 /// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
 /// depth.
-pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
+pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
     let mut hasher = Hasher::<true>::new(Depth::UNLIMITED);
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }

@@ -423,14 +423,15 @@ fn divergence_is_detected_despite_hung_digests_in_three_groups() {
     simulate(|| find_difference_while_digests_hang(&["a", "b", "c"], [true; 3]));
 }
 
-/// A state machine whose `clone` takes the duration given in the last command.
+/// A state machine whose `clone` takes the duration given in the last command. The string makes it large, because a
+/// debug build clones a small state for its first commands.
 #[derive(Default, Serialize, Deserialize)]
-struct SlowClone(Duration);
+struct SlowClone(Duration, String);
 
 impl Clone for SlowClone {
     fn clone(&self) -> Self {
         sleep(self.0);
-        Self(self.0)
+        Self(self.0, self.1.clone())
     }
 }
 
@@ -441,7 +442,7 @@ impl Replicated for SlowClone {
     type Answer = ();
 
     fn apply(&mut self, time: Duration) {
-        self.0 = time;
+        *self = Self(time, "x".repeat(100_000));
     }
 
     fn query(&self, (): ()) {}

@@ -195,6 +195,9 @@ fn slow_clone_is_reported_once() {
         let log = Log::default();
         let builder = lone_server().logger(log.logger());
         let server = start_one(builder.configure(|config| config.node.compact_after_bytes = 1_000));
+        // A debug build also clones a small state for its first commands.
+        server.call(add(&"x".repeat(100_000))).unwrap();
+        sleep(SECOND);
         for _ in 0..2 {
             let hold = Hold::new(CLONE);
             server.call(add(&"x".repeat(2_000))).unwrap();

@@ -27,6 +27,7 @@ mod advice;
 mod backup;
 mod bootstrap;
 mod client;
+mod clones;
 mod compact;
 mod corruption;
 mod crashes;

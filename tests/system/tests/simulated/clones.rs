@@ -1,0 +1,197 @@
+//! Tests the detection of a state whose clones share mutable data.
+
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    io, panic,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use quorate::{
+    Replicated,
+    consensus::{EntryId, MemStorage},
+    logging::Level,
+    node::{Node, StateMachine as _},
+    state::{Typed, encode},
+    transport::MemNetwork,
+};
+use serde::{Deserialize, Serialize, Serializer, ser::Error as _};
+
+use crate::support::{nodes::*, *};
+
+/// A number that its clones share.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+struct Shared(Arc<AtomicU64>);
+
+impl From<u64> for Shared {
+    fn from(number: u64) -> Self {
+        Self(Arc::new(number.into()))
+    }
+}
+
+impl From<Shared> for u64 {
+    fn from(shared: Shared) -> Self {
+        shared.0.load(Relaxed)
+    }
+}
+
+thread_local! {
+    static CLONES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// A field that counts its clones, and fails in the way that it names.
+#[derive(Default, Deserialize)]
+struct Faulty(String);
+
+impl Clone for Faulty {
+    fn clone(&self) -> Self {
+        CLONES.set(CLONES.get() + 1);
+        if self.0 == "clone panics" {
+            panic::resume_unwind(Box::new("a bug"));
+        }
+        Self(self.0.clone())
+    }
+}
+
+impl Serialize for Faulty {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0.as_str() {
+            "serialize panics" => panic::resume_unwind(Box::new("a bug")),
+            "serialize fails" => Err(S::Error::custom("a bug")),
+            text => serializer.serialize_newtype_struct("Faulty", text),
+        }
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Accounts {
+    shared: HashMap<u8, Shared>,
+    owned: HashMap<u8, u64>,
+    faulty: Faulty,
+    #[serde(skip)]
+    metric: Shared,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Change {
+    Shared(u8),
+    Owned(u8),
+    Faulty(String),
+}
+
+impl Replicated for Accounts {
+    type Command = Change;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, change: Change) {
+        self.metric.0.fetch_add(1, Relaxed);
+        match change {
+            Change::Shared(key) => {
+                self.shared.entry(key).or_default().0.fetch_add(1, Relaxed);
+            }
+            Change::Owned(key) => *self.owned.entry(key).or_default() += 1,
+            Change::Faulty(text) => self.faulty = Faulty(text),
+        }
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+/// Applies `changes` on a node and on a server, and returns the errors that each has logged.
+fn errors_after(changes: &[Change]) -> [Vec<String>; 2] {
+    let logs = [Log::default(), Log::default()];
+    let builder = Node::builder(N1).logger(logs[0].logger());
+    let transport = MemNetwork::new().transport(N1);
+    let node = builder.start(Typed::<Accounts>::default(), MemStorage::with_voters([N1]), transport).unwrap();
+    let [address] = addresses();
+    let server = server(&address).logger(logs[1].logger()).start(Accounts::default()).unwrap();
+    for change in changes {
+        outcome(node.handle().propose(encode(change).unwrap())).into_result().unwrap();
+        server.call(change.clone()).unwrap();
+    }
+    let errors = logs.map(|log| {
+        let errors = log.lines().into_iter().filter(|(level, _)| *level == Level::Error);
+        errors.map(|(_, message)| message).collect()
+    });
+    server.call(Change::Faulty(String::new())).unwrap();
+    errors
+}
+
+#[test]
+fn shared_data_is_reported_once_in_debug_builds() {
+    simulate(|| {
+        // The shared data does not exist at first.
+        let changes: Vec<_> = (0..10).map(Change::Owned).chain(vec![Change::Shared(1); 5]).collect();
+        for errors in errors_after(&changes) {
+            assert_eq!(errors.len(), usize::from(cfg!(debug_assertions)), "{errors:?}");
+            for error in errors {
+                assert_contains(&error, "Accounts");
+                assert_contains(&error, "share mutable data");
+            }
+        }
+    });
+}
+
+#[test]
+fn hash_maps_and_skipped_handles_are_not_reported() {
+    simulate(|| {
+        let changes: Vec<_> = (0..30).map(|key| Change::Owned(key % 20)).collect();
+        assert_eq!(errors_after(&changes).concat(), [""; 0]);
+    });
+}
+
+#[test]
+fn failing_clone_or_serialize_does_not_fail_commands() {
+    for fault in ["clone panics", "serialize panics", "serialize fails"] {
+        simulate(|| {
+            let changes = [Change::Faulty(fault.to_owned()), Change::Owned(1), Change::Owned(1)];
+            assert_eq!(errors_after(&changes).concat(), [""; 0], "{fault}");
+        });
+    }
+}
+
+#[test]
+fn state_is_not_cloned_once_it_is_large_or_has_applied_many_commands() {
+    let clones = |changes: &[Change]| {
+        CLONES.set(0);
+        simulate(|| drop(errors_after(changes)));
+        CLONES.get()
+    };
+    let large = vec![Change::Faulty("x".repeat(40_000)); 5];
+    assert_eq!(clones(&large[..1]), clones(&large));
+    let many = vec![Change::Owned(1); 140];
+    assert_eq!(clones(&many[..130]), clones(&many));
+}
+
+#[test]
+fn snapshot_of_a_changing_state_names_shared_data() {
+    /// Applies a command after the state has been encoded, but before the snapshot is verified.
+    struct Output(Option<Typed<Accounts>>);
+
+    impl io::Write for Output {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            if let Some(mut typed) = self.0.take() {
+                typed.apply(EntryId::ZERO, &encode(&Change::Shared(1)).unwrap()).unwrap();
+            }
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    simulate(|| {
+        // The state is too large for the check in debug builds.
+        let faulty = Faulty("x".repeat(40_000));
+        let typed = Typed::new(Accounts { shared: [(1, 0.into())].into(), faulty, ..Accounts::default() });
+        let write = typed.snapshot();
+        assert_contains(&write(&mut Output(Some(typed))).unwrap_err(), "share mutable data");
+    });
+}
