@@ -150,6 +150,8 @@ pub(crate) trait AnyState: Send {
     fn begin_version(&mut self, version: u32);
     fn begin_epoch(&mut self, epoch: u64);
     fn digest(&self) -> Option<state::Digest>;
+    /// Returns the digest of all serialized data, which the application's own digest may not cover.
+    fn full_digest(&self) -> Option<state::Digest>;
     fn encode(&self) -> Bytes;
     fn restore(&mut self, snapshot: &Bytes);
     fn as_any(&self) -> &dyn Any;
@@ -229,6 +231,10 @@ impl<R: Replicated> AnyState for InMemory<R> {
 
     fn digest(&self) -> Option<state::Digest> {
         Replicated::digest(&self.0)
+    }
+
+    fn full_digest(&self) -> Option<state::Digest> {
+        state::Digest::of(&self.0).ok()
     }
 
     fn encode(&self) -> Bytes {

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{CONTEXT, UserState, get, steps::Steps};
+use super::{CONTEXT, UserState, get, snapshot_check::check_unchanged, steps::Steps};
 use crate::{
     Random, panics,
     servers::names,
@@ -45,6 +45,7 @@ impl UserState {
             }
         }
         commands.push(command.clone());
+        let digest = self.state.full_digest();
         let mut copy = self.state.boxed_clone();
         let tried = catch_unwind(AssertUnwindSafe(|| {
             for command in &commands {
@@ -54,6 +55,7 @@ impl UserState {
             copy.advance_time(LATER);
             copy.time_until_deadline();
         }));
+        context.report(self.group, check_unchanged(&*self.state, digest.as_ref()));
         if tried.is_err() {
             let text = |command| Some(get(self.group)?.command_text(command));
             let texts: Vec<_> = commands.iter().filter_map(text).collect();

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     comparison::Cause,
-    snapshot_check::{Input, TakenStep},
+    snapshot_check::{Input, TakenStep, check_unchanged},
 };
 use super::{
     Step,
@@ -322,10 +322,15 @@ impl UserState {
         let state = &mut *self.state;
         let Some(replica) = Replica::new(self.group) else { return input.give_to(state) };
         let before = if is_new(&replica) { Some(state.boxed_clone()) } else { None };
+        let digest = before.as_ref().and_then(|before| before.full_digest());
         replica.begin_step(input, before.is_some(), || Some(state.encode()));
         let reply = input.give_to(state);
         replica.end_step(input, reply.as_ref(), || Some(state.encode()));
         replica.note(input, reply.as_ref());
+        // Check this first, because shared data can make any other check fail.
+        if let Some(before) = &before {
+            replica.context.report(self.group, check_unchanged(&**before, digest.as_ref()));
+        }
         replica.check(state.as_any());
         if let Some(before) = &before {
             let workload = &*replica.workload;

@@ -10,14 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::state::Digest;
+use quorate::{node::typed::internals::SHARED_DATA, state::Digest};
 
 use super::comparison::first_difference;
 use crate::{
     panics,
     servers::names,
     typed::{AnyState, AnyTypedWorkload},
-    violation::{BrokenGuarantee, Violation},
+    violation::{BrokenGuarantee, Violation, ensure},
 };
 
 const COMPLETE_SNAPSHOTS: &str = "completeness of snapshots";
@@ -73,6 +73,11 @@ impl Input<'_> {
             Self::Epoch(epoch) => format!("`begin_epoch({epoch})`"),
         }
     }
+}
+
+/// Checks that `state` still has the [full digest](AnyState::full_digest) that it had before a clone of it took a step.
+pub(super) fn check_unchanged(state: &dyn AnyState, earlier: Option<&Digest>) -> Result<(), BrokenGuarantee> {
+    ensure(state.full_digest().as_ref() == earlier, "independence of clones", || SHARED_DATA.to_owned())
 }
 
 /// A step that a replica has taken.

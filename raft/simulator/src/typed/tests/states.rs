@@ -4,6 +4,10 @@ use std::{
     cell::Cell,
     collections::{HashMap, HashSet},
     net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -290,5 +294,59 @@ fn field_missing_from_snapshots_is_detected_without_faults() {
         let (diagnosis, details) = message.split_once(": ").unwrap();
         assert!(diagnosis.starts_with("something is missing from snapshots"), "{message}");
         assert!(guarantee == "completeness of snapshots" && details.starts_with(words), "{message}");
+    }
+}
+
+/// A register whose clones share its value. Replaying a write gives the same result, so only the clone reveals this.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+struct SharedRegister(Arc<AtomicU64>);
+
+impl From<u64> for SharedRegister {
+    fn from(value: u64) -> Self {
+        Self(Arc::new(value.into()))
+    }
+}
+
+impl From<SharedRegister> for u64 {
+    fn from(register: SharedRegister) -> Self {
+        register.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Replicated for SharedRegister {
+    type Command = u64;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+struct Writing;
+
+impl TypedWorkload for Writing {
+    type State = SharedRegister;
+
+    fn state(&self) -> SharedRegister {
+        0.into()
+    }
+
+    fn run_client(&self, client: &SimulatedClient<SharedRegister>, _random: &mut Random) -> TaskResult {
+        Ok(client.call(7)?)
+    }
+}
+
+#[test]
+fn clones_that_share_data_are_named_as_the_cause() {
+    for seed in 1..=8 {
+        let mut plan = short(Simulation::new(seed).nodes(1).faults(Faults::none()), 1).clients(1).to_plan();
+        plan.clients.extreme_arguments = seed > 1;
+        let message = run(plan, typed(Writing), false).violation.expect("a bug was planted").message;
+        assert!(message.contains("share mutable data"), "{message}");
     }
 }
