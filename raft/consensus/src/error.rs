@@ -25,6 +25,17 @@ pub enum NewError {
     /// The storage was initialized incorrectly.
     #[error(transparent)]
     Usage(#[from] UsageError),
+    /// [`Storage::last_index`](super::Storage::last_index) contradicts the storage's other methods.
+    #[error(
+        "the storage has a bug: Storage::last_index returned {last}, but first_index or term shows that the \
+         log reaches index {reached}; test the storage with the conformance suite"
+    )]
+    WrongLastIndex {
+        /// The result of `last_index`.
+        last: LogIndex,
+        /// A higher index that is in the log, or that was compacted.
+        reached: LogIndex,
+    },
     /// The log lost entries that were committed, so this node may have forgotten what it promised.
     #[error(
         "log entries were lost: the stored commit index is {commit}, but the log ends at {last}; replace \
@@ -90,8 +101,8 @@ pub enum NewError {
 }
 
 crate::debug_with_message! {
-    NewError: Config, Storage, Usage, CommitBeyondLog, AppliedBeyondLog, SnapshotMissing, SnapshotOutsideLog,
-    Overflow, TermBehindLog
+    NewError: Config, Storage, Usage, WrongLastIndex, CommitBeyondLog, AppliedBeyondLog, SnapshotMissing,
+    SnapshotOutsideLog, Overflow, TermBehindLog
 }
 
 /// An error producing a [`Ready`](super::Ready) or a [snapshot](super::RawNode::create_snapshot). If `ready`
@@ -132,8 +143,8 @@ pub enum UsageError {
     },
     /// A write was reported as durable, but is missing from the node's storage.
     #[error(
-        "Ready {number} was reported as durable, but is missing from storage; first persist it with \
-         StorageWriter::write to the storage passed to RawNode::new"
+        "Ready {number} was reported as durable, but is missing from storage: either StorageWriter::write \
+         was not called on the storage passed to RawNode::new, or that storage has a bug"
     )]
     NotWritten {
         /// The number that was reported.

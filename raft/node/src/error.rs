@@ -229,10 +229,10 @@ impl From<ReadyError> for StopReason {
     fn from(error: ReadyError) -> Self {
         match error {
             ReadyError::Storage(error) => error.into(),
-            // The runtime reports only writes that the storage has fsynced, so the storage must have lost
-            // data.
-            ReadyError::Usage(error @ UsageError::NotWritten { .. }) => {
-                StorageError::Io(io::Error::other(error)).into()
+            // The runtime reports only writes that the storage has fsynced, so the storage is at fault.
+            ReadyError::Usage(UsageError::NotWritten { .. }) => {
+                let problem = "the storage has a bug: its reader does not return a write after `sync`";
+                StorageError::Io(io::Error::other(problem)).into()
             }
             ReadyError::Usage(error) => Self::Usage(error),
         }
@@ -345,5 +345,16 @@ quorate_consensus::debug_with_message!(RestoreError);
 impl RestoreError {
     pub(crate) fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_write_is_reported_as_a_storage_bug() {
+        let reason = StopReason::from(ReadyError::Usage(UsageError::NotWritten { number: 1 })).to_string();
+        assert!(reason.contains("the storage has a bug") && !reason.contains("RawNode"), "{reason}");
     }
 }

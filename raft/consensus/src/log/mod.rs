@@ -83,6 +83,12 @@ impl Log {
         let commit = initial.hard_state.commit;
         let snapshot = initial.snapshot_index;
         let applied = config.applied;
+        if first.previous() > last {
+            return Err(NewError::WrongLastIndex { last, reached: first.previous() });
+        }
+        if commit > last && storage.term(commit).is_ok() {
+            return Err(NewError::WrongLastIndex { last, reached: commit });
+        }
         if commit > last {
             return Err(NewError::CommitBeyondLog { commit, last });
         }

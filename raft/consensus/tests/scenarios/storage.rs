@@ -45,6 +45,8 @@ struct Reader {
     next_error: Arc<Mutex<Option<StorageError>>>,
     /// The index that it reports for its snapshot, instead of the true one.
     snapshot_index: Option<LogIndex>,
+    /// The last index that it reports, instead of the true one.
+    last_index: Option<LogIndex>,
 }
 
 impl Reader {
@@ -56,6 +58,7 @@ impl Reader {
             has_lost_snapshot: false,
             next_error: Arc::default(),
             snapshot_index: None,
+            last_index: None,
         }
     }
 
@@ -91,7 +94,7 @@ impl Storage for Reader {
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
-        Storage::last_index(&self.disk)
+        self.last_index.map_or_else(|| Storage::last_index(&self.disk), Ok)
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
@@ -322,4 +325,23 @@ fn node_with_incomplete_storage_does_not_start() {
         );
     }
     assert!(start(&sound, 1, never).is_ok());
+}
+
+#[test]
+fn wrong_last_index_is_reported_as_a_storage_bug() {
+    let start = |disk: &MemStorage, last| {
+        let reader = Reader { last_index: Some(LogIndex(last)), ..Reader::new(disk) };
+        RawNode::with_seed(config(), reader, logger(), 1).map(|_| ())
+    };
+    let complete = disk(&[1, 1, 1], 1, 3);
+    let compacted = disk(&[1, 1, 1], 1, 3);
+    compact(&compacted, EntryId::new(1, 3));
+    // The stored commit index may lag behind the snapshot.
+    let lagging = disk(&[1, 1, 1], 1, 0);
+    compact(&lagging, EntryId::new(1, 3));
+    for (disk, wrong) in [(&compacted, 0), (&compacted, 2), (&lagging, 0), (&complete, 2)] {
+        let error = start(disk, wrong).unwrap_err().to_string();
+        assert!(error.contains("the storage has a bug") && !error.contains("lost"), "{error}");
+        start(disk, 3).unwrap();
+    }
 }

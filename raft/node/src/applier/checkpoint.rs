@@ -24,7 +24,7 @@ use bytes::Buf as _;
 use super::{Applier, syncer::SyncEnd};
 use crate::{
     StateError, StateMachine,
-    consensus::{EntryId, LogIndex, Snapshot, Storage, StorageError, WriteSnapshotFn},
+    consensus::{EntryId, LogIndex, NewError, Snapshot, Storage, StorageError, WriteSnapshotFn},
     error::StartError,
 };
 
@@ -98,6 +98,9 @@ impl<S: StateMachine> Applier<S> {
 /// Checks that a persisted state whose last applied entry is `id` belongs to this log.
 fn require_entry(log: &dyn Storage, id: EntryId) -> Result<(), StartError> {
     let last = log.last_index()?;
+    if id.index > last && (id.index < log.first_index()? || log.term(id.index).is_ok()) {
+        return Err(NewError::WrongLastIndex { last, reached: id.index }.into());
+    }
     let is_of_log = if id.index > last {
         // The state may be ahead of a log that lost entries. The leader will retransmit them.
         log.initial_state()?.hard_state.has_lost_entries
@@ -105,4 +108,45 @@ fn require_entry(log: &dyn Storage, id: EntryId) -> Result<(), StartError> {
         log.term(id.index)? == id.term
     };
     if is_of_log { Ok(()) } else { Err(StartError::StateLogMismatch { applied: id.index, log: last }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{Entries, RaftState, Term};
+
+    /// A log that is compacted up to entry 5, and wrongly reports 0 as its last index because it is empty.
+    struct EmptyLog;
+
+    impl Storage for EmptyLog {
+        fn initial_state(&self) -> Result<RaftState, StorageError> {
+            Ok(RaftState { snapshot_index: LogIndex(5), ..RaftState::default() })
+        }
+
+        fn entries(&self, first: LogIndex, _: LogIndex, _: usize) -> Result<Entries, StorageError> {
+            Err(StorageError::Unavailable(first))
+        }
+
+        fn term(&self, _: LogIndex) -> Result<Term, StorageError> {
+            Ok(Term(1))
+        }
+
+        fn first_index(&self) -> Result<LogIndex, StorageError> {
+            Ok(LogIndex(6))
+        }
+
+        fn last_index(&self) -> Result<LogIndex, StorageError> {
+            Ok(LogIndex::ZERO)
+        }
+
+        fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+            Ok(None)
+        }
+    }
+
+    #[test]
+    fn wrong_last_index_is_not_blamed_on_an_on_disk_state_machine() {
+        let error = require_entry(&EmptyLog, EntryId::new(1, 5)).unwrap_err().to_string();
+        assert!(error.contains("the storage has a bug"), "{error}");
+    }
 }
