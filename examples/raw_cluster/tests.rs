@@ -31,6 +31,7 @@ fn file_storage_passes_conformance_suite() {
     let data = tempfile::tempdir().unwrap();
     let open = |name: &str, initial| FileStorage::open(&data.path().join(name), &initial).unwrap();
     conformance::check_durable(open).unwrap();
+    conformance::check_sync(data.path(), |path, initial| FileStorage::open(path, &initial).unwrap()).unwrap();
 }
 
 fn open(directory: &Path) -> FileStorage {

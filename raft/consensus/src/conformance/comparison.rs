@@ -1,6 +1,6 @@
 //! Compares storage results with expected values.
 
-use std::{any::Any, fmt, io};
+use std::{any::Any, fmt, io, path::Path};
 
 use crate::{Entries, LogIndex, Snapshot, Storage, StorageError};
 
@@ -14,6 +14,10 @@ pub(super) type Finding<T = ()> = Result<T, Difference>;
 pub(super) struct Difference(String);
 
 impl Difference {
+    pub(super) fn not_checked(directory: &Path, error: &io::Error) -> Self {
+        Self(format!("not checked: cannot create or copy {}: {error}", directory.display()))
+    }
+
     pub(super) fn panicked(payload: &(dyn Any + Send)) -> Self {
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| payload.downcast_ref::<&str>().copied());

@@ -7,8 +7,8 @@ use crate::{
 
 use super::{
     Rule,
-    comparison::{Finding, has_snapshot, same},
-    subject::{Subject, hard_state, initial_members, install, ready, snapshot, write},
+    comparison::{Finding, has_snapshot, log, same, unavailable},
+    subject::{Subject, compact, hard_state, initial_members, install, ready, snapshot, write},
 };
 
 pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
@@ -16,6 +16,7 @@ pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
         Rule("`RaftState` describes the snapshot, or the initial members if there is none", raft_state),
         Rule("`has_lost_entries` is stored with the rest of the hard state", lost_entries),
         Rule("a node started with `Config::applied` recovers the membership from the log", node),
+        Rule("large indexes sort numerically, and large indexes and terms are not truncated", large_numbers),
     ]
 }
 
@@ -25,7 +26,7 @@ fn raft_state<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         let mut storage = subject.create(members.clone());
         let mut check = |storage: W, when: &str, made: Option<&Snapshot>| -> Finding<W> {
             has_state(&storage.reader(), when, made, &members)?;
-            let storage = subject.reopen(storage);
+            let storage = subject.reopen(storage)?;
             has_state(&storage.reader(), &format!("{when} and a restart"), made, &members).map(|()| storage)
         };
         storage = check(storage, "after creation", None)?;
@@ -58,7 +59,7 @@ fn lost_entries<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     for has_lost_entries in [true, false] {
         let written = HardState { has_lost_entries, ..hard_state(1, Some(2), 0) };
         write(&mut storage, &ready(0, &[], Some(written)))?;
-        storage = subject.reopen(storage);
+        storage = subject.reopen(storage)?;
         same("the hard state", &storage.reader().initial_state()?.hard_state, &written)?;
     }
     Ok(())
@@ -76,9 +77,41 @@ fn node<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         let entries = Vec::from_iter(Entries::try_from(vec![proposal.into_entry(EntryId::new(1, index))]));
         write(&mut storage, &Ready { entries, ..ready(0, &[], Some(hard_state(1, None, index))) })?;
     }
-    let storage = subject.reopen(storage);
+    let storage = subject.reopen(storage)?;
     let config = Config { applied: LogIndex(2), ..Config::new(NodeId(4)) };
     let node =
         RawNode::with_seed(config, storage.reader(), discard_logger(), 1).map_err(|error| error.to_string());
     same("the membership of the node", &node.as_ref().map(RawNode::membership), &Ok(&voters(5)))
+}
+
+/// Appends, overwrites and compacts across the values at which common encodings fail: decimal strings with
+/// and without padding, little-endian and signed bytes, varints, and narrow integers.
+fn large_numbers<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+    let mut storage = subject.open();
+    for boundary in [10, 1 << 7, 1 << 8, 1 << 16, 1 << 31, 1 << 32, 10_u64.pow(14)] {
+        let before = boundary - 1;
+        let after = boundary + 1;
+        let installed = snapshot(before, boundary - 3);
+        write(&mut storage, &install(&installed, &[before; 4], hard_state(before, None, boundary - 3)))?;
+        storage = subject.reopen(storage)?;
+        same("the first index", &storage.reader().first_index()?, &LogIndex(boundary - 2))?;
+        same("the last index", &storage.reader().last_index()?, &LogIndex(after))?;
+        let expected = [boundary - 2, before, boundary, after].map(|index| format!("{index}@{before}"));
+        same("the log", &log(&storage.reader())?, &expected.join(" "))?;
+
+        write(&mut storage, &ready(boundary - 2, &[boundary], Some(hard_state(boundary, None, before))))?;
+        same("the last index after an overwrite", &storage.reader().last_index()?, &LogIndex(before))?;
+        unavailable("the term of a replaced entry", storage.reader().term(LogIndex(boundary)))?;
+
+        let written = hard_state(boundary, Some(boundary), after);
+        write(&mut storage, &ready(before, &[boundary; 2], Some(written)))?;
+        compact(&mut storage, &snapshot(boundary, before), 0)?;
+        compact(&mut storage, &snapshot(boundary, boundary), 0)?;
+        storage = subject.reopen(storage)?;
+        let reader = storage.reader();
+        same("the log after `compact`", &log(&reader)?, &format!("{after}@{boundary}"))?;
+        same("the hard state", &reader.initial_state()?.hard_state, &written)?;
+        has_snapshot(&reader, "after `compact`", &snapshot(boundary, boundary))?;
+    }
+    Ok(())
 }

@@ -1,26 +1,43 @@
 //! The storage under test, and test data.
 
+use std::path::Path;
+
 use crate::{
     Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
     MajorityConfig, Membership, NodeId, Proposal, Ready, Snapshot, StorageWriter, Term, WriteSnapshotFn,
 };
 
-use super::comparison::Finding;
+use super::{comparison::Finding, files};
+
+/// How a rule restarts the storage.
+#[derive(Clone, Copy)]
+pub(super) enum Restart<'a> {
+    /// The storage is volatile, so it stays open.
+    Never,
+    /// The storage is closed and reopened.
+    Close,
+    /// Like `Close`, but everything that the storage writes while it closes is discarded. Each instance has
+    /// its own subdirectory of this directory.
+    Kill(&'a Path),
+}
 
 /// The storage under test: its name and the function that opens it.
 pub(super) struct Subject<'a, W> {
     place: String,
-    is_durable: bool,
+    restart: Restart<'a>,
     open: &'a mut dyn FnMut(&str, Membership) -> W,
 }
 
 impl<'a, W: StorageWriter> Subject<'a, W> {
     pub(super) fn new(
         place: String,
-        is_durable: bool,
+        restart: Restart<'a>,
         open: &'a mut dyn FnMut(&str, Membership) -> W,
-    ) -> Self {
-        Self { place, is_durable, open }
+    ) -> Finding<Self> {
+        if let Restart::Kill(directory) = restart {
+            files::create(&directory.join(&place))?;
+        }
+        Ok(Self { place, restart, open })
     }
 
     /// Opens the storage. The first call creates it.
@@ -35,12 +52,13 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
     }
 
     /// Closes and reopens durable storage. Volatile storage stays open.
-    pub(super) fn reopen(&mut self, storage: W) -> W {
-        if !self.is_durable {
-            return storage;
+    pub(super) fn reopen(&mut self, storage: W) -> Finding<W> {
+        match self.restart {
+            Restart::Never => return Ok(storage),
+            Restart::Close => drop(storage),
+            Restart::Kill(directory) => files::kill(storage, &directory.join(&self.place))?,
         }
-        drop(storage);
-        self.open()
+        Ok(self.open())
     }
 
     /// Creates storage with one entry per element of `terms`, starting at index 1, and a matching hard state.

@@ -9,8 +9,8 @@ use crate::ready::Ready;
 ///
 /// The writer and the core's [`Storage`] are two handles to the same log.
 ///
-/// Test implementations with the `conformance` module (feature `conformance`). It checks the documented
-/// contract of both traits, except for behavior on power failure.
+/// Test implementations with the `conformance` module (feature `conformance`). It checks the contract of
+/// both traits, and lists the bugs that it cannot find, such as a missing fsync.
 pub trait StorageWriter: Send {
     /// The read side of the same log.
     type Reader: Storage + 'static;

@@ -68,6 +68,13 @@ pub(crate) enum Flaw {
     EmptyMembershipIsReplaced,
     LostEntriesAreForgotten,
     BaseOfChangeIsLost,
+    // Large numbers.
+    KeysAreLittleEndian,
+    KeysAreDecimal,
+    KeysAreZeroPadded,
+    KeysAreVarints,
+    KeysHave32Bits,
+    TermsHave32Bits,
     // Opening again.
     VoteDoesNotSurvive,
     SnapshotDoesNotSurvive,
@@ -111,6 +118,7 @@ pub(crate) const ALL: &[(Flaw, &str)] = &[
     (Flaw::KeepingMoreThanThereIsFails, "`keep` exceeds the log length"),
     (Flaw::CompactionForgetsVote, "leaves the hard state"),
     (Flaw::SnapshotDataIsLost, "a snapshot round-trips"),
+    (Flaw::KeysAreDecimal, "sort numerically"),
     (Flaw::VoteDoesNotSurvive, "term and vote survive"),
     (Flaw::SnapshotDoesNotSurvive, "and the entries after it survive"),
     (Flaw::MembershipDoesNotSurvive, "`RaftState` describes"),
@@ -133,6 +141,11 @@ pub(crate) const FOUND_BY_ONE_RULE: &[(Flaw, &str)] = &[
     (Flaw::EmptyMembershipIsReplaced, "`RaftState` describes"),
     (Flaw::LostEntriesAreForgotten, "`has_lost_entries`"),
     (Flaw::BaseOfChangeIsLost, "recovers the membership from the log"),
+    (Flaw::KeysAreLittleEndian, "sort numerically"),
+    (Flaw::KeysAreZeroPadded, "sort numerically"),
+    (Flaw::KeysAreVarints, "sort numerically"),
+    (Flaw::KeysHave32Bits, "sort numerically"),
+    (Flaw::TermsHave32Bits, "are not truncated"),
     (Flaw::SnapshotIsWrittenFirst, "completely or not at all"),
 ];
 
@@ -439,6 +452,7 @@ impl Storage for FlawedReader {
             Flaw::TermBeforeFirstIsForgotten if index.next() == first => Err(StorageError::Compacted(index)),
             Flaw::TermAfterLastIsZero if index > self.disk.last_index()? => Ok(Term::ZERO),
             Flaw::TermLongCompactedIsZero if index.next() < first => Ok(Term::ZERO),
+            Flaw::TermsHave32Bits => Ok(Term(self.disk.term(index)?.0 % (1 << 32))),
             Flaw::TermIsCached => {
                 let cached = self.cached_term.take().filter(|(cached, _)| *cached == index);
                 let term = cached.map_or_else(|| self.disk.term(index), |(_, term)| Ok(term))?;
@@ -460,7 +474,9 @@ impl Storage for FlawedReader {
         if self.flaw == Flaw::EarlierReadersSeeNothing {
             return Ok(self.last_when_made);
         }
-        self.disk.last_index()
+        // Like an ordered key-value store, return the index that has the greatest key.
+        let indexes = self.disk.first_index()?.previous().0..=self.disk.last_index()?.0;
+        Ok(LogIndex(indexes.max_by_key(|index| key(self.flaw, *index)).unwrap()))
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
@@ -473,6 +489,18 @@ impl Storage for FlawedReader {
             snapshot.data = SnapshotData::from_source(Newest(self.disk.clone(), snapshot.data.size()));
         }
         Ok(Some(snapshot))
+    }
+}
+
+/// Returns the key under which a storage with this bug keeps an entry.
+fn key(flaw: Flaw, index: u64) -> Vec<u8> {
+    match flaw {
+        Flaw::KeysAreLittleEndian => index.to_le_bytes().into(),
+        Flaw::KeysAreDecimal => index.to_string().into(),
+        Flaw::KeysAreZeroPadded => format!("{index:010}").into(),
+        Flaw::KeysAreVarints => postcard::to_extend(&index, Vec::new()).unwrap(),
+        Flaw::KeysHave32Bits => index.to_be_bytes()[4..].into(),
+        _ => index.to_be_bytes().into(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
+mod buffered;
 mod buggy_storages;
 
 use std::{cell::RefCell, collections::HashMap};

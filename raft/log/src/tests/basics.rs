@@ -283,3 +283,15 @@ fn log_on_disk_conforms() {
     };
     quorate_consensus::conformance::check_durable(open).unwrap();
 }
+
+/// The segments are small, so the background thread changes files during the check.
+#[test]
+#[cfg_attr(windows, ignore = "Windows cannot copy a locked file")]
+fn log_on_disk_passes_check_sync() {
+    let open = |directory: &Path, initial_members| {
+        let options = DiskOptions { segment_bytes: 16 << 10, ..DiskOptions::default() };
+        let log = DiskLog::open(directory, options, logger()).unwrap();
+        log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap()
+    };
+    quorate_consensus::conformance::check_sync(directory().path(), open).unwrap();
+}
