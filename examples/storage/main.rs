@@ -9,13 +9,12 @@ mod tests;
 
 use std::{error::Error, time::Duration};
 
-use quorate::{
-    NodeId, Replicated,
-    consensus::Membership,
-    node::Node,
-    state::{self, Typed},
+use quorate_node::{
+    Node,
+    consensus::{Membership, NodeId},
     transport::MemNetwork,
 };
+use quorate_typed::{Replicated, Typed, encode};
 use serde::{Deserialize, Serialize};
 
 use storage::RedbLog;
@@ -46,8 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let transport = MemNetwork::new().transport(id);
         let node = Node::start(id, Typed::<GuestBook>::default(), storage, transport)?;
 
-        let outcome =
-            node.handle().propose(state::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
+        let outcome = node.handle().propose(encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
         println!("Run {run}: {:?}", outcome.applied().ok_or("the name was not written")?);
         node.stop()?;
     }

@@ -6,9 +6,8 @@
 
 use std::{error::Error, io, path::Path, sync::Arc};
 
-use bytes::Bytes;
-use quorate::consensus::{
-    Entries, Entry, EntryId, HardState, LogIndex, Membership, RaftState, Ready, Snapshot, Storage,
+use quorate_node::consensus::{
+    Bytes, Entries, Entry, EntryId, HardState, LogIndex, Membership, RaftState, Ready, Snapshot, Storage,
     StorageError, StorageWriter, Term, wire,
 };
 use redb::{

@@ -1,16 +1,13 @@
 //! Runs the conformance suite on the storage, and restarts a node several times.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use quorate::{
-    NodeId,
-    consensus::Membership,
-    node::{Node, Options},
-    state::{Typed, encode},
+use quorate_node::{
+    Node, Options,
+    consensus::{Membership, NodeId, conformance, discard_logger},
     transport::MemNetwork,
 };
-use quorate_consensus::conformance;
-use slog::{Discard, Logger, o};
+use quorate_typed::{Typed, encode};
 
 use super::{GuestBook, storage::RedbLog};
 
@@ -23,6 +20,14 @@ fn redb_log_passes_conformance_suite() {
     conformance::check_durable(open).unwrap();
 }
 
+#[test]
+#[cfg_attr(windows, ignore = "Windows cannot copy a locked file")]
+fn redb_log_passes_check_sync() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = |path: &Path, initial_members| RedbLog::open(&path.join("log"), &initial_members).unwrap();
+    conformance::check_sync(directory.path(), open).unwrap();
+}
+
 /// The log is compacted regularly, so the node also starts from snapshots.
 #[test]
 fn node_resumes_from_its_storage_after_a_restart() {
@@ -30,7 +35,7 @@ fn node_resumes_from_its_storage_after_a_restart() {
     let mut snapshots = 0;
     for run in 1..=20 {
         let storage = RedbLog::open(&directory.path().join("log"), &Membership::of_voters([id])).unwrap();
-        let (transport, logger) = (MemNetwork::new().transport(id), Logger::root(Discard, o!()));
+        let (transport, logger) = (MemNetwork::new().transport(id), discard_logger());
         // Short ticks shorten the wait for the first election timeout. With a single node, they cannot cause
         // spurious elections.
         let tick = Duration::from_millis(1);

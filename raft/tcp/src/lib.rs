@@ -52,14 +52,12 @@
 //! ```
 //! use std::io::Read;
 //!
-//! use bytes::Bytes;
 //! use quorate_log::{DiskLog, DiskOptions};
 //! use quorate_node::{
 //!     GroupId, Node, BoxError, StateMachine,
-//!     consensus::{EntryId, Membership, NodeId, WriteSnapshotFn},
+//!     consensus::{Bytes, EntryId, Membership, NodeId, WriteSnapshotFn, discard_logger},
 //! };
 //! use quorate_tcp::{Identity, TcpOptions, TcpTransport};
-//! use slog::{Discard, Logger, o};
 //!
 //! /// Counts commands.
 //! struct Count(u64);
@@ -88,7 +86,7 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let logger = Logger::root(Discard, o!());
+//! let logger = discard_logger();
 //! let voters = [1, 2, 3].map(NodeId);
 //! # let data = tempfile::tempdir()?;
 //! # let data = data.path();

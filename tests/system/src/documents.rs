@@ -15,6 +15,9 @@ struct Groups;
 #[doc = include_str!("../../../docs/guide/membership.md")]
 struct Membership;
 
+#[doc = include_str!("../../../docs/guide/nodes.md")]
+struct Nodes;
+
 #[doc = include_str!("../../../docs/guide/operations.md")]
 struct Operations;
 

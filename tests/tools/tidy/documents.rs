@@ -10,7 +10,7 @@ use super::{
     source::{repository, sources},
 };
 
-fn read(path: impl AsRef<Path>) -> String {
+pub(crate) fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(repository().join(path)).unwrap()
 }
 
@@ -185,6 +185,7 @@ fn guide_excerpts_match_examples() {
     for file in ["service", "state", "transport"] {
         files.push(unindented(&read(format!("examples/own_transport/{file}.rs"))));
     }
+    files.push(unindented(&read("examples/storage/tests.rs")));
     files.push(unindented(&read("tests/interop/src/import.rs")));
     let page =
         ["raw_node", "nodes", "from_raft_rs"].map(|page| read(format!("docs/guide/{page}.md"))).concat();
