@@ -8,6 +8,7 @@
     reason = "a test should fail immediately if an assumption is wrong"
 )]
 
+mod dependencies;
 mod documents;
 mod guarantees;
 mod layers;
