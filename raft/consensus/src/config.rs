@@ -269,7 +269,6 @@ mod tests {
         assert_eq!(Config { id: NodeId(0), ..valid }.validate(), Err(ConfigError::ZeroId));
         let too_short = Config { election_ticks: 1, ..valid }.validate();
         assert!(matches!(too_short, Err(ConfigError::ElectionTimeoutTooShort { .. })));
-        // Regression test for known bug F3.
         let without_check_quorum = Config { lease_reads: true, check_quorum: false, ..valid }.validate();
         assert_eq!(without_check_quorum, Err(ConfigError::LeaseWithoutCheckQuorum));
         let windowless = Config { max_inflight_messages: 0, ..valid };

@@ -275,7 +275,7 @@ mod tests {
         Entries::try_from(entries)
     }
 
-    /// B5: A batch of entries exceeded the size limit of a message. The leader left out an entry in the
+    /// A batch of entries exceeded the size limit of a message. The leader left out an entry in the
     /// middle instead of the end, and the follower received entries with a gap.
     /// <https://github.com/logcabin/logcabin/issues/160>
     #[test]

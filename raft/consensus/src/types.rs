@@ -143,7 +143,7 @@ impl fmt::Display for EntryId {
 mod tests {
     use super::EntryId;
 
-    /// A11: A voter compared the index of the last entry before its term, or compared both independently. A
+    /// A voter compared the index of the last entry before its term, or compared both independently. A
     /// candidate with a longer log won although its last entry was from an older term.
     /// <https://github.com/databendlabs/openraft/commit/a48a3282>
     #[test]

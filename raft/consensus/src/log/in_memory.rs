@@ -369,7 +369,7 @@ mod tests {
         assert_eq!((runs.base(), runs.last_id()), (EntryId::new(3, 17), EntryId::new(3, 17)));
     }
 
-    /// H6: Entries that had been written and applied were never freed, because the remaining entries were
+    /// Entries that had been written and applied were never freed, because the remaining entries were
     /// stored in the same buffer.
     /// <https://github.com/etcd-io/etcd/issues/7746>
     #[test]
@@ -382,7 +382,6 @@ mod tests {
         assert_eq!(roomy.base(), EntryId::new(1, 10));
     }
 
-    /// Regression test for known bug H6.
     #[test]
     fn released_entries_are_freed() {
         let payload = Arc::new([0_u8; 1_000]);

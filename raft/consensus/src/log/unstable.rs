@@ -166,7 +166,6 @@ impl Unstable {
 mod tests {
     use super::*;
 
-    /// Regression test for known bug C4.
     #[test]
     fn overwritten_tail_is_durable_only_after_last_write() {
         let mut writes = Unstable::after(LogIndex(5));
@@ -185,7 +184,6 @@ mod tests {
         assert_eq!(writes.durable(), LogIndex(8));
     }
 
-    /// Regression test for known bug C7.
     #[test]
     fn stale_write_report_does_not_lower_durable_index() {
         let mut writes = Unstable::after(LogIndex(0));
@@ -197,7 +195,6 @@ mod tests {
         assert_eq!(writes.durable(), LogIndex(2));
     }
 
-    /// Regression test for known bug C8.
     #[test]
     fn superseded_snapshot_write_makes_nothing_durable() {
         let mut writes = Unstable::after(LogIndex(3));

@@ -29,7 +29,6 @@ fn receiving() -> Progress {
     progress
 }
 
-/// Regression test for known bug B13.
 #[test]
 fn reordered_response_keeps_next_beyond_matched() {
     let mut progress = replicating(5, 9);
@@ -40,7 +39,6 @@ fn reordered_response_keeps_next_beyond_matched() {
     assert_eq!((late, progress.next), (Rejection::Stale, LogIndex(9)), "7 is below the match index");
 }
 
-/// Regression test for known bug H5.
 #[test]
 fn unacknowledged_append_is_probed_once_per_heartbeat() {
     let mut progress = replicating(5, 9);
@@ -106,7 +104,6 @@ fn snapshot_times_out_only_if_no_progress_is_reported() {
     assert!(matches!(progress.state, ProgressState::Probe { .. }));
 }
 
-/// Regression test for known bug D1.
 #[test]
 fn failed_snapshot_is_followed_by_probe() {
     let mut progress = receiving();

@@ -104,7 +104,7 @@ mod tests {
         MajorityConfig::new((1..=count).map(NodeId).collect())
     }
 
-    /// B8: The commit index was computed incorrectly: with too few voters in clusters of even size, from an
+    /// The commit index was computed incorrectly: with too few voters in clusters of even size, from an
     /// unsorted list of positions, up to an index that no voter had reached, or with learners counted as
     /// voters.
     /// <https://github.com/databendlabs/openraft/issues/1802>
@@ -126,7 +126,6 @@ mod tests {
     }
 
     proptest! {
-        /// Regression test for known bug B8.
         #[test]
         fn quorum_value_matches_naive_count(values in prop::collection::vec(0_u64..6, 1..12)) {
             let voters = voters(values.len() as u64);

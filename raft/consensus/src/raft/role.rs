@@ -306,7 +306,6 @@ mod tests {
     use super::*;
     use crate::quorum::Membership;
 
-    /// Regression test for known bug A10.
     #[test]
     fn ballot_counts_duplicate_vote_once() {
         let voters = Membership::of_voters((1..=5).map(NodeId)).voters;

@@ -10,7 +10,7 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ForwardOutcome> {
     cluster.node(id).forwards.drain(..).map(|forward| forward.outcome).collect()
 }
 
-/// I1: A client received the error "no leader", which suggests that nothing has happened. But its write was
+/// A client received the error "no leader", which suggests that nothing has happened. But its write was
 /// committed later.
 /// <https://github.com/RedisLabs/redisraft/issues/23>
 #[test]
@@ -35,8 +35,6 @@ fn forward_outcome_is_unknown_after_leader_loss() {
 }
 
 /// In another implementation, a rejected proposal appeared in the log anyway, or an accepted one did not.
-///
-/// Covers known bug I1.
 #[test]
 fn rejections_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
@@ -56,8 +54,6 @@ fn rejections_are_final_and_reported() {
 
 /// If the leader is lost before a forwarded proposal is sent, the proposal cannot be in any log. The client
 /// therefore gets an immediate, definite rejection.
-///
-/// Covers known bug I1.
 #[test]
 fn unsent_forward_is_rejected_after_leader_loss() {
     let mut cluster = Cluster::of(3);
@@ -69,8 +65,6 @@ fn unsent_forward_is_rejected_after_leader_loss() {
 
 /// The follower may have a greater size limit for proposals than its leader, and a malicious peer may forward
 /// anything. The leader applies its own limits.
-///
-/// Covers known bug I1.
 #[test]
 fn leader_enforces_its_limits_on_forwarded_proposals() {
     let mut cluster = Cluster::of(3);
@@ -89,7 +83,7 @@ fn leader_enforces_its_limits_on_forwarded_proposals() {
     assert!(cluster.network.in_flight.iter().any(rejected));
 }
 
-/// I2: A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended
+/// A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended
 /// twice.
 /// <https://github.com/RedisLabs/redisraft/issues/13>
 #[test]
@@ -107,8 +101,6 @@ fn duplicate_forward_is_appended_once() {
 }
 
 /// A delayed copy arrives at the leader of another term, which must not append it.
-///
-/// Covers known bug I2.
 #[test]
 fn forward_from_earlier_term_is_dropped() {
     let mut cluster = Cluster::of(3);
@@ -128,8 +120,6 @@ fn forward_from_earlier_term_is_dropped() {
 /// An earlier version of this library had this bug: after a restart, half of the followers began with smaller
 /// sequence numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored
 /// them for the rest of the term.
-///
-/// Covers known bug I2.
 #[test]
 fn proposals_of_a_restarted_follower_are_accepted() {
     let mut cluster = Cluster::of(3);
@@ -152,7 +142,7 @@ fn proposals_of_a_restarted_follower_are_accepted() {
     assert_eq!(cluster.applied(1), expected);
 }
 
-/// I5: A node passed messages addressed to itself to the transport, which could not deliver them or delivered
+/// A node passed messages addressed to itself to the transport, which could not deliver them or delivered
 /// them in an endless loop.
 /// <https://github.com/etcd-io/raft/commit/f215eff>
 #[test]
@@ -213,7 +203,7 @@ fn membership_change_that_fits_no_message_is_rejected() {
     assert!(cluster.try_change(1, &add).is_ok(), "it fits into max_message_bytes");
 }
 
-/// J25: A leader computed a command from its current state. Before the command was appended, another node led
+/// A leader computed a command from its current state. Before the command was appended, another node led
 /// for a while and changed the state, and then the first node was elected again. The outdated command
 /// overwrote the other leader's changes.
 /// <https://github.com/nats-io/nats-server/issues/8370>

@@ -43,8 +43,6 @@ fn take_timeout_now(cluster: &mut Cluster) -> Envelope {
 
 /// A lease does not tell a new leader which entries its predecessor committed, so lease reads must also wait
 /// for the term's first commit.
-///
-/// Covers known bug F1.
 #[test]
 fn lease_read_waits_for_first_commit_of_term() {
     let mut cluster = Cluster::with_config(3, |config| config.lease_reads = true);
@@ -60,7 +58,7 @@ fn lease_read_waits_for_first_commit_of_term() {
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
 }
 
-/// F3: Leases could be enabled without CheckQuorum. But only with CheckQuorum do followers refuse to vote
+/// Leases could be enabled without CheckQuorum. But only with CheckQuorum do followers refuse to vote
 /// while they hear from a leader. So the followers could elect a new leader while the old one still answered
 /// reads from its lease.
 /// <https://github.com/tikv/raft-rs/issues/141>
@@ -79,7 +77,7 @@ fn leases_need_check_quorum() {
     assert_eq!(without.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsDisabled));
 }
 
-/// F4: A leader asked another node to start an election, to transfer its leadership, but still trusted its
+/// A leader asked another node to start an election, to transfer its leadership, but still trusted its
 /// own lease. In such an election, voters do not wait for the lease to expire. So the old leader answered
 /// reads with old data after the new one had accepted writes.
 /// <https://github.com/tikv/raft-rs/issues/234>
@@ -101,7 +99,7 @@ fn lease_is_not_used_during_transfer() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// F5: A lease lasted longer than the followers respected it. It was measured from the heartbeat response
+/// A lease lasted longer than the followers respected it. It was measured from the heartbeat response
 /// instead of the request, the leader's clock was slower than the followers' clocks, or the leader's process
 /// had been paused.
 /// <https://github.com/tikv/tikv/issues/964>
@@ -124,8 +122,6 @@ fn lease_starts_when_heartbeat_is_sent() {
 
 /// In another implementation, the leader's clock was slightly slower than those of the voters. It still
 /// answered reads from its lease when they had already elected another leader.
-///
-/// Covers known bug F5.
 #[test]
 fn lease_tolerates_clock_drift() {
     let mut cluster = cluster_with_lease();
@@ -139,8 +135,6 @@ fn lease_tolerates_clock_drift() {
 
 /// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease
 /// that had expired long ago.
-///
-/// Covers known bug F5.
 #[test]
 fn lease_stays_expired_after_process_pause() {
     let mut cluster = cluster_with_lease();
@@ -158,7 +152,7 @@ fn lease_stays_expired_after_process_pause() {
     assert_eq!(lease_read(&mut cluster), None, "what was answered before the pause says nothing of now");
 }
 
-/// F7: An operator told the followers to forget their leader. They elected a new one immediately, while the
+/// An operator told the followers to forget their leader. They elected a new one immediately, while the
 /// old leader still answered reads from its lease. The same can happen when a voter forgets its leader
 /// because it has received a message with a newer term.
 /// <https://github.com/etcd-io/raft/issues/78>
@@ -178,8 +172,6 @@ fn forget_leader_respects_lease() {
 
 /// An earlier version of this library had this bug: a voter that received a message with a newer term forgot
 /// its leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
-///
-/// Covers known bug F7.
 #[test]
 fn voter_respects_a_lease_despite_a_newer_term() {
     let mut cluster = cluster_with_lease();
@@ -215,7 +207,7 @@ fn voter_respects_a_lease_despite_a_newer_term() {
     assert!(cluster.leads(2) || cluster.leads(3));
 }
 
-/// F9: During a leadership transfer, the old leader answered reads without checking that the new leader had
+/// During a leadership transfer, the old leader answered reads without checking that the new leader had
 /// not been elected yet.
 /// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
@@ -247,8 +239,6 @@ fn read_during_transfer_requires_quorum() {
 /// In another implementation, the leader used its lease again after a transfer had failed. But the
 /// `TimeoutNow` message was still in transit, and could make the target start an election in spite of the
 /// lease.
-///
-/// Covers known bug G5.
 #[test]
 fn lease_is_not_used_while_timeout_now_may_still_arrive() {
     let mut cluster = cluster_with_lease();

@@ -25,7 +25,7 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
-/// C17: A node lost its disk and rejoined under its old id with an empty log. It voted for a candidate that
+/// A node lost its disk and rejoined under its old id with an empty log. It voted for a candidate that
 /// lacked a committed entry. Before, this node's copy had been part of the majority that committed the entry.
 /// <https://github.com/rethinkdb/rethinkdb/issues/5289>
 /// <https://github.com/nexi-lab/nexus/issues/3939>
@@ -44,7 +44,7 @@ fn wiped_node_neither_votes_nor_campaigns() {
     assert_eq!((cluster.applied(2), cluster.applied(3)), (cluster.applied(1), cluster.applied(1)));
 }
 
-/// J32: A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a
+/// A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a
 /// candidate without a committed entry, and an acknowledged write was lost.
 ///
 /// An earlier version of this library had this bug.
@@ -65,8 +65,6 @@ fn restored_node_remembers_its_loss_across_restarts() {
 }
 
 /// The leader sends the lost entries again. After that, the node votes as before, even if n1 fails next.
-///
-/// Covers known bug C17.
 #[test]
 fn leader_repairs_a_node_that_lost_entries() {
     let restore: fn(&mut Cluster) = |cluster| cluster.restore_older_disk(2, 1);
@@ -86,8 +84,6 @@ fn leader_repairs_a_node_that_lost_entries() {
 }
 
 /// The node votes again when it has received an entry of a leader that was elected without its vote.
-///
-/// Covers known bug C17.
 #[test]
 fn wiped_node_votes_after_repair_by_later_leader() {
     let mut cluster = cluster_with_a_loss(|cluster| {
@@ -203,8 +199,6 @@ fn diverged_node_follows_later_leader_with_its_entries() {
 }
 
 /// A wiped node rejects vote requests, even from the target of a leadership transfer.
-///
-/// Covers known bug C17.
 #[test]
 fn wiped_node_rejects_transfer_vote_request() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));

@@ -25,7 +25,7 @@ fn start(disk: MemStorage, applied: u64) -> Result<RawNode, NewError> {
     RawNode::with_seed(config, disk, Logger::root(Discard, o!()), 1)
 }
 
-/// C11: A node refused to start because its state machine had applied entries beyond the stored commit index.
+/// A node refused to start because its state machine had applied entries beyond the stored commit index.
 /// This is a valid state, because the commit index may be stored later than the entries are applied.
 /// <https://github.com/qdrant/qdrant/issues/1172>
 /// <https://github.com/tikv/raft-rs/issues/392>
@@ -38,8 +38,6 @@ fn node_starts_with_applied_index_ahead_of_commit() {
 
 /// A snapshot on disk contains only committed entries. So the log is committed at least up to there, even if
 /// the stored commit index is smaller.
-///
-/// Covers known bug C11.
 #[test]
 fn node_starts_with_snapshot_ahead_of_commit() {
     let disk = disk(&[1, 1, 1], 1, 0);
@@ -49,7 +47,7 @@ fn node_starts_with_snapshot_ahead_of_commit() {
     assert_eq!(node.ready().unwrap().restore.unwrap().last, EntryId::new(1, 2));
 }
 
-/// C12: The stored commit index was beyond the end of the log, and the node panicked. It must report an error
+/// The stored commit index was beyond the end of the log, and the node panicked. It must report an error
 /// instead, because the disk has lost entries.
 /// <https://github.com/CurvineIO/curvine/issues/1368>
 /// <https://github.com/engula/engula/issues/954>
@@ -61,7 +59,7 @@ fn start_fails_with_commit_index_beyond_log() {
     assert!(matches!(start(disk(&[1, 2], 1, 1), 0), Err(NewError::TermBehindLog { .. })));
 }
 
-/// C13: After a restart, a node used the commit index as the applied index. Entries that were committed but
+/// After a restart, a node used the commit index as the applied index. Entries that were committed but
 /// not yet applied were skipped.
 /// <https://github.com/MartinKalema/horizontal-scaling-convex/issues/145>
 #[test]
@@ -73,7 +71,7 @@ fn unapplied_committed_entries_are_applied_after_restart() {
     assert_eq!(ids, [2, 3]);
 }
 
-/// C14: A single-node cluster restarted and answered a read before it had applied all entries that it had
+/// A single-node cluster restarted and answered a read before it had applied all entries that it had
 /// acknowledged before the restart. The read returned old data.
 /// <https://github.com/etcd-io/raft/issues/105>
 #[test]
@@ -98,7 +96,7 @@ fn read_is_not_stale_after_commit_index_is_lost() {
     assert_eq!(cluster.applied(1), ["a"]);
 }
 
-/// C15: The check whether a write needs a sync was wrong. In one implementation, votes were lost because
+/// The check whether a write needs a sync was wrong. In one implementation, votes were lost because
 /// there was no sync. In another, every update of the commit index caused one.
 /// <https://github.com/etcd-io/raft/commit/0675f3d>
 /// <https://github.com/tikv/raft-rs/issues/128>
@@ -131,8 +129,6 @@ fn votes_require_fsync_but_commit_index_does_not() {
 
 /// The commit index must be durable if it commits a membership change. Otherwise, a node that is the only
 /// remaining voter could forget this in a crash, and would ask the removed nodes for their votes.
-///
-/// Covers known bug C15.
 #[test]
 fn commit_of_a_change_is_durable() {
     let mut cluster = Cluster::of(2);
@@ -147,7 +143,7 @@ fn commit_of_a_change_is_durable() {
     assert!(cluster.leads(1), "nobody else votes");
 }
 
-/// C16: All nodes were killed at the same time, and writes that clients had been told were successful were
+/// All nodes were killed at the same time, and writes that clients had been told were successful were
 /// lost.
 /// <https://github.com/etcd-io/etcd/issues/14143>
 #[test]
@@ -173,7 +169,7 @@ fn committed_entries_survive_crash_of_all_nodes() {
     assert!(!cluster.leads(1) || cluster.terms(1).len() > 2);
 }
 
-/// C18: A follower had lost the end of its log. It panicked when the leader sent a commit index beyond its
+/// A follower had lost the end of its log. It panicked when the leader sent a commit index beyond its
 /// last entry.
 /// <https://github.com/etcd-io/etcd/issues/10166>
 /// <https://github.com/etcd-io/raft/issues/25>
@@ -193,7 +189,7 @@ fn heartbeat_with_commit_beyond_log_is_an_error() {
     assert_eq!((cluster.committed(1), cluster.terms(1)), (0, vec![1, 1]));
 }
 
-/// C22: A node restarted and answered reads from a state that was older than the one it had served before the
+/// A node restarted and answered reads from a state that was older than the one it had served before the
 /// restart.
 /// <https://github.com/databendlabs/openraft/issues/1788>
 /// <https://github.com/databendlabs/openraft/issues/1825>
@@ -219,7 +215,7 @@ fn read_on_restarted_node_is_not_stale() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// C23: The log consisted of several files. One file was closed while writes to it were still in progress. In
+/// The log consisted of several files. One file was closed while writes to it were still in progress. In
 /// another case, only one file was truncated although the conflicting entries continued in the next.
 /// <https://github.com/canonical/raft/commit/2116883>
 /// <https://github.com/canonical/raft/issues/199>

@@ -7,7 +7,7 @@ fn append(from: u64, term: u64, previous: EntryId, entries: Entries) -> quorate_
     envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
 }
 
-/// C1: In a cluster with a single node, the leader committed and applied an entry, and answered the client,
+/// In a cluster with a single node, the leader committed and applied an entry, and answered the client,
 /// before the entry was durable on its disk.
 /// <https://github.com/etcd-io/etcd/issues/14370>
 /// <https://github.com/etcd-io/etcd/issues/10508>
@@ -32,7 +32,7 @@ fn sole_voter_commits_only_durable_entries() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (3, 2));
 }
 
-/// B10: A client's entry was written, and then a new leader replaced it. The node compared the term only
+/// A client's entry was written, and then a new leader replaced it. The node compared the term only
 /// afterwards, did not notice the replacement, and reported success to the client.
 /// <https://github.com/redpanda-data/redpanda/issues/3003>
 #[test]
@@ -57,7 +57,7 @@ fn completed_write_of_replaced_entry_is_not_durable() {
     );
 }
 
-/// B15: Entries that were being written to disk shared a buffer with the log in memory. When new entries were
+/// Entries that were being written to disk shared a buffer with the log in memory. When new entries were
 /// appended, the data changed during the write.
 /// <https://github.com/etcd-io/raft/issues/33>
 #[test]
@@ -78,7 +78,7 @@ fn entries_in_a_ready_are_immutable() {
     assert_eq!((cluster.terms(1), held), (vec![1, 2, 2], vec![run_after(0, &[1, 1, 1])]));
 }
 
-/// C2: A new leader counted its own copy of its first entry towards the majority while that entry was still
+/// A new leader counted its own copy of its first entry towards the majority while that entry was still
 /// being written.
 /// <https://github.com/databendlabs/openraft/commit/a9f696a9>
 #[test]
@@ -103,7 +103,7 @@ fn leader_counts_itself_only_after_persisting() {
     assert_eq!(cluster.status(1).applied, LogIndex(1));
 }
 
-/// C3: A follower received an empty append, or a duplicate, while it was still writing the entries before it.
+/// A follower received an empty append, or a duplicate, while it was still writing the entries before it.
 /// It acknowledged these entries at once, before they were durable.
 /// <https://github.com/yugabyte/yugabyte-db/issues/32875>
 /// <https://github.com/databendlabs/openraft/commit/ee460f37>
@@ -121,7 +121,7 @@ fn acknowledgement_waits_for_the_write() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
-/// C4: A new leader replaced entries, and then another one restored the original entries, while all three
+/// A new leader replaced entries, and then another one restored the original entries, while all three
 /// writes were still in progress. When the first write finished, the node assumed that the last one had
 /// finished too (an ABA problem).
 /// <https://github.com/etcd-io/raft/issues/8>
@@ -144,8 +144,6 @@ fn durable_index_is_safe_from_aba_overwrites() {
 
 /// The first write finishes when its entries were already replaced in memory, but the new ones are not being
 /// written yet.
-///
-/// Covers known bug C4.
 #[test]
 fn durable_index_excludes_entries_replaced_in_memory() {
     let mut cluster = Cluster::of(3);
@@ -160,8 +158,6 @@ fn durable_index_excludes_entries_replaced_in_memory() {
 }
 
 /// Durable entries that are replaced do not count as durable any more, until the new ones are.
-///
-/// Covers known bug C4.
 #[test]
 fn replacing_entries_lowers_durable_index() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[], &[]]);
@@ -172,7 +168,7 @@ fn replacing_entries_lowers_durable_index() {
     assert_eq!(cluster.status(1).durable, LogIndex(3));
 }
 
-/// C6: While a batch of committed entries was still being applied, the next batch was computed as if these
+/// While a batch of committed entries was still being applied, the next batch was computed as if these
 /// entries did not exist.
 /// <https://github.com/etcd-io/raft/commit/2e0653d>
 #[test]
@@ -193,7 +189,7 @@ fn committed_entries_are_paged_in_order_with_applies_in_flight() {
     assert_eq!(cluster.applied(1), commands);
 }
 
-/// C7: The storage reported finished writes out of order. An older report then overwrote the progress of a
+/// The storage reported finished writes out of order. An older report then overwrote the progress of a
 /// newer one.
 /// <https://github.com/databendlabs/openraft/issues/1960>
 #[test]
@@ -213,7 +209,7 @@ fn out_of_order_persist_reports_do_not_lower_durable_index() {
     assert_eq!(cluster.status(1).durable, LogIndex(2));
 }
 
-/// C9: The leader read entries for a follower in the background. Before the read finished, the leader had
+/// The leader read entries for a follower in the background. Before the read finished, the leader had
 /// stepped down or the follower had been removed. The node used the result anyway, and crashed.
 /// <https://github.com/tikv/raft-rs/issues/465>
 /// <https://github.com/tikv/raft-rs/issues/462>
@@ -234,7 +230,7 @@ fn delayed_appends_from_deposed_leader_are_ignored() {
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2] && cluster.applied(id).is_empty()));
 }
 
-/// C10: A leader was allowed to apply committed entries that were not yet durable on its own disk. It kept
+/// A leader was allowed to apply committed entries that were not yet durable on its own disk. It kept
 /// doing so after it had become a follower. After a crash, its state machine was ahead of its log.
 /// <https://github.com/tikv/raft-rs/issues/537>
 /// <https://github.com/tikv/raft-rs/issues/543>
@@ -272,7 +268,7 @@ fn only_durable_entries_are_applied() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// C19: A node started an election while it was still writing entries to disk, and could never win it.
+/// A node started an election while it was still writing entries to disk, and could never win it.
 /// <https://github.com/canonical/raft/commit/634cb11>
 /// <https://github.com/canonical/raft/commit/4fbd3c0>
 #[test]
@@ -296,7 +292,7 @@ fn candidate_with_writes_in_flight_can_win() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// C20: A follower's term or role changed while it was writing the entries of an append. The response was
+/// A follower's term or role changed while it was writing the entries of an append. The response was
 /// then sent with the new term or role, although it answered a request from the old term.
 /// <https://github.com/canonical/raft/commit/35479fc>
 #[test]
@@ -322,8 +318,6 @@ fn delayed_acknowledgement_keeps_its_original_term() {
 
 /// In another implementation, a leader with a slow disk did not send the new commit index to its followers
 /// before its own write was finished.
-///
-/// Covers known bug C2.
 #[test]
 fn slow_leader_still_serves_its_followers() {
     let mut cluster = Cluster::of(3);

@@ -9,7 +9,7 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
 }
 
-/// F1: A new leader answered a read before it had committed an entry in its own term. It did not know yet
+/// A new leader answered a read before it had committed an entry in its own term. It did not know yet
 /// which entries its predecessor had committed, and returned old data.
 /// <https://github.com/etcd-io/etcd/issues/7331>
 /// <https://github.com/RedisLabs/redisraft/issues/18>
@@ -40,7 +40,7 @@ fn read_waits_for_first_commit_of_term() {
     assert_eq!(outcomes(&mut cluster, 2), [ReadOutcome::At(LogIndex(3))]);
 }
 
-/// J29: The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted
+/// The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted
 /// this timer, so under a constant load of reads, lost appends were never sent again.
 ///
 /// An earlier version of this library had this bug.
@@ -61,7 +61,7 @@ fn lost_appends_are_retransmitted_under_read_load() {
     }
 }
 
-/// F2: A leader had been replaced without noticing it. It used a delayed heartbeat response, sent before it
+/// A leader had been replaced without noticing it. It used a delayed heartbeat response, sent before it
 /// was replaced, to confirm a read that had started afterwards.
 /// <https://github.com/etcd-io/etcd/issues/20418>
 /// <https://github.com/etcd-io/raft/issues/397>
@@ -93,8 +93,6 @@ fn stale_heartbeat_responses_do_not_confirm_new_read() {
 }
 
 /// A delayed response does not undo what a later one from the same follower has confirmed.
-///
-/// Covers known bug F2.
 #[test]
 fn stale_heartbeat_response_does_not_undo_confirmation() {
     let mut cluster = Cluster::of(5);
@@ -114,8 +112,6 @@ fn stale_heartbeat_response_does_not_undo_confirmation() {
 
 /// A response to a round of heartbeats that the leader has not started yet confirms nothing, neither now nor
 /// later.
-///
-/// Covers known bug F2.
 #[test]
 fn response_to_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
@@ -130,8 +126,6 @@ fn response_to_future_round_confirms_nothing() {
 
 /// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so
 /// responses confirmed the wrong reads.
-///
-/// Covers known bug F2.
 #[test]
 fn duplicate_read_request_causes_no_stale_read() {
     let mut cluster = Cluster::of(5);
@@ -163,8 +157,6 @@ fn duplicate_read_request_causes_no_stale_read() {
 
 /// A replaced leader, together with all nodes that have not heard of the new one, is less than a quorum. So
 /// they can never confirm a read, whichever of them starts it.
-///
-/// Covers known bug F2.
 #[test]
 fn minority_cannot_confirm_read() {
     for voters in 3..=9 {
@@ -187,8 +179,6 @@ fn minority_cannot_confirm_read() {
 }
 
 /// Reads that start together are confirmed by the same round of heartbeats, which is sent after all of them.
-///
-/// Covers known bug F2.
 #[test]
 fn concurrent_reads_share_heartbeat_round() {
     let mut cluster = Cluster::of(3);
@@ -202,7 +192,7 @@ fn concurrent_reads_share_heartbeat_round() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1)); 3]);
 }
 
-/// F6: A read was dropped without an error when there was no leader, or when the leader did not respond.
+/// A read was dropped without an error when there was no leader, or when the leader did not respond.
 /// <https://github.com/restatedev/restate/issues/2950>
 /// <https://github.com/tikv/raft-rs/issues/569>
 /// <https://github.com/tikv/raft-rs/issues/169>
@@ -227,7 +217,7 @@ fn every_read_completes_or_fails() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// F8: Reads that a leader could not confirm stayed in memory forever.
+/// Reads that a leader could not confirm stayed in memory forever.
 #[test]
 fn reads_fail_when_leader_steps_down() {
     let mut cluster = Cluster::of(3);
@@ -256,7 +246,7 @@ fn leader_is_verified_only_by_a_quorum() {
     }
 }
 
-/// F10: The majority required to confirm a read was computed incorrectly in clusters with one or two nodes.
+/// The majority required to confirm a read was computed incorrectly in clusters with one or two nodes.
 /// <https://github.com/databendlabs/openraft/commit/d60f1e85>
 #[test]
 fn read_quorum_is_correct_for_one_two_and_four_voters() {
@@ -279,8 +269,6 @@ fn read_quorum_is_correct_for_one_two_and_four_voters() {
 
 /// An earlier version of this library had this bug: if a leader without CheckQuorum was cut off, its clients
 /// waited for their reads for ever.
-///
-/// Covers known bug F6.
 #[test]
 fn reads_time_out_on_isolated_leader() {
     let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
@@ -304,8 +292,6 @@ fn reads_time_out_on_isolated_leader() {
 
 /// An earlier version of this library had this bug: a leader that could not commit anything accepted an
 /// unlimited number of reads.
-///
-/// Covers known bug F8.
 #[test]
 fn reads_beyond_the_bound_are_rejected() {
     let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
@@ -363,7 +349,7 @@ impl SlowNetwork {
     }
 }
 
-/// F11: On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than
+/// On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than
 /// the two round trips that they need.
 ///
 /// An earlier version of this library had this bug: a follower gave up a read after an election timeout,
@@ -383,8 +369,6 @@ fn follower_reads_succeed_on_a_slow_network() {
 
 /// A leader stays in office while answers keep arriving, even if round trips have become longer than an
 /// election timeout.
-///
-/// Covers known bug F11.
 #[test]
 fn leader_reads_succeed_on_a_slow_network() {
     let mut network = SlowNetwork::new(3, 7);

@@ -5,7 +5,7 @@ use quorate_consensus::{NodeId, RawNode, StateRole, TransferOutcome};
 
 const ELECTION: u32 = 10;
 
-/// A17: The disk of the leader hung, so it could no longer commit anything. But it kept sending heartbeats,
+/// The disk of the leader hung, so it could no longer commit anything. But it kept sending heartbeats,
 /// so no other node started an election.
 /// <https://github.com/hashicorp/raft/issues/503>
 /// <https://github.com/hashicorp/raft/issues/612>
@@ -41,8 +41,6 @@ fn leader_whose_disk_hangs_is_replaced() {
 
 /// A node whose disk hangs cannot become the leader again and again, because it never sends anything that has
 /// to be written first.
-///
-/// Covers known bug A17.
 #[test]
 fn node_whose_disk_hangs_is_not_elected() {
     let mut cluster = Cluster::of(3);
@@ -55,7 +53,7 @@ fn node_whose_disk_hangs_is_not_elected() {
     assert!((2..=3).all(|id| cluster.term(id) == 0), "and nobody's term has changed");
 }
 
-/// A20: A voter's election timer kept running while the vote was being written to a slow disk. As soon as it
+/// A voter's election timer kept running while the vote was being written to a slow disk. As soon as it
 /// had sent the vote, the voter timed out and campaigned against the leader that it had just helped to elect.
 /// <https://github.com/apache/ratis/issues/130>
 /// <https://github.com/redpanda-data/redpanda/issues/45>
@@ -86,8 +84,6 @@ fn slow_vote_write_does_not_depose_new_leader() {
 
 /// The election timer starts once the vote is durable. Pre-vote is disabled, because it would also keep n2
 /// from starting an election.
-///
-/// Covers known bug A20.
 #[test]
 fn election_timer_starts_once_vote_is_durable() {
     for seed in 0..20 {

@@ -31,7 +31,7 @@ fn n3_needs_a_snapshot() -> Cluster {
     cluster
 }
 
-/// D1: A follower crashed while it was receiving a snapshot. The leader waited for it forever, and sent it
+/// A follower crashed while it was receiving a snapshot. The leader waited for it forever, and sent it
 /// nothing else.
 /// <https://github.com/etcd-io/etcd/issues/10225>
 /// <https://github.com/dgraph-io/dgraph/issues/2707>
@@ -50,8 +50,6 @@ fn snapshot_is_retried_after_receiver_crash() {
 }
 
 /// The transport reports a failed snapshot transfer, so the leader retries without waiting for a timeout.
-///
-/// Covers known bug D1.
 #[test]
 fn snapshot_is_retried_after_reported_failure() {
     let mut cluster = n3_needs_a_snapshot();
@@ -94,7 +92,7 @@ fn failed_snapshot_is_replaced_once_the_log_is_compacted_past_it() {
     assert_eq!(cluster.progress(1, 3).covered(), LogIndex(4));
 }
 
-/// D2: A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower
+/// A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower
 /// was up to date, and kept probing it.
 /// <https://github.com/etcd-io/etcd/issues/10308>
 #[test]
@@ -105,7 +103,7 @@ fn replication_resumes_after_snapshot_of_whole_log() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// D3: While the leader was sending a snapshot, the follower received the missing entries in another way, but
+/// While the leader was sending a snapshot, the follower received the missing entries in another way, but
 /// not all that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
 /// <https://github.com/etcd-io/raft/issues/110>
 #[test]
@@ -132,7 +130,7 @@ fn replication_resumes_when_follower_catches_up_without_pending_snapshot() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// D4: A single Ready contained both a snapshot and committed entries. It was not defined which of them to
+/// A single Ready contained both a snapshot and committed entries. It was not defined which of them to
 /// apply first.
 /// <https://github.com/etcd-io/etcd/issues/14721>
 #[test]
@@ -161,7 +159,7 @@ fn ready_with_a_snapshot_has_no_committed_entries() {
     assert_eq!(cluster.status(1).applied, LogIndex(6));
 }
 
-/// D5: A node installed a snapshot but kept the log entries that the snapshot replaced. After a crash, these
+/// A node installed a snapshot but kept the log entries that the snapshot replaced. After a crash, these
 /// old entries were back.
 /// <https://github.com/databendlabs/openraft/commit/674e78aa>
 #[test]
@@ -182,7 +180,7 @@ fn snapshot_install_discards_conflicting_entries_atomically() {
     assert_eq!(cluster.status(1).last_index, LogIndex(4));
 }
 
-/// D6: A node installed a snapshot although its last entry contradicted an entry that the node had already
+/// A node installed a snapshot although its last entry contradicted an entry that the node had already
 /// committed.
 /// <https://github.com/databendlabs/openraft/issues/1892>
 #[test]
@@ -196,7 +194,7 @@ fn snapshot_conflicting_with_committed_entry_is_not_installed() {
     assert_eq!(cluster.applied(1), ["a"], "nothing was restored");
 }
 
-/// D8: A leader had compacted its whole log. When it met a follower whose position it did not know, it never
+/// A leader had compacted its whole log. When it met a follower whose position it did not know, it never
 /// found out the position, or sent one snapshot after another.
 /// <https://github.com/databendlabs/openraft/issues/1828>
 /// <https://github.com/apache/ratis/issues/1567>
@@ -240,7 +238,7 @@ fn snapshots_sent(cluster: &mut Cluster, ticks: u32) -> usize {
     sent
 }
 
-/// D10: A client was waiting for a proposal when the node installed a snapshot that covered the proposal's
+/// A client was waiting for a proposal when the node installed a snapshot that covered the proposal's
 /// index. The client waited forever, or the node crashed.
 /// <https://github.com/databendlabs/openraft/issues/1761>
 #[test]
@@ -260,8 +258,6 @@ fn forward_covered_by_snapshot_has_unknown_outcome() {
 }
 
 /// The follower did not see its proposal before a later leader's entries, but the snapshot may contain it.
-///
-/// Covers known bug D10.
 #[test]
 fn proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
     let mut cluster = forgetful();
@@ -279,7 +275,7 @@ fn proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
 }
 
-/// D13: A leader was replaced and then elected again while a snapshot that it had sent was still in transit.
+/// A leader was replaced and then elected again while a snapshot that it had sent was still in transit.
 /// It confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the
 /// new term.
 /// <https://github.com/scylladb/scylladb/issues/29092>
@@ -319,7 +315,7 @@ fn hold_snapshot(cluster: &mut Cluster) -> Envelope {
     (0..10).find_map(|_| tick()).unwrap()
 }
 
-/// D14: A receiver rejected a snapshot in the middle of a stream but did not read the remaining bytes. It
+/// A receiver rejected a snapshot in the middle of a stream but did not read the remaining bytes. It
 /// then interpreted them as the next messages on the connection.
 /// <https://github.com/hashicorp/raft/issues/212>
 ///
@@ -355,7 +351,7 @@ fn snapshot_whose_data_has_another_size_is_rejected() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
 }
 
-/// D15: A node voted, started an election, or created its own snapshot while it was replacing its log with a
+/// A node voted, started an election, or created its own snapshot while it was replacing its log with a
 /// snapshot from the leader.
 /// <https://github.com/canonical/raft/commit/af1a2d0>
 /// <https://github.com/canonical/raft/commit/2edd2c6>
@@ -382,7 +378,7 @@ fn node_does_not_campaign_while_it_installs_a_snapshot() {
     );
 }
 
-/// C8: A second snapshot was received while the first one was still being written. When the first write
+/// A second snapshot was received while the first one was still being written. When the first write
 /// finished, the node assumed that the second snapshot was stored.
 /// <https://github.com/tikv/raft-rs/issues/417>
 #[test]
@@ -397,7 +393,7 @@ fn first_snapshot_write_does_not_complete_second_install() {
     assert_eq!((cluster.status(1).durable, cluster.status(1).applied), (LogIndex(20), LogIndex(20)));
 }
 
-/// D17: A node was restarted while it was receiving a snapshot, and could not start again.
+/// A node was restarted while it was receiving a snapshot, and could not start again.
 /// <https://github.com/logcabin/logcabin/issues/174>
 #[test]
 fn node_recovers_from_crash_during_snapshot_install() {
@@ -416,8 +412,6 @@ fn node_recovers_from_crash_during_snapshot_install() {
 
 /// A follower that has not responded for an election timeout gets no snapshot, even if its link is reported
 /// as broken.
-///
-/// Covers known bug D18.
 #[test]
 fn unreachable_follower_gets_no_snapshot() {
     let mut cluster = Cluster::with_config(3, |config| config.max_log_bytes_in_memory = 0);
@@ -431,7 +425,7 @@ fn unreachable_follower_gets_no_snapshot() {
     assert!(!said.iter().any(|line| line.contains("SnapshotRequest")), "{said:?}");
 }
 
-/// D18: The leader kept sending snapshots to a follower that was down or could not install them.
+/// The leader kept sending snapshots to a follower that was down or could not install them.
 /// <https://github.com/redpanda-data/redpanda/issues/3245>
 /// <https://github.com/canonical/raft/commit/da4a4c1>
 #[test]
@@ -454,7 +448,7 @@ fn snapshots_lost_in_a_tick(cluster: &mut Cluster) -> usize {
     lost
 }
 
-/// D19: A node crashed when it received an empty snapshot, which covers no entries.
+/// A node crashed when it received an empty snapshot, which covers no entries.
 /// <https://github.com/nats-io/nats-server/issues/3844>
 /// <https://github.com/etcd-io/raft/issues/370>
 #[test]
@@ -465,7 +459,7 @@ fn empty_snapshot_is_harmless() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=0"]);
 }
 
-/// J5: A candidate ignored a snapshot from the leader of its own term. The leader had already compacted the
+/// A candidate ignored a snapshot from the leader of its own term. The leader had already compacted the
 /// entries that the candidate needed, so it could not catch up.
 /// <https://github.com/rabbitmq/ra/issues/607>
 #[test]

@@ -181,7 +181,7 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
     (failures, reads_left.load(Ordering::Relaxed) > reads)
 }
 
-/// B14: Reading the log failed while the leader was building an append. The leader treated the error as an
+/// Reading the log failed while the leader was building an append. The leader treated the error as an
 /// empty result, and the append claimed that no entries come before its own.
 /// <https://github.com/databendlabs/openraft/issues/1795>
 #[test]
@@ -240,7 +240,7 @@ fn permanently_unreadable_snapshot_is_reported() {
     assert!(node.ready().is_err(), "the follower would wait forever");
 }
 
-/// C5: The storage returned one entry more than requested. As a result, the next batch of committed entries
+/// The storage returned one entry more than requested. As a result, the next batch of committed entries
 /// started too late, and the commit index moved backwards.
 /// <https://github.com/etcd-io/raft/commit/8ecce32>
 /// <https://github.com/cockroachdb/cockroach/issues/28918>
@@ -273,7 +273,7 @@ fn excess_entries_from_storage_are_ignored() {
     lead(disk.clone(), generous(&disk), usize::MAX);
 }
 
-/// C21: A storage file was corrupt, incomplete or missing, and the node treated it as an empty file.
+/// A storage file was corrupt, incomplete or missing, and the node treated it as an empty file.
 /// It then deleted the remaining files, or voted as if it were a new node.
 /// <https://github.com/nats-io/nats-server/issues/7556>
 /// <https://github.com/nats-io/nats-server/issues/3844>
@@ -282,7 +282,7 @@ fn excess_entries_from_storage_are_ignored() {
 /// <https://github.com/camunda/camunda/issues/6894>
 ///
 /// A node does not start if part of its storage is missing, corrupt or unreadable. A server first repairs
-/// what it can. For total disk loss, see C17.
+/// what it can. For total disk loss, see `lost_disks.rs`.
 #[test]
 fn node_with_incomplete_storage_does_not_start() {
     let start = |disk: &MemStorage, applied, reads| {

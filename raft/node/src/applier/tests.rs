@@ -150,7 +150,6 @@ fn query_sees_exactly_the_entries_dispatched_before_it() {
     assert_eq!(to_between.try_take(), Some(Outcome::Applied(2)));
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn panic_resolves_all_pending_tickets() {
     let (clients, tickets): (Vec<_>, Vec<_>) = (1..=3).map(|_| client()).unzip();

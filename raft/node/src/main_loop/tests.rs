@@ -231,7 +231,7 @@ impl Bench {
     }
 }
 
-/// I7: Client requests and messages from peers shared one queue. A flood of requests delayed the heartbeats
+/// Client requests and messages from peers shared one queue. A flood of requests delayed the heartbeats
 /// until the followers elected another leader.
 /// <https://github.com/databendlabs/openraft/commit/1f3bf203>
 #[test]
@@ -253,7 +253,6 @@ fn client_flood_starves_neither_peers_nor_ticks() {
     assert_eq!(bench.status().core.leader, Some(NodeId(2)));
 }
 
-/// Regression test for known bug I7.
 #[test]
 fn peer_flood_does_not_starve_ticks() {
     let mut bench = Bench::new(3);
@@ -348,7 +347,7 @@ fn state_machine_is_not_called_after_failed_restore() {
     assert_eq!(query.try_take(), Some(Outcome::rejected(RejectionReason::Stopped, None)));
 }
 
-/// I6: The timer thread kept running after the node had been stopped. In another implementation, ticks were
+/// The timer thread kept running after the node had been stopped. In another implementation, ticks were
 /// lost while the main loop was busy.
 /// <https://github.com/databendlabs/openraft/commit/f41729a1>
 /// <https://github.com/etcd-io/raft/commit/6315e22>
@@ -366,7 +365,7 @@ fn stop_preempts_and_rejects_queued_requests() {
     assert_eq!(queued.try_take(), rejected);
 }
 
-/// J27: Messages from peers and reports from the node's own threads shared one bounded queue. When it was
+/// Messages from peers and reports from the node's own threads shared one bounded queue. When it was
 /// full, the main loop and these threads waited for each other (a deadlock).
 /// <https://github.com/deventlab/d-engine/issues/413>
 #[test]

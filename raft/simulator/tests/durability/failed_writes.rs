@@ -13,7 +13,7 @@ fn vote_request() -> Message {
     Message::VoteRequest { last: EntryId::new(1, 9), priority: 0, committed: None, transfer: false }
 }
 
-/// J2: A node sent a vote although storing it had failed. After a restart, it voted for another candidate in
+/// A node sent a vote although storing it had failed. After a restart, it voted for another candidate in
 /// the same term.
 /// <https://github.com/sofastack/sofa-jraft/issues/1243>
 /// <https://github.com/nats-io/nats-server/issues/8290>
@@ -45,7 +45,7 @@ fn vote_fails(operation: Operation, seed: u64) {
     });
 }
 
-/// J11: Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared
+/// Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared
 /// when a failed write was retried. <https://github.com/nats-io/nats-server/issues/8149>
 /// <https://github.com/rabbitmq/ra/commit/85cfe271>
 #[test]
@@ -78,7 +78,7 @@ fn replaced_entries_do_not_reappear_after_failed_write() {
     }
 }
 
-/// J12: A failed `fsync` was retried and reported success, because the operating system had dropped the pages
+/// A failed `fsync` was retried and reported success, because the operating system had dropped the pages
 /// that it could not write. The node acknowledged entries that were not on its disk.
 /// <https://github.com/rostamlabs/rostam/issues/94>
 #[test]

@@ -66,7 +66,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.filter(is_data).map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
 }
 
-/// C21: In another implementation, a zeroed or truncated file was treated as an empty log, and the other
+/// In another implementation, a zeroed or truncated file was treated as an empty log, and the other
 /// files were deleted.
 #[test]
 fn corrupt_file_is_rejected_without_modifying_log() {
@@ -88,7 +88,7 @@ fn corrupt_file_is_rejected_without_modifying_log() {
     assert_eq!(ids(&open(directory.path()).unwrap()).len(), 90, "the good files make a good log");
 }
 
-/// C21: In another implementation, a node started despite a missing file, and voted as if it were a new node.
+/// In another implementation, a node started despite a missing file, and voted as if it were a new node.
 #[test]
 fn missing_file_is_not_treated_as_empty() {
     let directory = directory();
@@ -106,7 +106,7 @@ fn missing_file_is_not_treated_as_empty() {
     assert!(open(directory.path()).is_err(), "only the snapshot is left");
 }
 
-/// J14: The latest snapshot was corrupt, and the node used an older one instead. It then applied the entries
+/// The latest snapshot was corrupt, and the node used an older one instead. It then applied the entries
 /// that follow the latest snapshot, and skipped those between the two.
 /// <https://github.com/nats-io/nats-server/issues/7620> <https://github.com/camunda/camunda/issues/3573>
 #[test]
@@ -135,7 +135,7 @@ fn corrupt_snapshot_does_not_fall_back_to_older_one() {
     assert!(open(directory.path()).is_err(), "nor if the newest is gone");
 }
 
-/// C23: In another implementation, the log was truncated in one file while its tail was in the next. The old
+/// In another implementation, the log was truncated in one file while its tail was in the next. The old
 /// tail reappeared after a restart.
 #[test]
 fn tail_is_replaced_across_segments() {
@@ -164,7 +164,7 @@ fn tail_is_replaced_across_segments() {
     assert_eq!(storage.reader().last_index().unwrap(), LogIndex(13));
 }
 
-/// C23: In another implementation, a full file was closed with writes still in flight, and they were lost.
+/// In another implementation, a full file was closed with writes still in flight, and they were lost.
 #[test]
 fn segment_rollover_keeps_staged_writes() {
     let directory = directory();

@@ -14,7 +14,7 @@ use crate::whole_node::{Texts, WholeNode};
 
 const ELECTION: u32 = 10;
 
-/// J9: A node was removed and then added again with an empty log. The leader still counted an acknowledgement
+/// A node was removed and then added again with an empty log. The leader still counted an acknowledgement
 /// from before the removal, and never sent the entries that the node was missing.
 /// <https://github.com/tikv/raft-rs/issues/571>
 ///
@@ -65,7 +65,7 @@ fn stale_ack_from_before_removal_is_discarded() {
     }
 }
 
-/// J21: A leader in a minority partition added one node after another, and counted their acknowledgements
+/// A leader in a minority partition added one node after another, and counted their acknowledgements
 /// before it had increased the required majority. Two majorities did not overlap.
 /// <https://github.com/nats-io/nats-server/issues/7632>
 #[test]
@@ -126,7 +126,7 @@ fn assert_n3_is_back(cluster: &mut Cluster) {
     assert_eq!(cluster.applied(1).last().unwrap(), "with the copy of n3");
 }
 
-/// J23: A node was removed and later added again. While it was applying the log from the beginning, it found
+/// A node was removed and later added again. While it was applying the log from the beginning, it found
 /// the earlier membership without itself, assumed that it had been removed, and stopped.
 /// <https://github.com/hashicorp/vault/issues/32099>
 /// <https://github.com/ClickHouse/ClickHouse/issues/118740>
@@ -151,7 +151,7 @@ fn empty_node_replays_its_own_removal() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// J23: In another implementation, a re-added node still considered itself removed, although its process had
+/// In another implementation, a re-added node still considered itself removed, although its process had
 /// never stopped.
 #[test]
 fn removed_node_rejoins_without_restart() {
@@ -160,7 +160,7 @@ fn removed_node_rejoins_without_restart() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// J22: After a restart, a node used the members from its initial configuration or from an outdated file. It
+/// After a restart, a node used the members from its initial configuration or from an outdated file. It
 /// asked removed nodes for their votes, or did not ask anybody.
 /// <https://github.com/nats-io/nats-server/issues/7602>
 /// <https://github.com/nats-io/nats-server/issues/7850>

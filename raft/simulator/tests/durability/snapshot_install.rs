@@ -14,7 +14,7 @@ use quorate_simulator::disk::{Fault, Operation, Unsynced};
 
 use crate::whole_node::{Texts, WholeNode, append, snapshot};
 
-/// J15: The power failed after a snapshot from the leader had been stored but before the state machine had
+/// The power failed after a snapshot from the leader had been stored but before the state machine had
 /// been restored from it. After the restart, the node assumed that the state machine already contained the
 /// snapshot.
 /// <https://github.com/rqlite/rqlite/issues/2747>
@@ -42,7 +42,7 @@ fn power_fails_between_storing_and_restoring() {
     });
 }
 
-/// J16: Installing a snapshot failed, but it was treated as installed. The leader continued with the entries
+/// Installing a snapshot failed, but it was treated as installed. The leader continued with the entries
 /// after it, or the node continued with an incomplete state.
 /// <https://github.com/deventlab/d-engine/issues/360>
 /// <https://github.com/RedisLabs/raft/issues/162>
@@ -74,7 +74,7 @@ fn state_machine_fails_to_restore() {
     });
 }
 
-/// J16: In another implementation, a snapshot was acknowledged although it could not be written to disk.
+/// In another implementation, a snapshot was acknowledged although it could not be written to disk.
 #[test]
 fn disk_fails_to_store_the_snapshot() {
     for operation in [Operation::Write, Operation::SyncData, Operation::SyncAll] {
@@ -95,7 +95,7 @@ fn disk_fails_to_store_the_snapshot() {
     }
 }
 
-/// J18: A follower installed a snapshot but kept its own conflicting entry at the snapshot's last index. It
+/// A follower installed a snapshot but kept its own conflicting entry at the snapshot's last index. It
 /// rejected every later append, and the leader sent the same snapshot again and again.
 /// <https://github.com/hashicorp/raft/issues/697>
 #[test]
@@ -117,7 +117,7 @@ fn snapshot_replaces_conflicting_entry_at_its_last_index() {
     });
 }
 
-/// C21: A node with a flipped bit in its snapshot must fail to start and leave its storage unchanged.
+/// A node with a flipped bit in its snapshot must fail to start and leave its storage unchanged.
 #[test]
 fn corrupt_snapshot_is_not_treated_as_empty() {
     let disk_with = |data: &'static [u8]| {

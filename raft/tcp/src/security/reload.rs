@@ -250,7 +250,7 @@ mod tests {
         }
     }
 
-    /// L8: Reading the secret file blocked on a hung file system, and the server silently ignored all later
+    /// Reading the secret file blocked on a hung file system, and the server silently ignored all later
     /// changes to the secret.
     #[test]
     fn hung_reload_is_reported_until_it_completes() {

@@ -67,7 +67,7 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     }
 }
 
-/// L3: The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
+/// The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
 /// full disk.
 #[test]
 fn deleted_data_directory_stops_server() {

@@ -30,8 +30,6 @@ fn transport_thread_names_include_node() {
 }
 
 /// In a simulation, work takes no time, so nothing could delay the heartbeats.
-///
-/// Regression test for known bug I7.
 #[test]
 fn flood_of_commands_causes_no_election() {
     let nodes = Nodes::start_with(3, |nodes| {

@@ -375,7 +375,6 @@ mod tests {
     }
 
     proptest! {
-        /// Regression test for known bug I2.
         #[test]
         fn proposals_are_accepted_once_and_in_order_per_boot(
             ids in prop::collection::vec((0_u64..4, 0_u64..50), 1..300)
@@ -419,7 +418,6 @@ mod tests {
         assert_eq!(pending.bytes(), 0);
     }
 
-    /// Regression test for known bug I2.
     #[test]
     fn memory_is_bounded_for_any_number_of_boots() {
         let mut accepted = AcceptedForwards::default();

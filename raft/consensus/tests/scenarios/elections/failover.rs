@@ -48,7 +48,7 @@ fn fail_over(order: &[u64], ahead: &[u64], delivers_between: bool) -> Cluster {
     cluster
 }
 
-/// A23: The leader's process had ended and its connections were closed, but the followers waited for an
+/// The leader's process had ended and its connections were closed, but the followers waited for an
 /// election timeout. Followers that react at once do so at the same moment, and split their votes.
 #[test]
 fn three_nodes_fail_over_without_a_tick_in_any_order() {
@@ -63,7 +63,6 @@ fn three_nodes_fail_over_without_a_tick_in_any_order() {
     }
 }
 
-/// Covers known bug A23.
 #[test]
 fn five_nodes_fail_over_with_one_election() {
     // n5 asks first, and needs two of the others. If it is behind them, n4 has the next turn, and then n3.
@@ -78,7 +77,6 @@ fn five_nodes_fail_over_with_one_election() {
     }
 }
 
-/// Covers known bug A23.
 #[test]
 fn overlapping_campaigns_do_not_split_the_vote() {
     let mut cluster = led_by_n1(3, |_| {});
@@ -92,7 +90,7 @@ fn overlapping_campaigns_do_not_split_the_vote() {
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));
 }
 
-/// A24: A broken connection was mistaken for a leader crash. A single follower could then depose a healthy
+/// A broken connection was mistaken for a leader crash. A single follower could then depose a healthy
 /// leader, or the followers elected a new leader while the old one's lease was still valid.
 #[test]
 fn false_down_hint_at_minority_does_not_depose_leader() {
@@ -108,7 +106,6 @@ fn false_down_hint_at_minority_does_not_depose_leader() {
     }
 }
 
-/// Covers known bug A24.
 #[test]
 fn down_hint_about_non_leader_is_ignored() {
     let mut cluster = led_by_n1(3, |_| {});
@@ -118,7 +115,6 @@ fn down_hint_about_non_leader_is_ignored() {
     }
 }
 
-/// Covers known bug A24.
 #[test]
 fn followers_respect_a_lease_despite_a_false_hint() {
     let mut cluster = led_by_n1(3, |config| config.lease_reads = true);

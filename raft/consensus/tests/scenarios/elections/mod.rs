@@ -18,7 +18,7 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// A7: A leader that stepped down without a change of term forgot that it had voted for itself. It could then
+/// A leader that stepped down without a change of term forgot that it had voted for itself. It could then
 /// vote for another candidate in the same term.
 /// <https://github.com/hazelcast/hazelcast/issues/16643>
 #[test]
@@ -32,7 +32,7 @@ fn vote_is_kept_after_stepping_down() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
 }
 
-/// A8: The term and the vote were stored with two separate writes. After a crash between the two, a node
+/// The term and the vote were stored with two separate writes. After a crash between the two, a node
 /// could vote twice in the same term.
 /// <https://github.com/hashicorp/raft/issues/661>
 #[test]
@@ -50,7 +50,7 @@ fn term_and_vote_are_written_atomically() {
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
-/// A9: A candidate increased its term only in memory. After a restart it was back in the old term, and could
+/// A candidate increased its term only in memory. After a restart it was back in the old term, and could
 /// vote or campaign again in a term that it had already used.
 /// <https://github.com/wenweihu86/raft-java/issues/57>
 #[test]
@@ -67,8 +67,6 @@ fn candidate_term_survives_restart() {
 /// The simulation found this bug in an earlier version of this library: the only voter became the leader
 /// before its term was durable. After a crash, it led the same term again, and created different entries with
 /// the same ids.
-///
-/// Covers known bug A9.
 #[test]
 fn sole_voter_leads_when_its_term_is_durable() {
     let mut cluster = Cluster::with_learners(1, 1);
@@ -82,7 +80,7 @@ fn sole_voter_leads_when_its_term_is_durable() {
     assert_eq!(cluster.term(1), 1, "what it has led, it remembers");
 }
 
-/// A10: A candidate received the same vote twice and counted it as two votes.
+/// A candidate received the same vote twice and counted it as two votes.
 /// <https://github.com/ktoso/akka-raft/issues/45>
 /// <https://github.com/ktoso/akka-raft/issues/47>
 #[test]
@@ -96,7 +94,7 @@ fn duplicate_vote_counts_once() {
     assert_eq!(cluster.role(1), StateRole::Leader);
 }
 
-/// A12: A voter's rejection contained the candidate that it had voted for instead. The rejected candidate
+/// A voter's rejection contained the candidate that it had voted for instead. The rejected candidate
 /// stored this vote as its own, in place of the vote for itself.
 /// <https://github.com/databendlabs/openraft/commit/b06cbb37>
 #[test]
@@ -119,7 +117,7 @@ fn vote_rejection_does_not_change_own_vote() {
     );
 }
 
-/// A14: After a restart, a cluster with a single node never elected a leader. In another case, the followers
+/// After a restart, a cluster with a single node never elected a leader. In another case, the followers
 /// of a dead leader never started an election.
 /// <https://github.com/databendlabs/openraft/issues/607>
 /// <https://github.com/databendlabs/openraft/commit/228077a6>
@@ -145,7 +143,7 @@ fn restarted_nodes_elect_a_leader() {
     assert!(cluster.leader().is_some());
 }
 
-/// A15: A partitioned node increased its term with every election timeout. When it reconnected, its high term
+/// A partitioned node increased its term with every election timeout. When it reconnected, its high term
 /// forced the healthy leader to step down.
 /// <https://github.com/logcabin/logcabin/issues/56>
 /// <https://github.com/hashicorp/raft/issues/524>
@@ -165,7 +163,7 @@ fn rejoining_node_does_not_depose_leader() {
     assert_eq!(cluster.status(3).leader, Some(NodeId(1)));
 }
 
-/// A16: Two nodes could not reach each other, but both could reach a third one. Each kept starting elections
+/// Two nodes could not reach each other, but both could reach a third one. Each kept starting elections
 /// in which it deposed the other as the leader (Cloudflare outage, November 2020).
 /// <https://decentralizedthoughts.github.io/2020-12-12-raft-liveness-full-omission/>
 #[test]
@@ -189,8 +187,6 @@ fn partial_connectivity_ends_with_a_stable_leader() {
 
 /// Only n2 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader
 /// forever.
-///
-/// Covers known bug A16.
 #[test]
 fn leader_without_a_quorum_is_replaced() {
     let mut cluster = Cluster::of(5);
@@ -206,7 +202,7 @@ fn leader_without_a_quorum_is_replaced() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// A18: A leader lost its connection to the others for a while. Afterwards it could not be elected again,
+/// A leader lost its connection to the others for a while. Afterwards it could not be elected again,
 /// because its pre-vote requests were rejected.
 /// <https://github.com/hashicorp/raft/issues/605>
 #[test]
@@ -222,7 +218,7 @@ fn partitioned_leader_can_be_reelected() {
     cluster.elect(1);
 }
 
-/// A19: A voter's response was lost, and the candidate asked again. The voter rejected the second request
+/// A voter's response was lost, and the candidate asked again. The voter rejected the second request
 /// because it had already voted, although the vote was for the same candidate.
 /// <https://github.com/vesoft-inc/nebula/issues/2419>
 /// <https://github.com/hashicorp/raft/commit/32051c1>
@@ -236,7 +232,7 @@ fn vote_is_granted_again_to_the_same_candidate() {
     }
 }
 
-/// A21: Many nodes drew their election timeouts from the same random seed, or reset their timers at the same
+/// Many nodes drew their election timeouts from the same random seed, or reset their timers at the same
 /// moment. They kept starting elections at the same time and splitting the vote.
 /// <https://github.com/databendlabs/openraft/commit/5e15946d>
 /// <https://github.com/hashicorp/raft/commit/cda1ee8>
@@ -268,7 +264,7 @@ fn election_timeouts_stay_randomized() {
     }
 }
 
-/// A22: A candidate had increased its term, but its log was too old for it to be elected. It then rejected
+/// A candidate had increased its term, but its log was too old for it to be elected. It then rejected
 /// every append from the current leader because of the leader's lower term.
 /// <https://github.com/etcd-io/etcd/issues/5468>
 #[test]
@@ -285,8 +281,6 @@ fn candidate_with_a_higher_term_and_an_old_log_rejoins() {
 
 /// An earlier version of this library had this bug: a learner whose election timer had expired still
 /// considered its dead leader to be alive, and so refused most requests for its vote.
-///
-/// Covers known bug A22.
 #[test]
 fn learner_forgets_a_dead_leader() {
     let mut cluster = Cluster::with_learners(3, 1);

@@ -14,7 +14,7 @@ fn vote_request(committed: Option<EntryId>) -> Message {
     Message::VoteRequest { transfer: true, last: EntryId::new(HUGE - 1, 99), priority: 0, committed }
 }
 
-/// J31: All members accepted and stored the term in a message from a node outside the cluster. The term was
+/// All members accepted and stored the term in a message from a node outside the cluster. The term was
 /// close to the highest possible number, so no further elections were possible.
 ///
 /// An earlier version of this library had this bug.
@@ -48,8 +48,6 @@ fn term_near_the_maximum_does_not_stop_elections() {
 }
 
 /// A cluster that has already persisted a near-maximum term can still elect a leader.
-///
-/// Covers known bug J31.
 #[test]
 fn cluster_that_stored_a_term_near_the_maximum_recovers() {
     let mut cluster = Cluster::of(3);

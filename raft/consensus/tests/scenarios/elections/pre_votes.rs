@@ -12,7 +12,7 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// A1: A node ignored pre-vote requests from nodes with an older term. If the cluster needed the vote or the
+/// A node ignored pre-vote requests from nodes with an older term. If the cluster needed the vote or the
 /// log of such a node, it could not elect a leader.
 /// <https://github.com/etcd-io/etcd/issues/8243>
 /// <https://github.com/etcd-io/raft/commit/d4471b2>
@@ -27,7 +27,7 @@ fn election_succeeds_with_voter_in_stale_term() {
     assert_eq!(cluster.leader(), Some(1), "with the vote of n3, which was four terms behind");
 }
 
-/// A2: During a rolling upgrade, only some nodes used pre-votes. A node with a high term but a short log
+/// During a rolling upgrade, only some nodes used pre-votes. A node with a high term but a short log
 /// asked for pre-votes, and a node with a long log but a low term did not. Each prevented the other from
 /// being elected.
 /// <https://github.com/etcd-io/etcd/issues/8501>
@@ -44,7 +44,7 @@ fn election_succeeds_with_mixed_pre_vote_settings() {
     }
 }
 
-/// A3: A pre-candidate still considered its old leader to be alive. It therefore rejected the pre-votes of
+/// A pre-candidate still considered its old leader to be alive. It therefore rejected the pre-votes of
 /// all other nodes.
 /// <https://github.com/etcd-io/etcd/issues/8334>
 /// <https://github.com/tikv/raft-rs/issues/84>
@@ -60,7 +60,7 @@ fn pre_candidate_grants_pre_votes() {
     cluster.elect(2);
 }
 
-/// A4: A node did not clear the votes or pre-votes of the previous round. It counted them again in the next
+/// A node did not clear the votes or pre-votes of the previous round. It counted them again in the next
 /// round, and became a candidate or a leader without a majority.
 /// <https://github.com/tikv/raft-rs/issues/83>
 #[test]
@@ -86,8 +86,6 @@ fn votes_do_not_carry_over_between_rounds() {
 }
 
 /// Late pre-vote responses for the node's current term do not count toward its pre-vote for the next term.
-///
-/// Covers known bug A4.
 #[test]
 fn late_pre_votes_for_current_term_are_ignored() {
     let mut cluster = Cluster::of(5);
@@ -105,7 +103,7 @@ fn late_pre_votes_for_current_term_are_ignored() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
 }
 
-/// A5: Some nodes had the most recent log but an old term, and the others had a newer term but a shorter log.
+/// Some nodes had the most recent log but an old term, and the others had a newer term but a shorter log.
 /// Pre-vote responses did not tell the first group about the newer term, so nobody could be elected.
 /// <https://github.com/databendlabs/openraft/issues/1796>
 /// <https://github.com/databendlabs/openraft/commit/d6a6d562>
@@ -121,8 +119,6 @@ fn election_succeeds_when_longest_log_has_stale_term() {
 
 /// Of six voters, one of which is being removed, half have the latest log and the other half the latest term.
 /// Neither half is a quorum.
-///
-/// Covers known bug A5.
 #[test]
 fn joint_election_succeeds_when_longest_logs_have_stale_term() {
     let six = Membership::of_voters((1..=6).map(NodeId));
@@ -143,7 +139,7 @@ fn joint_election_succeeds_when_longest_logs_have_stale_term() {
     }
 }
 
-/// A6: A node cleared its stored vote when it became a pre-candidate. It could then vote for a second
+/// A node cleared its stored vote when it became a pre-candidate. It could then vote for a second
 /// candidate in the same term.
 /// <https://github.com/canonical/raft/commit/98d8f51>
 #[test]
@@ -157,7 +153,7 @@ fn pre_candidate_keeps_its_vote() {
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
-/// A13: Pre-votes that arrived after a node had already won the election made it start another election.
+/// Pre-votes that arrived after a node had already won the election made it start another election.
 /// <https://github.com/databendlabs/openraft/commit/511f33c7>
 /// <https://github.com/databendlabs/openraft/commit/4490c678>
 #[test]

@@ -16,7 +16,7 @@ fn outcomes(cluster: &mut Cluster) -> Vec<TransferOutcome> {
     cluster.node(1).transfers.drain(..).map(|transfer| transfer.outcome).collect()
 }
 
-/// G1: The target of a leadership transfer was removed or became a learner. The transfer was not cancelled,
+/// The target of a leadership transfer was removed or became a learner. The transfer was not cancelled,
 /// and the leader rejected proposals until the transfer timed out.
 /// <https://github.com/etcd-io/etcd/issues/11326>
 #[test]
@@ -53,7 +53,7 @@ fn transfer_is_cancelled_or_redirected() {
     assert!(cluster.leads(3));
 }
 
-/// G2: The leader accepted new proposals during a leadership transfer. The target's log was therefore behind
+/// The leader accepted new proposals during a leadership transfer. The target's log was therefore behind
 /// again when it started its election, and it lost.
 /// <https://github.com/redpanda-data/redpanda/issues/2606>
 /// <https://github.com/hashicorp/raft/issues/581>
@@ -94,7 +94,7 @@ fn transfer_succeeds_while_clients_keep_writing() {
     cluster.assert_agreement();
 }
 
-/// G3: The `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster had no leader
+/// The `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster had no leader
 /// for a long time.
 /// <https://github.com/databendlabs/openraft/issues/2088>
 /// <https://github.com/tikv/raft-rs/issues/144>
@@ -120,8 +120,6 @@ fn transfer_tolerates_lost_timeout_now() {
 }
 
 /// The transfer target crashes after receiving `TimeoutNow`.
-///
-/// Covers known bug G3.
 #[test]
 fn cluster_recovers_when_transfer_target_crashes() {
     let mut cluster = Cluster::of(3);
@@ -138,7 +136,7 @@ fn cluster_recovers_when_transfer_target_crashes() {
     assert!(cluster.leader().is_some());
 }
 
-/// G4: Leadership was transferred to a node immediately after it had been promoted to a voter. The target, or
+/// Leadership was transferred to a node immediately after it had been promoted to a voter. The target, or
 /// the nodes that it asked for votes, did not know about the promotion yet, and a node panicked.
 /// <https://github.com/databendlabs/openraft/issues/1805>
 /// <https://github.com/databendlabs/openraft/issues/1806>
@@ -173,7 +171,7 @@ fn transfer_to_newly_promoted_voter_succeeds() {
     cluster.assert_agreement();
 }
 
-/// G5: A `TimeoutNow` message arrived long after the leader had cancelled the transfer. The target started an
+/// A `TimeoutNow` message arrived long after the leader had cancelled the transfer. The target started an
 /// election with an old log, or was elected while the old leader still used its lease.
 /// <https://github.com/tikv/raft-rs/issues/234>
 /// <https://github.com/cockroachdb/cockroach/issues/130123>
@@ -206,7 +204,7 @@ fn late_timeout_now_is_safe() {
     assert_eq!((cluster.leader(), cluster.term(3)), (leader, term));
 }
 
-/// G6: Proposals that arrived during a leadership transfer were dropped, and their clients were never
+/// Proposals that arrived during a leadership transfer were dropped, and their clients were never
 /// answered.
 /// <https://github.com/rabbitmq/ra/issues/228>
 #[test]
@@ -228,7 +226,7 @@ fn proposals_during_a_transfer_are_rejected() {
     assert_eq!(cluster.applied(1), ["here, later", "passed on, later"]);
 }
 
-/// G7: A flag marked an election as requested by the leader, so that voters accept it although they still
+/// A flag marked an election as requested by the leader, so that voters accept it although they still
 /// hear from that leader. Two threads shared the flag, and an ordinary election used it by mistake.
 /// <https://github.com/hashicorp/raft/issues/570>
 #[test]

@@ -13,7 +13,7 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries) ->
     envelope(from, to, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
 }
 
-/// J1: A candidate lost an election, became a follower of the winner in the same term, and forgot that it had
+/// A candidate lost an election, became a follower of the winner in the same term, and forgot that it had
 /// voted for itself. When a delayed vote request arrived, it voted a second time, and the term had two
 /// leaders.
 /// <https://github.com/microsoft/CCF/issues/8094>
@@ -40,7 +40,7 @@ fn candidate_that_lost_remembers_its_vote() {
     rejects(&mut cluster, "when it has started again");
 }
 
-/// J3: A voter compared the candidate's log only with the entries on its own disk, while another entry was
+/// A voter compared the candidate's log only with the entries on its own disk, while another entry was
 /// still being written. It then acknowledged this entry to the old leader, and also voted for a candidate
 /// that did not have it.
 /// <https://github.com/nats-io/nats-server/issues/6072>
@@ -66,7 +66,7 @@ fn vote_considers_unpersisted_entries() {
     }
 }
 
-/// J4: A follower ignored appends that it had to reject when it checked whether its leader was alive. It kept
+/// A follower ignored appends that it had to reject when it checked whether its leader was alive. It kept
 /// sending pre-vote requests although the leader was healthy.
 /// <https://github.com/redpanda-data/redpanda/issues/30817>
 #[test]

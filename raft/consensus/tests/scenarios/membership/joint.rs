@@ -3,7 +3,7 @@
 use harness::{Cluster, add_learner, add_voter, kind, remove};
 use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadOutcome, Term};
 
-/// E5: The leader that had entered a joint configuration crashed. Its successors never left the joint
+/// The leader that had entered a joint configuration crashed. Its successors never left the joint
 /// configuration, left it several times, or did not tell the other nodes.
 /// <https://github.com/etcd-io/etcd/issues/12136>
 /// <https://github.com/etcd-io/etcd/issues/14538>
@@ -31,8 +31,6 @@ fn successor_leaves_the_joint_configuration_once() {
 }
 
 /// The leader steps down after committing the joint configuration, but before applying it.
-///
-/// Covers known bug E5.
 #[test]
 fn joint_configuration_is_left_after_leader_steps_down() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -56,8 +54,6 @@ fn joint_configuration_is_left_after_leader_steps_down() {
 
 /// In another implementation, a leader that was being removed still counted its own copy towards the majority
 /// of the new voters.
-///
-/// Covers known bug E6.
 #[test]
 fn demoted_leader_counts_only_among_the_outgoing_voters() {
     let mut cluster = Cluster::of(3);
@@ -73,7 +69,7 @@ fn demoted_leader_counts_only_among_the_outgoing_voters() {
     assert_eq!(cluster.committed(1), 4);
 }
 
-/// E7: A joint configuration was about to demote the leader, which therefore no longer voted for itself. If
+/// A joint configuration was about to demote the leader, which therefore no longer voted for itself. If
 /// it lost its leadership before the change was finished, no leader could be elected any more.
 /// <https://github.com/scylladb/scylladb/issues/10618>
 /// <https://github.com/cowsql/raft/issues/150>
@@ -96,7 +92,7 @@ fn demoted_leader_votes_for_itself_while_it_is_joint() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// E8: During a joint configuration, the leader confirmed a read without a majority of the old voters.
+/// During a joint configuration, the leader confirmed a read without a majority of the old voters.
 /// <https://github.com/scylladb/scylladb/issues/29226>
 #[test]
 fn read_needs_both_majorities() {
@@ -114,7 +110,7 @@ fn read_needs_both_majorities() {
     }
 }
 
-/// E9: A single-node cluster was moved to another node. The old node crashed or stopped before the new node
+/// A single-node cluster was moved to another node. The old node crashed or stopped before the new node
 /// knew that the last step of the change was committed, and the cluster had no leader.
 /// <https://github.com/redpanda-data/redpanda/issues/3055>
 /// <https://github.com/microsoft/CCF/issues/5919>
@@ -134,8 +130,6 @@ fn replacing_sole_voter_survives_leader_crash() {
 
 /// The old leader stops after completing its own removal. Its successor knows that it is the only voter, even
 /// if commit notices are lost.
-///
-/// Covers known bug E9.
 #[test]
 fn successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     let mut cluster = Cluster::with_spares(1, 1);
@@ -151,7 +145,7 @@ fn successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     assert_eq!((cluster.leader(), cluster.membership(2)), (Some(2), "voters=[n2]".to_owned()));
 }
 
-/// E19: A node restarted during a joint configuration. It used only the new voters for elections, or for
+/// A node restarted during a joint configuration. It used only the new voters for elections, or for
 /// committing entries.
 /// <https://github.com/databendlabs/openraft/commit/6c0ccaf3>
 #[test]
@@ -182,8 +176,6 @@ fn restart_in_joint_configuration_requires_both_majorities() {
 /// Random schedules found this bug in an earlier version of this library: a leader had removed itself, and
 /// had more entries in its log after that. The only remaining voter did not know that the removal was
 /// committed. So it still needed the old leader's vote, and did not get it because its log was shorter.
-///
-/// Covers known bug E9.
 #[test]
 fn removed_leader_with_longer_log_does_not_block_election() {
     let mut cluster = Cluster::of(2);
@@ -201,8 +193,6 @@ fn removed_leader_with_longer_log_does_not_block_election() {
 
 /// The removed leader has a longer log, but its successor has a later term. Pre-votes do not raise the old
 /// leader's term, so all its rejections carry a stale term.
-///
-/// Covers known bug E9.
 #[test]
 fn removed_leader_with_longer_log_and_stale_term_does_not_block_election() {
     let mut cluster = Cluster::of(2);
@@ -227,8 +217,6 @@ fn removed_leader_with_longer_log_and_stale_term_does_not_block_election() {
 
 /// The opposite case: the new voter has the longer log, but does not know that it is a voter. The other voter
 /// knows it, but cannot be elected without the new voter's vote.
-///
-/// Covers known bug E9.
 #[test]
 fn new_voter_learns_of_its_promotion_from_a_candidate() {
     let mut cluster = Cluster::with_spares(1, 1);

@@ -17,7 +17,7 @@ fn single(step: quorate_consensus::ChangeStep) -> ConfChange {
     ConfChange::single(step)
 }
 
-/// E1: A new leader proposed a membership change before it had committed an entry in its own term. An
+/// A new leader proposed a membership change before it had committed an entry in its own term. An
 /// uncommitted change of the previous leader was still in some logs. The two changes were committed by
 /// majorities that did not overlap.
 /// <https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E>
@@ -50,7 +50,7 @@ fn change_waits_for_first_commit_of_term() {
     }
 }
 
-/// E2: A node started an election because the leader had asked it to, before it had applied a committed
+/// A node started an election because the leader had asked it to, before it had applied a committed
 /// membership change. A majority of the old members elected it, while a majority of the new members elected
 /// another node in the same term.
 /// <https://github.com/tikv/raft-rs/issues/221>
@@ -92,7 +92,7 @@ fn unapplied_committed_changes_prevent_a_campaign() {
     assert!(!cluster.leads(3));
 }
 
-/// E3: A leader started a second membership change before it had applied the first one. Changes take effect
+/// A leader started a second membership change before it had applied the first one. Changes take effect
 /// only when they are applied, so the majorities before the first change and after the second did not
 /// overlap.
 /// <https://github.com/etcd-io/etcd/issues/7625>
@@ -112,7 +112,7 @@ fn second_change_waits_until_the_first_is_applied() {
     cluster.change(1, [add_voter(5)]);
 }
 
-/// E4: A learner had been promoted to a voter but did not know it yet. It refused to vote, and without its
+/// A learner had been promoted to a voter but did not know it yet. It refused to vote, and without its
 /// vote no leader could be elected.
 /// <https://github.com/etcd-io/etcd/issues/10998>
 /// <https://github.com/tikv/raft-rs/issues/58>
@@ -132,7 +132,7 @@ fn learner_unaware_of_promotion_votes() {
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
 }
 
-/// E6: A leader that was removing itself still counted its own copy towards the majority, stopped sending
+/// A leader that was removing itself still counted its own copy towards the majority, stopped sending
 /// entries before the change was known to the others, or continued to lead afterwards.
 /// <https://github.com/etcd-io/raft/issues/77>
 /// <https://github.com/etcd-io/raft/issues/79>
@@ -164,7 +164,7 @@ fn leader_that_removed_itself_tells_the_others_and_steps_down() {
     }
 }
 
-/// E10: An uncommitted membership change was removed from the log by a new leader. The node continued to use
+/// An uncommitted membership change was removed from the log by a new leader. The node continued to use
 /// that membership, or still considered a change to be in progress.
 /// <https://github.com/scylladb/scylladb/issues/30984>
 /// <https://github.com/canonical/raft/issues/250>
@@ -197,7 +197,7 @@ fn before_and_after() -> (String, String) {
     ("voters=[n1 n2 n3] learners=[n4]".to_owned(), "voters=[n1 n2 n3 n4]".to_owned())
 }
 
-/// E11: Commands were proposed in the same batch as a membership change. They were committed by a majority of
+/// Commands were proposed in the same batch as a membership change. They were committed by a majority of
 /// the old members even though the change was already in effect.
 /// <https://github.com/databendlabs/openraft/commit/a5064712>
 #[test]
@@ -217,7 +217,7 @@ fn command_after_change_needs_new_quorum() {
     assert_eq!(cluster.committed(1), 4);
 }
 
-/// E12: A leader in a minority partition changed the membership on its side while the other side continued
+/// A leader in a minority partition changed the membership on its side while the other side continued
 /// with its own leader. Acknowledged writes were lost, or two independent clusters existed.
 /// <https://github.com/RedisLabs/redisraft/issues/17>
 /// <https://github.com/RedisLabs/redisraft/issues/28>
@@ -248,7 +248,7 @@ fn change_in_minority_partition_has_no_effect() {
     }
 }
 
-/// E13: The leader could not accept a membership change. It appended an empty entry in its place without
+/// The leader could not accept a membership change. It appended an empty entry in its place without
 /// reporting an error, and the caller waited forever.
 /// <https://github.com/etcd-io/raft/issues/354>
 /// <https://github.com/cockroachdb/cockroach/issues/105797>
@@ -277,7 +277,7 @@ fn rejected_change_returns_an_error_and_appends_nothing() {
     assert_eq!(rejection(&mut cluster, 1, single(add_voter(5))), transferring);
 }
 
-/// E14: Nodes crashed when the last voter was removed, or when a member was removed while the leader was
+/// Nodes crashed when the last voter was removed, or when a member was removed while the leader was
 /// still sending entries to it.
 /// <https://github.com/tikv/raft-rs/issues/290>
 /// <https://github.com/etcd-io/etcd/issues/13213>
@@ -306,8 +306,6 @@ fn last_voter_is_not_removed() {
 
 /// In another implementation, the leader crashed when it received a response from a member that it had just
 /// removed.
-///
-/// Covers known bug E14.
 #[test]
 fn responses_from_removed_member_are_ignored() {
     let mut cluster = Cluster::of(3);
@@ -325,14 +323,14 @@ fn responses_from_removed_member_are_ignored() {
     assert!(cluster.leads(1));
 }
 
-/// E15: An entry, a read or an election was waiting for a majority. A membership change made the required
+/// An entry, a read or an election was waiting for a majority. A membership change made the required
 /// majority smaller, so that enough nodes had already answered. But nobody checked again, and the operation
 /// kept waiting.
 /// <https://github.com/tikv/raft-rs/issues/221>
 /// <https://github.com/tikv/raft-rs/issues/363>
 ///
 /// Elections are never affected, because no node starts one while a committed membership change is not
-/// applied yet (E2).
+/// applied yet.
 #[test]
 fn smaller_quorum_completes_waiting_operations() {
     let mut cluster = Cluster::of(2);
@@ -351,7 +349,7 @@ fn smaller_quorum_completes_waiting_operations() {
     assert_eq!(reads, [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// E18: A node that was not part of a cluster yet crashed when it was asked to change the membership.
+/// A node that was not part of a cluster yet crashed when it was asked to change the membership.
 /// <https://github.com/databendlabs/openraft/commit/bcc9ac2c>
 /// <https://github.com/databendlabs/openraft/commit/cd7ff90e>
 #[test]
@@ -371,7 +369,7 @@ fn operations_on_a_node_without_a_cluster_are_rejected() {
     assert_eq!(transfer, Err(TransferError::NotLeader { leader: None }));
 }
 
-/// E20: A new leader did not notice that its predecessor had left a membership change in the log. It started
+/// A new leader did not notice that its predecessor had left a membership change in the log. It started
 /// another change at the same time.
 #[test]
 fn inherited_change_blocks_new_change() {

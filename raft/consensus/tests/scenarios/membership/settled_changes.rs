@@ -46,7 +46,7 @@ fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
     assert_eq!(cluster.applied(leader).last().map(String::as_str), Some("afterwards"));
 }
 
-/// J30: A membership change was reported as complete when only the leader knew that it was committed. The
+/// A membership change was reported as complete when only the leader knew that it was committed. The
 /// leader crashed, and the remaining nodes could not elect a new one, although they were a majority of the
 /// new membership.
 ///
@@ -60,7 +60,6 @@ fn settled_addition_survives_leader_crash() {
     go_on_without(&mut cluster, &[1]);
 }
 
-/// Covers known bug J30.
 #[test]
 fn settled_replacement_survives_leader_crash() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -70,7 +69,6 @@ fn settled_replacement_survives_leader_crash() {
     go_on_without(&mut cluster, &[1, 3]);
 }
 
-/// Covers known bug J30.
 #[test]
 fn settled_removal_survives_leader_crash() {
     let mut cluster = Cluster::of(4);
@@ -79,7 +77,6 @@ fn settled_removal_survives_leader_crash() {
     go_on_without(&mut cluster, &[1, 4]);
 }
 
-/// Covers known bug J30.
 #[test]
 fn settled_full_replacement_survives_loss_of_old_voters() {
     let mut cluster = Cluster::with_spares(3, 3);
@@ -89,7 +86,6 @@ fn settled_full_replacement_survives_loss_of_old_voters() {
     go_on_without(&mut cluster, &[1, 2, 3]);
 }
 
-/// Covers known bug J30.
 #[test]
 fn settled_self_removal_survives_leader_shutdown() {
     let mut cluster = Cluster::of(2);
@@ -101,8 +97,6 @@ fn settled_self_removal_survives_leader_shutdown() {
 
 /// As long as only the leader knows that the change is committed, it does not report the change as settled,
 /// although it has applied it.
-///
-/// Covers known bug J30.
 #[test]
 fn change_is_not_settled_while_only_leader_knows_commit() {
     let mut cluster = Cluster::with_spares(2, 1);
@@ -119,8 +113,6 @@ fn change_is_not_settled_while_only_leader_knows_commit() {
 
 /// An earlier version of this library had this bug: a change counted as settled from the moment when it was
 /// handed out until it was applied. A leader that stepped down in between kept that answer for ever.
-///
-/// Covers known bug J30.
 #[test]
 fn change_applied_after_step_down_is_not_settled() {
     let mut cluster = Cluster::of(4);

@@ -19,7 +19,7 @@ fn propose(cluster: &mut Cluster, leader: u64, text: &str) {
     cluster.settle();
 }
 
-/// D7: Snapshots and the membership did not match. A second snapshot without a membership change since the
+/// Snapshots and the membership did not match. A second snapshot without a membership change since the
 /// first contained an old membership or none. An uncommitted change stayed in effect after a snapshot had
 /// replaced it. An old snapshot reverted a newer membership, or a newer membership was stored together with
 /// an older state.
@@ -49,8 +49,6 @@ fn membership_is_kept_across_two_snapshots() {
 
 /// In another implementation, an uncommitted membership change stayed in effect although a snapshot had
 /// replaced the log.
-///
-/// Covers known bug D7.
 #[test]
 fn snapshot_discards_an_uncommitted_change() {
     let mut cluster = forgetful(1);
@@ -80,8 +78,6 @@ fn snapshot_discards_an_uncommitted_change() {
 }
 
 /// In another implementation, a snapshot from before a membership change reverted this change.
-///
-/// Covers known bug D7.
 #[test]
 fn stale_snapshot_does_not_revert_membership() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -98,8 +94,6 @@ fn stale_snapshot_does_not_revert_membership() {
 
 /// In another implementation, a node received a snapshot while it was still applying an earlier membership
 /// change. After a crash, it had the snapshot's membership together with its older state.
-///
-/// Covers known bug D7.
 #[test]
 fn membership_matches_state_after_crash_during_snapshot_install() {
     let mut cluster = Cluster::with_spares(3, 2);
@@ -121,7 +115,7 @@ fn membership_matches_state_after_crash_during_snapshot_install() {
     assert_eq!((cluster.status(3).applied.0, cluster.membership(3)), (2, "voters=[n1 n2 n3 n4]".to_owned()));
 }
 
-/// D11: A snapshot was taken during a joint configuration but stored only the new voters. After it was
+/// A snapshot was taken during a joint configuration but stored only the new voters. After it was
 /// restored, these voters made decisions without the old ones.
 /// <https://github.com/etcd-io/raft/commit/e515a67>
 /// <https://github.com/tikv/raft-rs/issues/416>
@@ -147,7 +141,7 @@ fn snapshot_preserves_joint_configuration() {
     assert!(!cluster.leads(4));
 }
 
-/// D12: A snapshot contained the promotion of one learner to a voter. Another learner that received this
+/// A snapshot contained the promotion of one learner to a voter. Another learner that received this
 /// snapshot became a voter too.
 /// <https://github.com/lni/dragonboat/issues/94>
 /// <https://github.com/tikv/raft-rs/issues/269>

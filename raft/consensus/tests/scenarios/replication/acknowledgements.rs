@@ -7,7 +7,7 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries, co
     envelope(from, to, term, Message::AppendRequest { previous, entries, commit: LogIndex(commit) })
 }
 
-/// J6: A follower acknowledged its complete log, including entries that the leader had not yet compared with
+/// A follower acknowledged its complete log, including entries that the leader had not yet compared with
 /// its own.
 /// <https://github.com/microsoft/CCF/issues/6001>
 #[test]
@@ -24,7 +24,7 @@ fn follower_acknowledges_only_up_to_the_end_of_the_append() {
     assert_eq!(cluster.terms(3), [2], "what it held was never the leader's");
 }
 
-/// J7: The leader's commit index was higher than the last entry in its append. The follower committed up to
+/// The leader's commit index was higher than the last entry in its append. The follower committed up to
 /// the end of its own log, and applied entries from a deposed leader.
 /// <https://github.com/rabbitmq/ra/issues/508>
 /// <https://github.com/apache/kafka/issues/13230>
@@ -35,7 +35,7 @@ fn follower_commits_only_up_to_the_end_of_the_append() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (4, 4));
 }
 
-/// J8: The leader sent entries that the follower already had. It did not count the follower's response as
+/// The leader sent entries that the follower already had. It did not count the follower's response as
 /// progress, and sent the same entries again. It never sent the next entry, at which the logs differed.
 /// <https://github.com/yugabyte/yugabyte-db/issues/32876>
 #[test]
@@ -54,7 +54,7 @@ fn append_of_known_entries_is_followed_by_the_next() {
     assert_eq!(cluster.terms(3), [1, 1, 1, 1, 1, 1, 3]);
 }
 
-/// J10: A new leader's append truncated a follower's log, but the follower did not reduce its record of what
+/// A new leader's append truncated a follower's log, but the follower did not reduce its record of what
 /// was durable. It acknowledged the new entries before they were written.
 /// <https://github.com/rabbitmq/ra/commit/39490978>
 /// <https://github.com/ClickHouse/ClickHouse/issues/102629>
@@ -81,7 +81,7 @@ fn truncation_lowers_the_durable_index() {
     assert_eq!(cluster.terms(1), [1; 10]);
 }
 
-/// J13: A node applied its complete log when it started. This included uncommitted entries, which another
+/// A node applied its complete log when it started. This included uncommitted entries, which another
 /// leader replaced later.
 /// <https://github.com/aeron-io/aeron/issues/1898>
 /// <https://github.com/goraft/raft/issues/69>

@@ -2,7 +2,7 @@
 //!
 //! One bug has no test:
 //!
-//! - H8: The in-flight message limit was lowered at runtime below the current number of in-flight messages,
+//! - The in-flight message limit was lowered at runtime below the current number of in-flight messages,
 //!   and the node panicked. Prevented by design: a running node's `Config` is immutable. Lowering the limit
 //!   requires a restart, after which no messages are in flight. <https://github.com/tikv/raft-rs/issues/452>
 
@@ -19,7 +19,7 @@ fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
     progress
 }
 
-/// H1: The counter for the size of uncommitted entries was not decreased correctly. It grew until the leader
+/// The counter for the size of uncommitted entries was not decreased correctly. It grew until the leader
 /// rejected every proposal.
 /// <https://github.com/etcd-io/etcd/issues/10199>
 /// <https://github.com/cockroachdb/cockroach/issues/31618>
@@ -63,8 +63,6 @@ fn batch_is_accepted_atomically() {
 
 /// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term
 /// was subtracted without having been added.
-///
-/// Covers known bug H1.
 #[test]
 fn noop_entry_does_not_count_as_uncommitted_bytes() {
     let mut cluster = Cluster::of(3);
@@ -112,8 +110,6 @@ fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
 
 /// For accepted or rejected membership changes, the size added to the counter differed from the size
 /// subtracted.
-///
-/// Covers known bug H1.
 #[test]
 fn uncommitted_bytes_return_to_zero_after_membership_changes() {
     let mut cluster = Cluster::of(3);
@@ -131,7 +127,7 @@ fn uncommitted_bytes_return_to_zero_after_membership_changes() {
     }
 }
 
-/// H2: When the leader began to probe a follower again, it reset the number of messages in flight but not
+/// When the leader began to probe a follower again, it reset the number of messages in flight but not
 /// their size in bytes. After some lost messages, the byte limit was permanently reached and nothing more was
 /// sent.
 /// <https://github.com/etcd-io/raft/issues/54>
@@ -154,11 +150,11 @@ fn inflight_bytes_are_cleared_on_reset() {
     cluster.assert_agreement();
 }
 
-/// H3: All messages in a full window were lost. The leader never freed their places in the window, and
+/// All messages in a full window were lost. The leader never freed their places in the window, and
 /// stopped sending.
 /// <https://github.com/etcd-io/etcd/issues/14633>
 ///
-/// H10: After messages were lost, each heartbeat response freed only one place in the full window, or none.
+/// After messages were lost, each heartbeat response freed only one place in the full window, or none.
 /// Replication became very slow.
 /// <https://github.com/etcd-io/raft/commit/dcd623a>
 #[test]
@@ -180,7 +176,7 @@ fn full_window_opens_after_losses() {
     assert_eq!(cluster.applied(3), texts);
 }
 
-/// H4: The leader kept probing a follower that already had all entries.
+/// The leader kept probing a follower that already had all entries.
 /// <https://github.com/etcd-io/raft/issues/52>
 #[test]
 fn caught_up_follower_leaves_probe_state() {
@@ -194,7 +190,7 @@ fn caught_up_follower_leaves_probe_state() {
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
-/// H5: Appends were lost without a connection error. The leader sent them again only together with new
+/// Appends were lost without a connection error. The leader sent them again only together with new
 /// proposals, so without any the follower stayed behind.
 /// <https://github.com/etcd-io/etcd/issues/13951>
 #[test]
@@ -212,8 +208,6 @@ fn lost_appends_are_retransmitted() {
 /// The simulation found this bug in an earlier version of this library: every heartbeat response was taken as
 /// a sign that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries
 /// were sent again and again to followers that were only busy writing.
-///
-/// Covers known bug H5.
 #[test]
 fn heartbeats_for_reads_cause_no_retransmission() {
     let mut cluster = Cluster::of(3);
@@ -234,8 +228,6 @@ fn heartbeats_for_reads_cause_no_retransmission() {
 }
 
 /// When the leader began to probe, a delayed acknowledgement from before opened the whole window at once.
-///
-/// Covers known bug H5.
 #[test]
 fn late_acknowledgement_does_not_end_probing() {
     let mut cluster = Cluster::of(3);
@@ -258,8 +250,6 @@ fn late_acknowledgement_does_not_end_probing() {
 }
 
 /// An earlier version of this library sent every entry several times to a follower with a slow disk.
-///
-/// Covers known bug H5.
 #[test]
 fn slow_follower_disk_causes_no_retransmission() {
     for sync_ticks in [2, 5, 10] {
@@ -316,8 +306,6 @@ fn lost_acknowledgements_cost_one_heartbeat() {
 }
 
 /// Whichever kind of message is lost for a while, the followers catch up afterwards.
-///
-/// Covers known bug H5.
 #[test]
 fn replication_recovers_from_loss_of_any_message_type() {
     for lost in [
@@ -343,7 +331,7 @@ fn replication_recovers_from_loss_of_any_message_type() {
     }
 }
 
-/// H9: After a series of errors, the leader kept sending slowly even though the follower had recovered.
+/// After a series of errors, the leader kept sending slowly even though the follower had recovered.
 /// <https://github.com/databendlabs/openraft/issues/1723>
 #[test]
 fn burst_of_errors_does_not_slow_later_replication() {

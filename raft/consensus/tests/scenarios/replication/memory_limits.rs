@@ -47,7 +47,7 @@ impl Storage for WatchedDisk {
     }
 }
 
-/// H7: When a node started an election, it read all unapplied entries into memory at once to look for
+/// When a node started an election, it read all unapplied entries into memory at once to look for
 /// membership changes.
 /// <https://github.com/etcd-io/raft/issues/32>
 /// <https://github.com/tikv/raft-rs/issues/530>
@@ -79,7 +79,7 @@ fn campaign_scans_unapplied_log_in_pages() {
     assert!((1..=1 << 20).contains(&most), "{most} bytes at once");
 }
 
-/// H11: The limit for unacknowledged messages to a follower counted messages but not bytes. A few large
+/// The limit for unacknowledged messages to a follower counted messages but not bytes. A few large
 /// entries per follower used up all memory.
 /// <https://github.com/cockroachdb/cockroach/issues/90314>
 #[test]

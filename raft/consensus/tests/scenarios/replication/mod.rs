@@ -31,7 +31,7 @@ fn cluster_with(commands: &[&str]) -> Cluster {
     cluster
 }
 
-/// B1: A leader committed an entry from an earlier term as soon as a majority had stored it. Such an entry
+/// A leader committed an entry from an earlier term as soon as a majority had stored it. Such an entry
 /// can still be overwritten (Figure 8 of the Raft paper).
 /// <https://github.com/logcabin/logcabin/issues/44>
 /// <https://github.com/canonical/raft/commit/524f735>
@@ -52,7 +52,7 @@ fn entry_from_earlier_term_is_not_committed_by_counting() {
     assert_eq!(cluster.committed(1), 0);
 }
 
-/// B2: A delayed duplicate of an old append arrived. The follower truncated its log after the entries in this
+/// A delayed duplicate of an old append arrived. The follower truncated its log after the entries in this
 /// append, and so deleted newer entries that it had already acknowledged.
 /// <https://github.com/databendlabs/openraft/commit/9540c904>
 /// <https://github.com/redpanda-data/redpanda/issues/17895>
@@ -81,8 +81,6 @@ fn duplicate_append_does_not_truncate_the_log() {
 }
 
 /// No stale append truncates the log, not even one that starts at the first entry.
-///
-/// Covers known bug B2.
 #[test]
 fn stale_append_never_truncates_log() {
     let log = [1, 1, 2, 2];
@@ -96,7 +94,7 @@ fn stale_append_never_truncates_log() {
     }
 }
 
-/// B3: The entry before an append had been compacted on the leader, which then sent term 0 for it. The
+/// The entry before an append had been compacted on the leader, which then sent term 0 for it. The
 /// follower accepted this as a match, although its log did not reach that far.
 /// <https://github.com/etcd-io/raft/issues/31>
 /// <https://github.com/etcd-io/raft/commit/76f1249>
@@ -119,11 +117,11 @@ fn probe_after_compaction_matches_nothing() {
     cluster.assert_agreement();
 }
 
-/// B4: To find the last entry that its log had in common with a follower's, the leader stepped back by only
+/// To find the last entry that its log had in common with a follower's, the leader stepped back by only
 /// one entry, or one page of entries, per message. With long logs this took very long, or never ended.
 /// <https://github.com/databendlabs/openraft/commit/6d53aa12>
 ///
-/// B17: After several changes of leader, the end of a follower's log conflicted with the leader's log in many
+/// After several changes of leader, the end of a follower's log conflicted with the leader's log in many
 /// terms (Figure 7 of the Raft paper). The leader needed one message for each conflicting entry, or never
 /// found the last common one.
 /// <https://github.com/etcd-io/etcd/issues/11964>
@@ -145,7 +143,7 @@ fn last_common_entry_is_found_in_few_round_trips() {
     assert!(appends <= 3, "{appends} appends for one difference");
 }
 
-/// B6: A heartbeat response arrived after newer append responses. Its older position made the leader believe
+/// A heartbeat response arrived after newer append responses. Its older position made the leader believe
 /// that the follower had lost entries.
 /// <https://github.com/databendlabs/openraft/issues/1500>
 /// <https://github.com/databendlabs/openraft/commit/2bdfae5d>
@@ -162,7 +160,7 @@ fn late_heartbeat_response_does_not_regress_progress() {
     assert_eq!((cluster.committed(1), cluster.progress(1, 2).matched), (2, LogIndex(2)));
 }
 
-/// B7: After a connection error, the leader began to probe a follower again. Then a delayed acknowledgement
+/// After a connection error, the leader began to probe a follower again. Then a delayed acknowledgement
 /// from before the error arrived, and the leader counted entries that the follower had not acknowledged.
 /// <https://github.com/databendlabs/openraft/commit/cecb5de8>
 /// <https://github.com/databendlabs/openraft/commit/fbbf37b1>
@@ -186,8 +184,6 @@ fn late_acknowledgement_after_reset_covers_only_its_entries() {
 
 /// The acknowledgement is even older: it was sent when the same node led an earlier term. The follower has
 /// lost the entry since then.
-///
-/// Covers known bug B7.
 #[test]
 fn acknowledgement_from_earlier_term_is_ignored() {
     // n1 and n2 had the entry 3@1, which n2 has acknowledged. Then n3 became the leader, and replaced it on
@@ -201,7 +197,7 @@ fn acknowledgement_from_earlier_term_is_ignored() {
     assert_eq!(cluster.progress(1, 2).matched, LogIndex::ZERO);
 }
 
-/// B9: A leader became a follower and let the new leader overwrite entries that were already committed.
+/// A leader became a follower and let the new leader overwrite entries that were already committed.
 /// <https://github.com/microsoft/CCF/issues/5674>
 #[test]
 fn committed_entries_are_kept_after_stepping_down() {
@@ -212,7 +208,7 @@ fn committed_entries_are_kept_after_stepping_down() {
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 1], 2));
 }
 
-/// B11: A fuzzer generated append messages that made a follower read past the end of its log or of the
+/// A fuzzer generated append messages that made a follower read past the end of its log or of the
 /// message.
 /// <https://github.com/etcd-io/etcd/issues/13603>
 #[test]
@@ -247,7 +243,7 @@ fn follower() -> Node {
     Node::new(Config::new(NodeId(1)), disk, IoMode::AtOnce)
 }
 
-/// B12: A follower crashed when it received an append that began before the first entry in its compacted log.
+/// A follower crashed when it received an append that began before the first entry in its compacted log.
 /// <https://github.com/etcd-io/raft/issues/36>
 #[test]
 fn append_below_compacted_index_is_harmless() {
@@ -259,7 +255,7 @@ fn append_below_compacted_index_is_harmless() {
     assert_eq!(cluster.terms(2), [] as [u64; 0]);
 }
 
-/// B13: Acknowledgements arrived out of order and moved `nextIndex` back, to `matchIndex` or below it.
+/// Acknowledgements arrived out of order and moved `nextIndex` back, to `matchIndex` or below it.
 /// <https://github.com/etcd-io/raft/issues/149>
 /// <https://github.com/tikv/raft-rs/issues/555>
 /// <https://github.com/tikv/raft-rs/issues/557>
@@ -278,7 +274,7 @@ fn reordered_acknowledgements_do_not_regress_progress() {
     assert_eq!((progress.matched, progress.next), (LogIndex(4), LogIndex(5)));
 }
 
-/// B16: A follower missed the message with the latest commit index. The leader sent the index again only with
+/// A follower missed the message with the latest commit index. The leader sent the index again only with
 /// new entries, so without new proposals the follower never learned it.
 /// <https://github.com/etcd-io/raft/issues/137>
 /// <https://github.com/etcd-io/raft/issues/171>
@@ -295,7 +291,7 @@ fn lost_commit_index_is_retransmitted() {
     assert_eq!(cluster.committed(2), 2);
 }
 
-/// B18: The leader repeated an append without any delay to a follower that rejected it each time. In another
+/// The leader repeated an append without any delay to a follower that rejected it each time. In another
 /// case, the append ended before the first conflicting entry. The follower accepted it each time, and the
 /// leader never got any further.
 /// <https://github.com/apache/ratis/issues/1132>
@@ -313,7 +309,7 @@ fn follower_that_lost_its_log_causes_no_endless_retries() {
     assert_eq!(cluster.applied(3), ["a", "b", "c"]);
 }
 
-/// The second case of B18: the append ends before the first conflicting entry.
+/// The append ends before the first conflicting entry.
 #[test]
 fn conflict_beyond_first_append_is_repaired() {
     let logs: [&[u64]; 3] = [&[1, 1, 1, 1, 3], &[1, 1, 1, 1, 3], &[1, 1, 1, 2]];

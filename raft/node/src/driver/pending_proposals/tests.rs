@@ -50,7 +50,6 @@ fn apply_run(pending_proposals: &mut PendingProposals, ids: &[(u64, u64)], respo
 const OVERWRITTEN: Outcome<&str> = Outcome::rejected(RejectionReason::Overwritten, None);
 const PASSED: Outcome<&str> = Outcome::Unknown(UnknownReason::CoveredBySnapshot);
 
-/// Regression test for known bug I4.
 #[test]
 fn each_waiter_gets_the_response_to_its_own_entry() {
     let mut pending_proposals = pending_proposals();
@@ -64,7 +63,6 @@ fn each_waiter_gets_the_response_to_its_own_entry() {
     assert_eq!(second.try_take(), Some(Outcome::Applied("four")));
 }
 
-/// Regression test for known bug I4.
 #[test]
 fn overwritten_proposal_gets_no_foreign_response() {
     let mut pending_proposals = pending_proposals();
@@ -171,7 +169,6 @@ fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
     assert_eq!(unknown.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn dropped_waiter_resolves_as_stopped() {
     let mut pending_proposals = pending_proposals();
@@ -209,7 +206,6 @@ fn batch_with_an_overwritten_tail_resolves_as_partly_applied() {
     assert_eq!((at_the_end.try_take(), pending_proposals.len()), (partly(1), 0));
 }
 
-/// Regression test for known bug I4.
 #[test]
 fn proposals_of_two_terms_at_the_same_indexes_are_kept_separate() {
     let mut pending_proposals = pending_proposals();

@@ -47,7 +47,6 @@ fn batch_of_commands_is_applied_or_rejected_as_a_whole() {
     assert_eq!(lost.try_take(), Some(rejected(RejectionReason::Overwritten, leader)));
 }
 
-/// Regression test for known bug I1.
 #[test]
 fn command_committed_by_next_leader_is_not_rejected() {
     let mut cluster = Cluster::new(3, &options());
@@ -63,7 +62,7 @@ fn command_committed_by_next_leader_is_not_rejected() {
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
 
-/// I4: Each applied entry completed the oldest pending request. After a leader change, clients received
+/// Each applied entry completed the oldest pending request. After a leader change, clients received
 /// responses to other clients' commands.
 #[test]
 fn each_client_gets_its_own_response_after_a_leader_change() {
@@ -87,7 +86,7 @@ fn each_client_gets_its_own_response_after_a_leader_change() {
     }
 }
 
-/// I3: A client waited forever for its response, because the leader stepped down with the command in its log,
+/// A client waited forever for its response, because the leader stepped down with the command in its log,
 /// the state machine panicked, or the node was stopped.
 /// <https://github.com/databendlabs/openraft/issues/1816>
 /// <https://github.com/databendlabs/openraft/commit/dd29c2e9>
@@ -104,7 +103,6 @@ fn isolated_deposed_leader_reports_an_unknown_outcome() {
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Undecided)));
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn unanswered_forward_has_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
@@ -114,7 +112,6 @@ fn unanswered_forward_has_an_unknown_outcome() {
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn stopping_node_resolves_pending_commands_and_queries() {
     let mut cluster = Cluster::new(3, &options());
@@ -129,8 +126,6 @@ fn stopping_node_resolves_pending_commands_and_queries() {
     assert_eq!(query.try_take(), Some(rejected(RejectionReason::Stopped, None)));
 }
 
-/// Regression test for known bug I1.
-///
 /// The command is committed and a slow state machine is applying it, so the outcome is certain whichever node
 /// becomes the next leader.
 #[test]
@@ -153,7 +148,6 @@ fn command_being_applied_is_answered_after_the_leader_steps_down() {
     assert_eq!(cluster.node(1).status().waiting_proposals, 0);
 }
 
-/// Regression test for known bug J25.
 #[test]
 fn command_from_an_earlier_leadership_is_rejected() {
     let mut cluster = Cluster::new(3, &options());

@@ -25,7 +25,7 @@ impl Cluster {
     }
 }
 
-/// D9: A snapshot became due while another one was still being created. It was never created, and the log
+/// A snapshot became due while another one was still being created. It was never created, and the log
 /// kept growing.
 /// <https://github.com/databendlabs/openraft/issues/1829>
 #[test]
@@ -41,7 +41,6 @@ fn snapshot_due_during_another_is_taken_afterwards() {
     assert_eq!(cluster.make_snapshot(1), Some(LogIndex(21)));
 }
 
-/// Regression test for known bug D10.
 #[test]
 fn command_covered_by_snapshot_has_unknown_outcome() {
     let mut cluster = Cluster::new(3, &short_log());
@@ -168,7 +167,7 @@ fn too_slow_follower_does_not_block_compaction_and_gets_a_new_snapshot() {
     assert_eq!(cluster.restored(), 2);
 }
 
-/// J19: Installing a snapshot took longer than the leader's timeout, or the leader had compacted its log
+/// Installing a snapshot took longer than the leader's timeout, or the leader had compacted its log
 /// again in the meantime. The follower received one snapshot after another and never caught up.
 /// <https://github.com/ClickHouse/NuRaft/issues/121>
 /// <https://github.com/hashicorp/consul/issues/9609>

@@ -94,7 +94,7 @@ fn lease_query_is_answered_when_leases_are_disabled() {
     assert_eq!(ticket.try_take(), answer(&[]));
 }
 
-/// J26: A read started at the same moment as the entry that it was waiting for was applied. The node did not
+/// A read started at the same moment as the entry that it was waiting for was applied. The node did not
 /// notice that the entry was already applied, and the read waited for the next write.
 /// <https://github.com/apache/ratis/issues/1311>
 #[test]
@@ -112,7 +112,7 @@ fn read_completes_when_its_index_is_being_applied() {
     assert!(reads.iter_mut().all(|read| read.try_take() == answer(&["a"])), "needs no tick or write");
 }
 
-/// J26: A read of an index covered by a received snapshot used to wait for the next heartbeat.
+/// A read of an index covered by a received snapshot used to wait for the next heartbeat.
 #[test]
 fn read_completes_when_snapshot_covers_its_index() {
     let mut cluster = Cluster::new(3, &compaction::short_log());

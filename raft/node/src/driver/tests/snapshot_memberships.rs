@@ -3,7 +3,7 @@
 use super::{compaction::short_log, membership::add_voter, *};
 use crate::consensus::EntryKind;
 
-/// J20: A snapshot contained a membership change that came later in the log than the snapshot itself. Another
+/// A snapshot contained a membership change that came later in the log than the snapshot itself. Another
 /// leader replaced this change, but after a restart the node used it anyway.
 /// <https://github.com/nats-io/nats-server/issues/8332>
 /// <https://github.com/ClickHouse/ClickHouse/issues/105784>

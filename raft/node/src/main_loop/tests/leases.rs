@@ -39,7 +39,6 @@ fn lease_read_completes_in_one_iteration() {
     assert_eq!(ticket.try_take(), answered());
 }
 
-/// Regression test for known bug F5.
 #[test]
 fn lease_is_not_trusted_after_a_pause() {
     let mut bench = Bench::with_lease();
@@ -53,7 +52,6 @@ fn lease_is_not_trusted_after_a_pause() {
     assert_eq!(ticket.try_take(), answered());
 }
 
-/// Regression test for known bug F5.
 #[test]
 fn lease_is_not_trusted_after_a_pause_within_an_iteration() {
     let mut bench = Bench::with_lease();
@@ -67,7 +65,6 @@ fn lease_is_not_trusted_after_a_pause_within_an_iteration() {
     assert_eq!(ticket.try_take(), answered());
 }
 
-/// Regression test for known bug F5.
 #[test]
 fn response_from_before_pause_does_not_renew_lease() {
     let mut bench = Bench::with_lease();

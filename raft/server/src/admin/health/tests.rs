@@ -58,7 +58,7 @@ fn healthy_cluster_tolerates_minority_failure() {
     assert!(without_two.fault_tolerance.is_none() && !without_two.problems.is_empty());
 }
 
-/// L5: Two followers could not reach each other. The leader saw no problem, but when it failed, no new leader
+/// Two followers could not reach each other. The leader saw no problem, but when it failed, no new leader
 /// could be elected.
 #[test]
 fn one_way_partition_between_followers_lowers_fault_tolerance() {

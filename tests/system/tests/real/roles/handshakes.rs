@@ -73,7 +73,6 @@ fn greet_with_certificate(address: &str, authority: &Authority, role: Role, hell
     answer[10]
 }
 
-/// Regression test for known bug K2.
 #[test]
 fn derived_secret_cannot_escalate_or_connect_as_peer() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
@@ -89,7 +88,7 @@ fn derived_secret_cannot_escalate_or_connect_as_peer() {
     }
 }
 
-/// K2: Clients had the same secret as the servers. Each of them could send Raft messages, and pose as a server to other
+/// Clients had the same secret as the servers. Each of them could send Raft messages, and pose as a server to other
 /// clients.
 #[test]
 fn peer_connection_requires_server_certificate() {
@@ -104,8 +103,6 @@ fn peer_connection_requires_server_certificate() {
 }
 
 /// A new server that is called by a node assumes that it has lost its data, and refuses to create a cluster.
-///
-/// Regression test for known bug K2.
 #[test]
 fn client_cannot_block_bootstrap() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
@@ -123,7 +120,6 @@ fn client_cannot_block_bootstrap() {
     });
 }
 
-/// Regression test for known bug K2.
 #[test]
 fn client_cannot_impersonate_server() {
     with_each_protection(|credential| {

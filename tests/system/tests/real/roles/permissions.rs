@@ -152,7 +152,7 @@ impl Caller {
     }
 }
 
-/// K1: Every caller that had authenticated could send every request. A client could remove servers, and its bytes could
+/// Every caller that had authenticated could send every request. A client could remove servers, and its bytes could
 /// be read as an internal command: one small request removed all groups.
 #[test]
 fn every_request_enforces_its_role() {
@@ -166,8 +166,6 @@ fn every_request_enforces_its_role() {
 }
 
 /// Without protection every caller is a server, but no server sends this command to another.
-///
-/// Regression test for known bug K1.
 #[test]
 fn remote_restore_command_is_rejected() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
@@ -184,8 +182,6 @@ fn remote_restore_command_is_rejected() {
 }
 
 /// The server with the replica sees the role of the server that forwards, so the first server has to refuse.
-///
-/// Regression test for known bug K1.
 #[test]
 fn forwarding_does_not_escalate_privileges() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());

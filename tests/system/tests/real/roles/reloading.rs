@@ -20,7 +20,7 @@ fn is_open(connection: &mut RawClient) -> bool {
     connection.send(0, &[1, 0, 1, 2]).is_ok() && connection.receive().is_ok()
 }
 
-/// K3: A certificate expired without a warning. New keys needed a restart, and the connections of a key that was
+/// A certificate expired without a warning. New keys needed a restart, and the connections of a key that was
 /// removed stayed open.
 #[test]
 fn secret_rotates_without_restart() {
@@ -93,7 +93,6 @@ fn invalid_secret_file_is_ignored_and_reported() {
     wait_until("the problem has ended", || has_metric(&server, "quorate_credentials_reload_failed", 0));
 }
 
-/// Regression test for known bug K3.
 #[test]
 fn certificates_are_replaced_and_their_expiry_is_reported() {
     const EXPIRY: &str = "quorate_certificate_expiry_timestamp_seconds";

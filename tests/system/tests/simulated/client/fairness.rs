@@ -33,19 +33,17 @@ fn modest_client_waits_for_one_window(load: Load) {
     }
 }
 
-/// Regression test for known bug H13.
 #[test]
 fn queued_commands_do_not_starve_other_clients() {
     modest_client_waits_for_one_window(Load::Command);
 }
 
-/// Regression test for known bug H13.
 #[test]
 fn queued_reads_do_not_starve_other_clients() {
     [Load::Query, Load::Watch].into_iter().for_each(modest_client_waits_for_one_window);
 }
 
-/// H15: Cheap commands widened the window of a client, which then filled the log with expensive ones. All other clients
+/// Cheap commands widened the window of a client, which then filled the log with expensive ones. All other clients
 /// waited until those were applied.
 ///
 /// No server can foresee that, so one wait is as long as the cap allows. The credit ends after half a second.
@@ -69,7 +67,7 @@ fn expensive_burst_after_cheap_commands_causes_bounded_delay() {
     }
 }
 
-/// H13: A leader worked off all waiting reads or commands before it did anything else. A burst of expensive ones
+/// A leader worked off all waiting reads or commands before it did anything else. A burst of expensive ones
 /// starved the other clients, and delayed the heartbeats until another leader was elected.
 #[test]
 fn main_loop_ticks_during_apply_backlog() {

@@ -22,7 +22,7 @@ fn held(server: &Server<Costly>) -> usize {
     metric(server, "quorate_client_bytes")
 }
 
-/// H12: A server limited the number of a client's requests, but not the size of their replies. A few clients that asked
+/// A server limited the number of a client's requests, but not the size of their replies. A few clients that asked
 /// for much and read nothing used up its memory.
 #[test]
 fn unread_replies_stay_within_memory_budget() {
@@ -49,7 +49,6 @@ fn unread_replies_stay_within_memory_budget() {
     });
 }
 
-/// Regression test for known bug H12.
 #[test]
 fn forwarding_server_enforces_its_own_budget() {
     simulate(|| {
@@ -115,7 +114,7 @@ fn batches_keep_order_and_replies_with_a_small_window_and_small_messages() {
     });
 }
 
-/// H16: A quota was kept for each id that a client had chosen itself. One connection invented many ids, and displaced
+/// A quota was kept for each id that a client had chosen itself. One connection invented many ids, and displaced
 /// the sessions of all others.
 ///
 /// This library has no quotas, and a client replaces a session that was displaced.
@@ -168,7 +167,6 @@ fn download_waits_for_late_reader() {
     });
 }
 
-/// Regression test for known bug H14.
 #[test]
 fn oversized_replies_and_states_return_errors() {
     simulate(|| {
@@ -192,7 +190,7 @@ fn oversized_replies_and_states_return_errors() {
     });
 }
 
-/// H14: A reply was larger than the client or the server allowed. The command was applied, but the error did not say
+/// A reply was larger than the client or the server allowed. The command was applied, but the error did not say
 /// so, or the client repeated it until its timeout.
 #[test]
 fn client_accepts_replies_up_to_server_limit() {

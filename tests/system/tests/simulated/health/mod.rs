@@ -40,7 +40,7 @@ fn has_failed(server: &Server<Words>) -> bool {
     server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::StateMachineFailed)
 }
 
-/// L1: A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
+/// A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
 /// stopped the cluster.
 #[test]
 fn hung_follower_disk_reduces_fault_tolerance() {
@@ -79,7 +79,7 @@ fn hung_follower_disk_reduces_fault_tolerance() {
     });
 }
 
-/// L2: A state machine was stuck, and nothing reported it, because the code that would have done so ran on the same
+/// A state machine was stuck, and nothing reported it, because the code that would have done so ran on the same
 /// thread.
 #[test]
 fn stuck_query_or_apply_is_reported() {
@@ -121,7 +121,6 @@ fn backup_names_the_state_machine_that_is_stuck() {
     });
 }
 
-/// Regression test for known bug L3.
 #[test]
 fn permission_error_is_not_reported_as_full_disk() {
     simulate(|| {
@@ -149,7 +148,7 @@ fn permission_error_is_not_reported_as_full_disk() {
     });
 }
 
-/// L4: A server that had just started was reported as healthy, before it had reached the command at which its state
+/// A server that had just started was reported as healthy, before it had reached the command at which its state
 /// fails.
 #[test]
 fn server_is_not_healthy_before_it_has_applied_its_log() {
@@ -176,7 +175,7 @@ fn server_is_not_healthy_before_it_has_applied_its_log() {
     });
 }
 
-/// L7: A follower heard its leader, but could not send to it. It fell behind for ever, and its readiness probe still
+/// A follower heard its leader, but could not send to it. It fell behind for ever, and its readiness probe still
 /// succeeded.
 #[test]
 fn follower_that_cannot_send_to_its_leader_is_not_ready() {

@@ -17,7 +17,7 @@ fn await_obstacle(operation: &mut Operation, words: &str) {
     });
 }
 
-/// L6: Operations asked only whether a server answers. So they gave a vote or the leadership to a replica that had
+/// Operations asked only whether a server answers. So they gave a vote or the leadership to a replica that had
 /// failed, or removed a healthy voter beside it.
 #[test]
 fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
@@ -45,7 +45,6 @@ fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
     });
 }
 
-/// Regression test for known bug L6.
 #[test]
 fn failed_server_does_not_replace_healthy_one() {
     simulate_with_panics(|| {
@@ -65,7 +64,6 @@ fn failed_server_does_not_replace_healthy_one() {
     });
 }
 
-/// Regression test for known bug L6.
 #[test]
 fn promotion_of_a_stalled_learner_waits_or_is_rejected() {
     simulate(|| {

@@ -20,7 +20,7 @@ fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addr
     }
 }
 
-/// E21: All servers came back with their data at new addresses. The new addresses had to be committed, which needed a
+/// All servers came back with their data at new addresses. The new addresses had to be committed, which needed a
 /// leader, which needed the new addresses. The cluster never had a leader again.
 #[test]
 fn all_servers_move_while_old_addresses_are_reused() {
@@ -47,7 +47,7 @@ fn all_servers_move_while_old_addresses_are_reused() {
     });
 }
 
-/// E22: Servers swapped their addresses. Each was refused because the other one was still listed at its new address,
+/// Servers swapped their addresses. Each was refused because the other one was still listed at its new address,
 /// and the answer of one server was taken for that of the other.
 #[test]
 fn servers_that_rotate_their_addresses_keep_their_ids() {
@@ -73,8 +73,6 @@ fn servers_that_rotate_their_addresses_keep_their_ids() {
 }
 
 /// The server with the list is a read replica, so the voters must learn from it where the others are.
-///
-/// Regression test for known bug E21.
 #[test]
 fn one_server_with_the_new_list_connects_all_after_a_second_move() {
     simulate(|| {

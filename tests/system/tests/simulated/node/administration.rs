@@ -30,7 +30,7 @@ fn voter_is_added_and_the_leader_is_removed() {
     });
 }
 
-/// E16: A voter was added that was not running. The larger cluster then needed one more vote for a majority, and could
+/// A voter was added that was not running. The larger cluster then needed one more vote for a majority, and could
 /// not get it.
 /// <https://github.com/f-rustrated/EastGuard/issues/150>
 #[test]
@@ -74,7 +74,7 @@ fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
     });
 }
 
-/// E17: During a membership change, the leader made a blocking call to a follower that did not respond. The leader
+/// During a membership change, the leader made a blocking call to a follower that did not respond. The leader
 /// could do nothing else.
 /// <https://github.com/databendlabs/openraft/issues/1810>
 ///
@@ -91,7 +91,7 @@ fn hung_follower_does_not_delay_membership_change() {
     });
 }
 
-/// J24: A new voter had caught up through a snapshot alone. It was promoted from learner to voter only after the next
+/// A new voter had caught up through a snapshot alone. It was promoted from learner to voter only after the next
 /// write by a client.
 /// <https://github.com/rabbitmq/ra/issues/584>
 #[test]
@@ -195,8 +195,6 @@ fn joined_nodes_outlive_initial_node() {
 }
 
 /// A wiped node and a lagging node could together elect a leader that lacks an acknowledged command.
-///
-/// Regression test for known bug C17.
 #[test]
 fn mem_network_rejects_node_with_lost_storage() {
     simulate(|| {

@@ -47,7 +47,6 @@ fn slow_disk_delays_the_outcome_but_no_heartbeat() {
     });
 }
 
-/// Regression test for known bug A17.
 #[test]
 fn leader_steps_down_when_its_disk_hangs() {
     simulate(|| {

@@ -105,7 +105,6 @@ fn invalid_messages_do_not_stop_a_node() {
     });
 }
 
-/// Regression test for known bug J25.
 #[test]
 fn proposal_for_stale_term_is_rejected() {
     simulate(|| {

@@ -10,7 +10,6 @@ const UNKNOWN: Outcome<usize> = Outcome::Unknown(UnknownReason::Stopped);
 /// How long `Node::stop` waits for a thread that hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Regression test for known bug I3.
 #[test]
 fn stopped_node_answers_waiting_and_later_requests() {
     simulate(|| {
@@ -35,7 +34,6 @@ fn stopped_node_answers_waiting_and_later_requests() {
     });
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn state_machine_that_panics_stops_its_node_and_answers_all_requests() {
     simulate_with_panics(|| {
@@ -56,7 +54,6 @@ fn state_machine_that_panics_stops_its_node_and_answers_all_requests() {
     });
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn callback_may_panic_or_drop_the_node() {
     simulate_with_panics(|| {
@@ -71,7 +68,6 @@ fn callback_may_panic_or_drop_the_node() {
     });
 }
 
-/// Regression test for known bug I3.
 #[test]
 fn storage_that_fails_stops_its_node_and_answers_all_requests() {
     simulate_with_panics(|| {
@@ -89,7 +85,6 @@ fn storage_that_fails_stops_its_node_and_answers_all_requests() {
     });
 }
 
-/// Regression test for known bug I6.
 #[test]
 fn dropped_node_is_stopped() {
     simulate(|| {
@@ -100,7 +95,6 @@ fn dropped_node_is_stopped() {
     });
 }
 
-/// Regression test for known bug I6.
 #[test]
 fn stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
     simulate(|| {

@@ -105,7 +105,7 @@ fn restarted_node_restores_snapshot() {
     });
 }
 
-/// D16: The leader serialized a large snapshot on the same thread that sends heartbeats. Its followers timed out and
+/// The leader serialized a large snapshot on the same thread that sends heartbeats. Its followers timed out and
 /// elected another leader, each time.
 /// <https://github.com/camunda/camunda/issues/6269>
 /// <https://github.com/etcd-io/etcd/issues/3777>

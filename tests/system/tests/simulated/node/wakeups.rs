@@ -64,7 +64,7 @@ fn in_each_way(test: impl Fn(Alone)) {
     });
 }
 
-/// J28: A node processed a message but executed the resulting work only when the next message arrived. If none arrived,
+/// A node processed a message but executed the resulting work only when the next message arrived. If none arrived,
 /// the work was never done.
 /// <https://github.com/databendlabs/openraft/commit/c37ac891>
 #[test]
@@ -78,8 +78,6 @@ fn follower_acts_on_a_message_without_waiting_for_the_next() {
 }
 
 /// A leader tells its followers and clients of a commit, though no message follows the acknowledgement that led to it.
-///
-/// Regression test for known bug J28.
 #[test]
 fn leader_acts_on_a_message_without_waiting_for_the_next() {
     in_each_way(|leader| {

@@ -71,7 +71,6 @@ fn wrong_protocol_at_peer_address_is_detected() {
     });
 }
 
-/// Regression test for known bug C17.
 #[test]
 fn wiped_node_is_refused_by_former_peers() {
     simulate(|| {
@@ -103,8 +102,6 @@ fn node_that_was_restarted_with_its_disk_is_accepted() {
 
 /// An earlier version of this library had this bug: by default, a node forgot the incarnations of its peers when it
 /// restarted. An emptied node and a lagging one restarted together, and elected a leader without an acknowledged write.
-///
-/// Regression test for known bug C17.
 #[test]
 fn incarnations_file_is_required_by_default() {
     simulate(|| {
@@ -114,7 +111,6 @@ fn incarnations_file_is_required_by_default() {
     });
 }
 
-/// Regression test for known bug C17.
 #[test]
 fn wiped_node_is_refused_by_restarted_peers() {
     simulate(|| {

@@ -106,7 +106,6 @@ fn partial_snapshot_is_discarded_after_ten_minutes_without_its_sender() {
     });
 }
 
-/// Regression test for known bug D14.
 #[test]
 fn oversized_snapshot_is_rejected_before_transfer() {
     simulate(|| {
@@ -119,7 +118,6 @@ fn oversized_snapshot_is_rejected_before_transfer() {
     });
 }
 
-/// Regression test for known bug D1.
 #[test]
 fn snapshot_whose_connection_breaks_is_reported() {
     simulate(|| {
@@ -183,7 +181,7 @@ fn snapshot_is_resumed_where_its_connection_broke() {
     }
 }
 
-/// J17: The transfer of a snapshot was interrupted. Some of its chunks became part of the next snapshot, which was not
+/// The transfer of a snapshot was interrupted. Some of its chunks became part of the next snapshot, which was not
 /// detected because the checksum covered only the last chunk.
 /// <https://github.com/deventlab/d-engine/issues/368>
 /// <https://github.com/camunda/camunda/issues/57874>
@@ -224,7 +222,6 @@ fn newer_snapshot_does_not_cancel_one_in_flight() {
     });
 }
 
-/// Regression test for known bug D13.
 #[test]
 fn snapshot_from_newer_term_replaces_one_in_flight() {
     simulate(|| {
