@@ -157,7 +157,7 @@ pub mod internals {
             encode_within, read_state,
         },
         state_machine::write_state,
-        verify::{Verifier, write_and_verify},
+        verify::{SharedVerifier, write_and_verify},
     };
 }
 

@@ -21,7 +21,7 @@ use crate::{
         EncodingError, decode_command, decode_forwarded_command, decode_new_command, read, write,
         write_verified,
     },
-    verify::Verifier,
+    verify::SharedVerifier,
 };
 
 /// A [`StateMachine`] that wraps a [`Replicated`] type. See the [crate documentation](super).
@@ -51,7 +51,7 @@ pub struct Typed<R> {
     /// Header of the last applied command. Its epoch never decreases.
     header: Option<Header>,
     clone_check: CloneCheck,
-    _verifier: Verifier,
+    _verifier: SharedVerifier,
 }
 
 /// The prefix of an encoded command or state.
@@ -92,7 +92,7 @@ impl<R: Replicated> Typed<R> {
     /// see [`Node::start`](quorate_node::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state, header: None, clone_check: CloneCheck::default(), _verifier: Verifier::default() }
+        Self { state, header: None, clone_check: CloneCheck::default(), _verifier: SharedVerifier::default() }
     }
 
     /// Returns the state as of this node's last applied entry.

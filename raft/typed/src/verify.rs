@@ -25,9 +25,9 @@ static SHARED: PerProcess<Mutex<Weak<VerifierThread>>> = PerProcess::new();
 /// A handle to the process's verifier thread. Each `Typed` and each `Server` holds one, so that the thread outlives a
 /// single snapshot.
 #[derive(Clone)]
-pub struct Verifier(Arc<VerifierThread>);
+pub struct SharedVerifier(Arc<VerifierThread>);
 
-impl Default for Verifier {
+impl Default for SharedVerifier {
     fn default() -> Self {
         let shared = SHARED.get();
         let mut shared = shared.lock();
@@ -37,9 +37,9 @@ impl Default for Verifier {
     }
 }
 
-impl fmt::Debug for Verifier {
+impl fmt::Debug for SharedVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Verifier").finish_non_exhaustive()
+        f.debug_struct("SharedVerifier").finish_non_exhaustive()
     }
 }
 
@@ -103,7 +103,7 @@ pub fn write_and_verify<T: Send + 'static, E: Send + 'static>(
     let failed = &mut has_verifier_failed;
     // The closure owns the pipe, so the verifier finishes when `write` does, even if `write` panics.
     let on_written = move |bytes: &[u8]| pipe.write_all(bytes).inspect_err(|_| *failed = true);
-    let (written, verified) = Verifier::default().0.run(Box::new(task), || {
+    let (written, verified) = SharedVerifier::default().0.run(Box::new(task), || {
         // Wait for the verifier even after a panic, because the caller may then delete the files that it uses.
         let written = catch_unwind(AssertUnwindSafe(|| write(&mut Tap { output, on_written })));
         (written, result.recv())

@@ -1,8 +1,8 @@
 //! Loggers and log destinations.
 //!
 //! A `Server` or `Node` logs without any setup: it writes warnings and errors to stderr. With the `tracing` feature,
-//! it sends its messages to the `tracing` subscriber instead. Use its builder's `logger` method to change this. Lower
-//! layers, such as `Node`, always require a [`Logger`].
+//! it sends its messages to the `tracing` subscriber instead. Use its builder's `logger` method to change this.
+//! A `RawNode` always requires a [`Logger`].
 //!
 //! These functions create a logger:
 //!

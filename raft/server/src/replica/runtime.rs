@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     env::sync::RwLock,
     log::DiskLog,
-    node::{Host, typed::internals::Verifier},
+    node::{Host, typed::internals::SharedVerifier},
     util::latch::LatchGuard,
 };
 
@@ -20,7 +20,7 @@ pub(crate) struct Resources {
     pub(crate) host: Host,
     /// Shutdown waits until all clones are dropped, because their owners may be using the data directory.
     pub(crate) in_use: Arc<LatchGuard>,
-    pub(crate) _verifier: Verifier,
+    pub(crate) _verifier: SharedVerifier,
 }
 
 impl Runtime {

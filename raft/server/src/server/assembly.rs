@@ -15,7 +15,7 @@ use crate::{
     health::Conditions,
     log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
     metadata::{MemberInfo, OptionalAddress},
-    node::{Host, internals::HostExt as _, typed::internals::Verifier},
+    node::{Host, internals::HostExt as _, typed::internals::SharedVerifier},
     repair::Repairer,
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Replicas,
@@ -168,7 +168,7 @@ impl StartingServer {
             log,
             host,
             in_use: Arc::new(in_use),
-            _verifier: Verifier::default(),
+            _verifier: SharedVerifier::default(),
         }));
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
         let stores = self.open_stores()?;
