@@ -13,7 +13,6 @@
 //! in a later one, once the writer and the followers have reported. Everything that arrives during an iteration is
 //! handled together in the next one, so batches grow with load.
 
-pub(crate) mod apply_delay;
 pub(crate) mod commit_notices;
 pub(crate) mod event;
 mod lazy_wakeup;
@@ -149,7 +148,7 @@ impl<C: Clock> MainLoop<C> {
         node.schedule_writes(tasks)?;
         node.send_messages(now)?;
         node.update_quiescence(is_tick, now);
-        node.schedule_applies(is_tick, now, tasks);
+        node.schedule_applies(is_tick, tasks);
         node.end_iteration(is_tick)
     }
 }

@@ -22,8 +22,6 @@ pub(crate) struct Dispatch {
     pub(crate) jobs: Vec<ApplyJob>,
     /// The last entry dispatched to the applier, either directly or as part of a snapshot.
     pub(crate) last: EntryId,
-    /// Whether the last entries were committed together with new ones, whose commit will follow.
-    pub(crate) expects_more: bool,
     /// The applied index, as of the applier's last report.
     pub(crate) applied: LogIndex,
     /// The failure that [halted](crate::state_machine::extension) the applier, if any.
@@ -58,7 +56,6 @@ impl Dispatch {
         Self {
             jobs: Vec::new(),
             last: applied,
-            expects_more: false,
             applied: applied.index,
             failure: None,
             is_durable,

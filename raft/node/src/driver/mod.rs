@@ -220,7 +220,6 @@ impl Driver {
             let waiters = self.proposals.on_committed(&entries, &self.raw, now);
             let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
             self.dispatch.apply(entries, waiters);
-            self.dispatch.expects_more = !ready.entries.is_empty();
             self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
         }
         self.dispatch.count_backlog(ready, self.raw.hard_state().commit);

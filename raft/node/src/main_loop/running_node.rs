@@ -18,7 +18,6 @@ use crate::{
     env::Instant,
     error::{Component, StopReason},
     main_loop::{
-        apply_delay::ApplyDelay,
         commit_notices::CommitNotices,
         event::{Control, NodeKey, Request, TransportReport},
         shared::Shared,
@@ -40,7 +39,6 @@ pub(crate) struct RunningNode {
     pub(crate) applier: Arc<ApplyTask>,
     pub(crate) snapshotter: Snapshotter,
     pub(crate) notices: CommitNotices,
-    pub(crate) apply_delay: ApplyDelay,
     pub(crate) quiescence: Quiescence,
     pub(crate) ticker: Ticker,
     /// The deadline under which the node is registered in its loop's timers.
@@ -183,12 +181,11 @@ impl RunningNode {
         Ok(())
     }
 
-    /// Passes the driver's jobs to the applier, unless they can wait. On a tick, also checks that the applier is making progress.
-    pub(super) fn schedule_applies(&mut self, is_tick: bool, now: Duration, tasks: &mut Tasks) {
+    /// Passes the driver's jobs to the applier. On a tick, also checks that the applier is making progress.
+    pub(super) fn schedule_applies(&mut self, is_tick: bool, tasks: &mut Tasks) {
         // A quiesced node has no next tick at which it would find a report.
         self.shared.report_wakeup.set_awaited(self.driver.awaits_applier() || self.quiescence.is_quiesced());
-        let is_held_back = self.apply_delay.holds_back(&self.driver, now);
-        if !is_held_back && self.applier.queue.push(&mut self.driver.dispatch.jobs) {
+        if self.applier.queue.push(&mut self.driver.dispatch.jobs) {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         if is_tick {
@@ -289,7 +286,7 @@ impl RunningNode {
     /// Records in `timers` when the node must run again even if nothing arrives.
     pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
         let tick = if self.quiescence.is_quiesced() { None } else { Some(self.ticker.next()) };
-        let next = [tick, self.notices.due(), self.apply_delay.due()].into_iter().flatten().min();
+        let next = [tick, self.notices.due()].into_iter().flatten().min();
         if next == self.timer {
             return;
         }
@@ -330,8 +327,7 @@ impl RunningNode {
             self.applier.give_up();
         }
         self.shared.activity.is_stopping.store(true, Ordering::Relaxed);
-        self.driver.dispatch.jobs.push(ApplyJob::Stop);
-        let was_idle = self.applier.queue.push(&mut self.driver.dispatch.jobs);
+        let was_idle = self.applier.queue.push(&mut vec![ApplyJob::Stop]);
         let is_idle = self.applier.queue.close();
         if was_idle || is_idle {
             tasks.applies.push(Arc::clone(&self.applier));

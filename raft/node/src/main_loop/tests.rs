@@ -21,7 +21,6 @@ use crate::{
     health::Conditions,
     internals::HandleExt as _,
     main_loop::{
-        apply_delay::ApplyDelay,
         commit_notices::CommitNotices,
         event::{Control, LoopSender},
         running_node::WriteMode,
@@ -140,7 +139,6 @@ impl Bench {
                 alive(),
             ),
             notices: CommitNotices::default(),
-            apply_delay: ApplyDelay::default(),
             quiescence: Quiescence::default(),
             ticker: Ticker::new(options.tick, now),
             timer: None,

@@ -30,7 +30,6 @@ use crate::{
     health::Conditions,
     main_loop::{
         MainLoop,
-        apply_delay::ApplyDelay,
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
         running_node::{RunningNode, WriteMode},
@@ -336,7 +335,6 @@ impl HostExt for Host {
             applier,
             snapshotter: Snapshotter::new(Arc::clone(&inner.snapshots), report_snapshot, snapshotting.0),
             notices: CommitNotices::default(),
-            apply_delay: ApplyDelay::default(),
             quiescence,
             ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
             driver,

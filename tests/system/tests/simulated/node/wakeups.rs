@@ -226,40 +226,11 @@ fn append_and_commit_previous(follower: &Alone, index: u64) {
 }
 
 #[test]
-fn held_back_entries_are_applied_without_a_further_message() {
+fn entries_committed_by_an_append_are_applied_without_a_further_message() {
     in_each_way(|follower| {
         append_and_commit_previous(&follower, 1);
         append_and_commit_previous(&follower, 2);
         becomes_true(AT_ONCE, "it is applied", || follower.journal.lines() == ["x"]);
-    });
-}
-
-#[test]
-fn follower_holds_back_entries_briefly_and_only_while_nobody_needs_them() {
-    simulate(|| {
-        let follower = Alone::new(MemStorage::with_voters([N1, N2]));
-        let applied = || follower.journal.lines().len();
-        append_and_commit_previous(&follower, 1);
-        append_and_commit_previous(&follower, 2);
-        sleep(MILLISECOND);
-        assert_eq!(applied(), 0, "more entries are about to be committed");
-        append_and_commit_previous(&follower, 3);
-        sleep(3 * MILLISECOND / 2);
-        assert_eq!(applied(), 2, "a further append does not prolong the delay");
-
-        append_and_commit_previous(&follower, 4);
-        let query = follower.node.handle().query_at((), Consistency::Local);
-        assert_eq!(takes(Duration::ZERO..MILLISECOND, || outcome(query)).applied().unwrap().len(), 3);
-
-        append_and_commit_previous(&follower, 5);
-        follower.receive(Message::CommitNotice { commit: LogIndex(5) });
-        sleep(MILLISECOND);
-        assert_eq!(applied(), 5, "no further commit will follow");
-
-        append_and_commit_previous(&follower, 6);
-        append_and_commit_previous(&follower, 7);
-        follower.node.stop().unwrap();
-        assert_eq!(follower.journal.lines().len(), 6);
     });
 }
 
