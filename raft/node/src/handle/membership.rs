@@ -10,12 +10,15 @@ use crate::{
     consensus::{ChangeStep, ConfChange, ConfChangeError, Membership, NodeId, StateRole, Transition},
     driver::membership::MembershipChange,
     env::{Instant, thread},
-    main_loop::event::Request,
+    main_loop::event::{Control, Request},
     request::{
         outcome::{MembershipError, Outcome, Rejection, RejectionReason, UnknownReason},
         ticket::Ticket,
     },
 };
+
+/// The longest wait between two checks of a change's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<S> Handle<S> {
     /// Proposes a single membership change. Only the leader accepts it. Once the change is
@@ -77,6 +80,7 @@ impl<S> Handle<S> {
         let begin = Instant::now();
         let timeout = if self.would_deadlock() { Duration::ZERO } else { timeout };
         let time_left = || timeout.saturating_sub(begin.elapsed());
+        let pause = self.shared.tick.min(POLL_INTERVAL);
         loop {
             let core = self.status().core;
             let membership = &core.membership;
@@ -91,7 +95,8 @@ impl<S> Handle<S> {
             let as_learners: Vec<_> = strangers.map(|node| ChangeStep::AddLearner(*node)).collect();
             let is_last = as_learners.is_empty();
             if is_last
-                && let Some(node) = new_voters.into_iter().find(|node| !self.catches_up(*node, time_left))
+                && let Some(node) =
+                    new_voters.into_iter().find(|node| !self.catches_up(*node, pause, time_left))
             {
                 return Outcome::rejected(
                     RejectionReason::Membership(MembershipError::NotCaughtUp { node }),
@@ -106,10 +111,8 @@ impl<S> Handle<S> {
             }
             match self.take_steps(membership, if is_last { steps } else { as_learners }).wait(time_left()) {
                 Ok(Outcome::Applied(_)) if !is_last => {}
-                Ok(Outcome::Rejected(rejection))
-                    if is_temporary(rejection.reason) && time_left() > self.shared.tick =>
-                {
-                    thread::sleep(self.shared.tick);
+                Ok(Outcome::Rejected(rejection)) if is_temporary(rejection.reason) && time_left() > pause => {
+                    thread::sleep(pause);
                 }
                 Ok(outcome) => return outcome,
                 Err(_) => return Outcome::Unknown(UnknownReason::Undecided),
@@ -122,7 +125,7 @@ impl<S> Handle<S> {
     /// In each round, the learner must receive all entries that existed at the start of the round. It has
     /// caught up once a round takes less than an election timeout, because the remaining entries will then
     /// take no longer (thesis §4.2.1).
-    fn catches_up(&self, learner: NodeId, time_left: impl Fn() -> Duration) -> bool {
+    fn catches_up(&self, learner: NodeId, pause: Duration, time_left: impl Fn() -> Duration) -> bool {
         let mut round = None;
         while !time_left().is_zero() {
             let status = self.status();
@@ -130,7 +133,10 @@ impl<S> Handle<S> {
             let now = status.counters.ticks;
             let (last, since) = *round.get_or_insert((core.last_index, now));
             match core.progress.iter().find(|(node, _)| *node == learner) {
-                Some((_, progress)) if progress.matched < last => thread::sleep(self.shared.tick),
+                Some((_, progress)) if progress.matched < last => {
+                    self.shared.to_loop.control(Control::PublishStatus);
+                    thread::sleep(pause);
+                }
                 Some(_) if now - since >= self.shared.election_ticks => round = None,
                 Some(_) | None => return true,
             }

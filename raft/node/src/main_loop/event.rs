@@ -80,6 +80,8 @@ pub(crate) enum Control {
     CompactionNeeded,
     /// See `HandleExt::discard_log`.
     DiscardLog(LogIndex, Completion<LogIndex>),
+    /// Publish the status without waiting for the next tick.
+    PublishStatus,
     /// A signal from the server's failure detector.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.

@@ -133,6 +133,7 @@ impl RunningNode {
                 driver.snapshots.compaction.discard_through(last);
                 driver.snapshots.requests.push((last, completion));
             }
+            Control::PublishStatus => driver.has_new_status = true,
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
             Control::TransferAndStop => driver.begin_stop(),
         }

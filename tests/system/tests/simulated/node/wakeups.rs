@@ -150,6 +150,21 @@ fn reads_and_snapshots_wait_for_no_tick() {
 }
 
 #[test]
+fn add_voter_waits_for_no_tick_and_keeps_its_timeout() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            let leader = nodes.handle(N1);
+            write_twice(nodes);
+            nodes.start_node(NodeId(4));
+            leader.add_voter(NodeId(4), LONG_TICK).into_result().unwrap();
+            let absent = leader.add_voter(NodeId(5), 100 * MILLISECOND).into_result().unwrap_err();
+            assert_contains(&absent, "did not catch up");
+        },
+    );
+}
+
+#[test]
 fn membership_changes_and_status_changes_wait_for_no_tick() {
     without_ticks(
         |_| {},
