@@ -76,8 +76,9 @@ pub enum StartError {
     },
     /// The node could append entries that exceed the transport's maximum message size.
     #[error(
-        "{name} is {bytes}, but the transport limits messages to {max} bytes; raise the transport's \
-         max_message_bytes to at least {needed} on all nodes"
+        "raft.{name} is {bytes}, but the transport limits messages to {max} bytes; on all nodes, lower \
+         raft.{name} to {} or raise the transport's max_message_bytes to at least {needed}",
+        .max.saturating_sub(.needed - .bytes)
     )]
     MessageTooLarge {
         /// The field of [`Config`](crate::consensus::Config) that is too large.

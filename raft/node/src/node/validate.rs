@@ -63,7 +63,9 @@ mod tests {
             rejected.contains("max_entry_bytes is 52428800") && rejected.contains("at least 52432896"),
             "{rejected}"
         );
-        config.max_entry_bytes = 1;
+        assert!(rejected.contains("lower raft.max_entry_bytes to 16773120"), "{rejected}");
+        config.max_entry_bytes = 16_773_120;
+        check_settings(&config, &Options::default(), 16 << 20).unwrap();
         config.max_message_bytes = 16 << 20;
         assert!(check_settings(&config, &Options::default(), 16 << 20).is_err());
 
