@@ -13,6 +13,8 @@ mod protocol;
 mod service;
 #[cfg(unix)]
 mod state;
+#[cfg(all(test, unix))]
+mod tests;
 #[cfg(unix)]
 mod transport;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_node::{
-    BoxError, StateMachine,
+    BoxError, StateMachine, UnknownCommand,
     consensus::{Bytes, EntryId, NodeId, WriteSnapshotFn},
 };
 use quorate_typed::{decode, decode_command, encode};
@@ -48,7 +48,7 @@ impl StateMachine for Numbers {
     type Answer = u64;
 
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Option<u64>, BoxError> {
-        match decode_command(command)? {
+        match decode_command(command).map_err(UnknownCommand::new)? {
             Command::Next { client, sequence } => {
                 let session = self.state.sessions.entry(client).or_default();
                 if sequence > session.sequence {
@@ -63,6 +63,10 @@ impl StateMachine for Numbers {
                 Ok(None)
             }
         }
+    }
+
+    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
+        decode_command::<Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn query(&self, (): ()) -> u64 {

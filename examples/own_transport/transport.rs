@@ -28,15 +28,26 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(crate) struct UnixTransport {
     pub(crate) network: Arc<Network>,
-    /// Each peer has a separate queue for snapshots, so that they do not delay heartbeats.
-    pub(crate) queues: BTreeMap<(NodeId, bool), SyncSender<Envelope>>,
+    pub(crate) queues: BTreeMap<(NodeId, Lane), SyncSender<Envelope>>,
+}
+
+/// Each peer has a queue and a connection per lane, so that large messages do not delay heartbeats and votes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    Control,
+    Entries,
+    Snapshots,
 }
 
 impl Transport for UnixTransport {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         for envelope in messages.drain(..) {
-            let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
-            let queue = self.queues.entry((envelope.to, is_snapshot));
+            let lane = match envelope.message {
+                Message::AppendRequest { .. } | Message::Propose { .. } => Lane::Entries,
+                Message::SnapshotRequest { .. } => Lane::Snapshots,
+                _ => Lane::Control,
+            };
+            let queue = self.queues.entry((envelope.to, lane));
             let queue = queue.or_insert_with(|| spawn_sender(Arc::clone(&self.network)));
             // Drop the message if the queue is full.
             drop(queue.try_send(envelope));

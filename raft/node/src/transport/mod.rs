@@ -19,8 +19,11 @@ pub trait Transport: Send {
     /// Sends all `messages` to their receivers. The node drops any messages left in the vector afterwards.
     ///
     /// This method must not block. Drop messages that can be neither sent nor queued: Raft retransmits them
-    /// if necessary. Messages to the same node should arrive in order, but Raft remains correct even if they
-    /// do not.
+    /// if necessary.
+    ///
+    /// Do not queue other messages behind those that carry entries, `AppendRequest` and `Propose`. On a slow link,
+    /// the delayed heartbeats would cause elections. Otherwise, messages to the same node should arrive in order,
+    /// but Raft remains correct even if they do not.
     fn send(&mut self, messages: &mut Vec<Envelope>);
 
     /// Like [`send`](Self::send), but may buffer the messages until [`flush`](Self::flush) is called. A main
