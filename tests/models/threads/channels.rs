@@ -15,7 +15,8 @@ fn receiver_gets_all_messages_and_then_the_disconnection() {
         explore(2, move || {
             let (sender, receiver) = channel();
             let senders = [(sender.clone(), 1), (sender, 2)];
-            let threads = senders.map(|(sender, message)| thread::spawn(move || sender.send(message).unwrap()));
+            let threads =
+                senders.map(|(sender, message)| thread::spawn(move || sender.send(message).unwrap()));
             assert_eq!(receiver.iter().sum::<u32>(), 3);
             threads.into_iter().for_each(|thread| thread.join().unwrap());
         });

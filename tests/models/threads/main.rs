@@ -10,6 +10,7 @@ mod channels;
 mod clients;
 mod env;
 mod jobs;
+mod observed_channel;
 mod quiesce;
 
 use std::{
@@ -62,7 +63,13 @@ mod util {
     pub(crate) mod panics;
 }
 
-use self::env::{Instant, sync, thread};
+// The library's channel finds `observed_channel` under crossbeam's name.
+extern crate self as crossbeam_channel;
+use self::{
+    env::{Instant, sync, thread},
+    observed_channel::{Receiver, Sender, bounded, unbounded},
+};
+pub use crossbeam::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 
 mod group {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
