@@ -39,6 +39,7 @@ pub(crate) enum Lane {
     Snapshots,
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other messages are small")]
 impl Transport for UnixTransport {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         for envelope in messages.drain(..) {

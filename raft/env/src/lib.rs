@@ -22,7 +22,8 @@
 )]
 
 pub mod channel;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod channel_tests;
 mod file_system;
 pub mod fs;

@@ -64,7 +64,7 @@ impl World {
             ConfChangeError::Change(reason) => {
                 (status.membership.after(change).as_ref() == Err(reason), "changes refused: no sense")
             }
-            _ => panic!("this test does not know the error {error:?}"),
+            ConfChangeError::TooLarge { .. } | _ => panic!("this test does not know the error {error:?}"),
         };
         assert!(is_true, "{} refuses a change for no reason: {error}: {status:#?}", status.id);
         self.counts.count(what);
