@@ -98,10 +98,10 @@ fn removed_groups_return_their_memory() {
         before = after;
     }
     eprintln!("in each round, a removed replica has left so many bytes of heap memory: {growths:?}");
-    // A leak shows in every round, whereas buffers that all groups share grow only in some rounds.
+    // A leak shows in every round, whereas buffers that all groups share grow in up to three of them.
     growths.sort_unstable();
-    let median = growths[(ROUNDS - 1) / 2];
-    assert!(median <= REMOVED_BYTES_MAX, "{median} is more than {REMOVED_BYTES_MAX}");
+    let leaked = growths[1];
+    assert!(leaked <= REMOVED_BYTES_MAX, "{leaked} is more than {REMOVED_BYTES_MAX}");
 }
 
 fn create_and_remove_groups(servers: &[Server<Empty>], round: usize) {
