@@ -10,7 +10,7 @@ use quorate_node::{
     BoxError, StateMachine, UnknownCommand,
     consensus::{Bytes, EntryId, NodeId, WriteSnapshotFn},
 };
-use quorate_typed::{decode, decode_command, encode};
+use quorate_typed::{decode, decode_command, decode_new_command, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{protocol::Member, transport::Network};
@@ -66,7 +66,7 @@ impl StateMachine for Numbers {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_command::<Command>(command).map(drop).map_err(UnknownCommand::new)
+        decode_new_command::<Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
     fn query(&self, (): ()) -> u64 {

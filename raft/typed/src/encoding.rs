@@ -14,6 +14,7 @@ mod deserializer;
 mod digest;
 mod error;
 mod input;
+mod keys;
 #[cfg(test)]
 mod request_tests;
 mod serializer;
@@ -40,7 +41,7 @@ use self::{
     error::{Error, reason},
     input::{Input, Lent},
     serializer::{Overflow, serialize},
-    unknown_fields::require_known,
+    unknown_fields::{require_all_reappear, require_none_ignored},
 };
 pub use self::{
     digest::{Digest, answer_hash},
@@ -133,25 +134,31 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     Ok(decode_noting_ignored(bytes, Depth::new())?.0)
 }
 
-/// Decodes a command or a query. Unlike [`decode`], this rejects [unknown fields](super#unknown-fields): a server
-/// that ignored them would apply the command differently from what its sender and the other servers expect.
+/// Decodes a command from the log. Unlike [`decode`], this fails if the type [ignores a field](super#unknown-fields): a
+/// server that went on would apply the command differently from what its sender and the other servers expect.
 ///
 /// # Errors
 /// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_request(bytes, Depth::new())
+    let (command, reencoded) = decode_and_reencode::<T>(bytes, Depth::new())?;
+    if let Some(reencoded) = reencoded {
+        let original = fingerprint(&command)?;
+        require_none_ignored(bytes, &reencoded, |probe| {
+            decode::<T>(probe).is_ok_and(|decoded| fingerprint(&decoded).is_ok_and(|it| it == original))
+        })?;
+    }
+    Ok(command)
 }
 
-/// Like [`decode_command`], with the lower nesting limit of a command that is not in the log yet. Commands in the log
-/// must never be subject to that limit, because a server that cannot decode one has to stop.
-pub fn decode_forwarded_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_request(bytes, Depth::NEW_COMMAND)
-}
-
-/// Like [`decode_forwarded_command`], but for a command from a client, which must also round-trip. A foreign client
-/// can send a value that ours would reject, and that no snapshot could store.
+/// Decodes a command from a client, for [`StateMachine::check`](quorate_node::StateMachine::check). This is stricter
+/// than [`decode_command`], because a command that is not in the log yet can still be rejected.
+///
+/// # Errors
+/// [`EncodingError`] if the command has an [unknown field](super#unknown-fields), or [would not be
+/// preserved](super#which-types).
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let command = decode_forwarded_command(bytes)?;
+    // A foreign client can send a value that ours would reject, and that no snapshot could store.
     let reencoded = reencode(&command)?;
     if reencoded != bytes {
         require_decodes_to::<T>(&reencoded, fingerprint(&command)?, Depth::NEW_COMMAND)?;
@@ -159,14 +166,37 @@ pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Resu
     Ok(command)
 }
 
+/// Like [`decode_new_command`], without the round trip, which the follower has already checked.
+pub fn decode_forwarded_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_request(bytes, Depth::NEW_COMMAND)
+}
+
+/// Decodes a query, and rejects [unknown fields](super#unknown-fields).
+pub fn decode_query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_request(bytes, Depth::new())
+}
+
 fn decode_request<T: Serialize + DeserializeOwned>(bytes: &[u8], depth: Depth) -> Result<T, EncodingError> {
-    // The application's type may swallow errors, so it cannot be relied on to reject malformed input.
-    decode_noting_ignored::<IgnoredAny>(bytes, depth)?;
-    let (request, may_have_ignored) = decode_noting_ignored(bytes, depth)?;
-    if may_have_ignored {
-        require_known(bytes, &reencode(&request)?)?;
+    let (request, reencoded) = decode_and_reencode(bytes, depth)?;
+    if let Some(reencoded) = reencoded {
+        require_all_reappear(bytes, &reencoded)?;
     }
     Ok(request)
+}
+
+/// Returns a command or query, and its own encoding if that may lack a key of `bytes`.
+fn decode_and_reencode<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    depth: Depth,
+) -> Result<(T, Option<Vec<u8>>), Error> {
+    // The application's type may swallow errors, so it cannot be relied on to reject malformed input.
+    decode_noting_ignored::<IgnoredAny>(bytes, depth)?;
+    let (value, may_have_ignored) = decode_noting_ignored(bytes, depth)?;
+    if !may_have_ignored {
+        return Ok((value, None));
+    }
+    let reencoded = reencode(&value)?;
+    Ok((value, if reencoded == bytes { None } else { Some(reencoded) }))
 }
 
 /// Returns the value, and whether its type may have ignored a field.

@@ -96,13 +96,16 @@
 //!
 //! Serde does not reveal what it ignores inside `tag`, `untagged`, `flatten` or a `serde_json::Value`. If a command
 //! contains any of these, the server encodes it again, and **every key must reappear, unless its value is null**. Keys are
-//! counted per path, regardless of array positions. The same rule holds for new commands and for those in the log.
+//! counted per path, regardless of array positions.
 //!
-//! Whatever a Rust client with the same types sends passes. Other clients, and earlier releases, must not use any of the
-//! following anywhere in such a command:
+//! Whatever a Rust client with the same types sends passes. Other clients, and clients with earlier types, must not use
+//! any of the following anywhere in such a command:
 //!
 //! - an `alias`, a duplicate key, or a key that the type normalizes, for example to lower case;
 //! - an explicit value such as `[]`, `0` or `false` for a field that `skip_serializing_if` then omits.
+//!
+//! A command in the log may use all of these. A replica halts on it only if a key does not reappear, and another value
+//! in its place decodes to the same command.
 //!
 //! # Changing the types
 //! The log and the client sessions contain values encoded by earlier versions of the application, and old and
@@ -117,7 +120,7 @@
 //! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
 //!   `skip_serializing_if`, so that older servers accept commands that do not use it.
 //! - In a command with `tag`, `untagged`, `flatten` or a `Value`, **never add `alias` or `skip_serializing_if` to an
-//!   existing field**. The commands in the log would have unknown fields.
+//!   existing field** while clients with the earlier types are running. Their commands would be rejected.
 //! - Do not use `#[serde(other)]` in commands. An older server would apply a new variant as the fallback
 //!   variant.
 //! - The same rules apply to queries. A server rejects a query that it does not know, and keeps running.
@@ -142,7 +145,7 @@ use std::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    encoding::{Digest, EncodingError, decode, decode_command, encode},
+    encoding::{Digest, EncodingError, decode, decode_command, decode_new_command, encode},
     query::QueryTyped,
     state_machine::Typed,
 };
@@ -153,7 +156,7 @@ pub mod internals {
     pub use crate::{
         clone_check::{CloneCheck, SHARED_DATA},
         encoding::{
-            answer_hash, decode_forwarded_command, decode_new_command, encode_new_command, encode_to_vec,
+            answer_hash, decode_forwarded_command, decode_query, encode_new_command, encode_to_vec,
             encode_within, read_state,
         },
         state_machine::write_state,

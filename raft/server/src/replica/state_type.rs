@@ -85,7 +85,7 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
 
 fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> Result<ReadResult, EncodingError> {
     let Some(state) = state.downcast_ref() else { return Ok(ReadResult::UnknownQuery) };
-    let answer = S::query(state, state::decode_command(query)?);
+    let answer = S::query(state, state::decode_query(query)?);
     Ok(match answer.map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {
         Ok(Ok(answer)) => ReadResult::Value(answer),
         Ok(Err(error)) => ReadResult::Failed(format!("cannot send the answer: {error}")),

@@ -278,11 +278,11 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 
     fn decode_command(&self, command: &Bytes) -> Result<(), EncodingError> {
-        state::decode_command::<<W::State as State>::Command>(command).map(drop)
+        state::decode_new_command::<<W::State as State>::Command>(command).map(drop)
     }
 
     fn decode_query(&self, query: &Bytes) -> Result<(), EncodingError> {
-        state::decode_command::<<W::State as State>::Query>(query).map(drop)
+        quorate::node::typed::internals::decode_query::<<W::State as State>::Query>(query).map(drop)
     }
 
     fn state_type(&self) -> TypeId {

@@ -84,11 +84,12 @@ impl<'de> Deserializer<'de> {
             return Err(EncodingError::TooDeep.into());
         }
         let value = value?;
-        if self.input.fill(1)?.as_ref().is_empty() {
-            Ok(value)
-        } else {
-            Err(EncodingError::TrailingBytes.into())
-        }
+        if self.bytes_left()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
+    }
+
+    /// Returns the length of the rest of a slice, or of what a stream has buffered.
+    pub(super) fn bytes_left(&mut self) -> Result<usize, Error> {
+        Ok(self.input.fill(1)?.as_ref().len())
     }
 
     #[inline]

@@ -38,18 +38,25 @@ struct Target {
     key: u8,
 }
 
-/// Returns the result of admitting `bytes`. Panics if a leader or a replica that applies them would disagree.
+/// Returns the result of admitting `bytes`. Panics if a leader would disagree, or if a replica would not apply them.
 fn admit<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), EncodingError> {
     let admitted = decode_new_command::<T>(bytes).map(drop);
     assert_eq!(decode_forwarded_command::<T>(bytes).map(drop), admitted);
-    if admitted != Err(EncodingError::TooDeep) {
-        assert_eq!(decode_command::<T>(bytes).map(drop), admitted);
+    if admitted.is_ok() {
+        assert_eq!(decode_command::<T>(bytes).map(drop), Ok(()));
     }
     admitted
 }
 
-/// Returns the path of the field in `command` that `T` does not know.
+/// Returns the path of the field in `command` that `T` does not know. A replica must halt on the same field.
 fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
+    let bytes = encode(command).unwrap();
+    assert_eq!(decode_command::<T>(&bytes).err(), admit::<T>(&bytes).err());
+    rejected_field::<T>(command)
+}
+
+/// Returns the path of the field for which `command` is not admitted.
+fn rejected_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
     let bytes = encode(command).unwrap();
     assert!(decode::<T>(&bytes).is_ok(), "replies and states may have unknown fields");
     admit::<T>(&bytes).err().map(|error| {
@@ -72,8 +79,13 @@ fn unknown_field_is_detected_at_any_depth() {
     let fields = BTreeMap::from([("key".to_owned(), 1), ("ttl".to_owned(), 5)]);
     let in_key = encode(&BTreeMap::from([(fields, ())])).unwrap();
     assert_eq!(admit::<BTreeMap<Target, ()>>(&in_key), Err(EncodingError::UnknownField("*.ttl".into())));
+    assert_eq!(
+        decode_command::<BTreeMap<Target, ()>>(&in_key).err(),
+        admit::<BTreeMap<Target, ()>>(&in_key).err()
+    );
     let in_some = b"\x02\xdaSome\xa2\x63key\x01\x63ttl\x05";
     assert_eq!(admit::<Option<Target>>(in_some), Err(EncodingError::UnknownField("ttl".into())));
+    assert_eq!(decode_command::<Option<Target>>(in_some).err(), admit::<Option<Target>>(in_some).err());
 }
 
 #[test]
@@ -133,8 +145,8 @@ fn any_number_of_records_with_explicit_nulls_passes() {
 
 #[test]
 fn alias_and_explicit_empty_value_are_rejected_only_in_buffered_commands() {
-    assert_eq!(unknown_field::<Order>(&json!({ "type": "Put", "name": 1 })).unwrap(), "name");
-    assert_eq!(unknown_field::<Order>(&json!({ "type": "Put", "key": 1, "tags": [] })).unwrap(), "tags");
+    assert_eq!(rejected_field::<Order>(&json!({ "type": "Put", "name": 1 })).unwrap(), "name");
+    assert_eq!(rejected_field::<Order>(&json!({ "type": "Put", "key": 1, "tags": [] })).unwrap(), "tags");
 
     #[derive(Serialize, Deserialize)]
     enum Plain {
@@ -148,12 +160,57 @@ fn alias_and_explicit_empty_value_are_rejected_only_in_buffered_commands() {
     assert_eq!(unknown_field::<Plain>(&json!({ "Put": { "name": 1, "tags": [], "newer": null } })), None);
 }
 
+/// Returns the logged `command` as the type encodes it, and how often it was decoded.
+fn replay<T: Serialize + DeserializeOwned>(command: &Value) -> (Result<Value, EncodingError>, usize) {
+    let bytes = encode(command).unwrap();
+    DECODES.set(0);
+    let decoded = decode_command::<Counted<T>>(&bytes);
+    (decoded.map(|command| serde_json::to_value(command).unwrap()), DECODES.get())
+}
+
+#[test]
+fn logged_command_may_use_an_alias_or_an_omitted_value() {
+    let logged = |key| json!({ "type": "Put", "name": key, "tags": [] });
+    let applied = |key| json!({ "type": "Put", "key": key, "owner": null });
+    assert_eq!(replay::<Order>(&logged(1)), (Ok(applied(1)), 3));
+    assert_eq!(replay::<Order>(&applied(1)), (Ok(applied(1)), 1), "nothing is missing, so nothing is probed");
+
+    let tagged = json!({ "type": "Put", "key": 1, "tags": [7], "owner": null });
+    let orders = |order: &dyn Fn(u8) -> Value| {
+        batch(&(1..=255).map(order).chain([tagged.clone()]).collect::<Vec<_>>())
+    };
+    assert_eq!(replay::<Order>(&orders(&logged)), (Ok(orders(&applied)), 3), "one probe for each path");
+}
+
+#[test]
+fn logged_map_of_records_is_probed_a_bounded_number_of_times() {
+    let record = |key: u32| (key.to_string(), json!({ "type": "Put", "name": 1 }));
+    let (decoded, decodes) = replay::<BTreeMap<String, Order>>(&(0..1_000).map(record).collect());
+    assert_eq!((decoded.unwrap()["999"]["key"].as_u64(), decodes), (Some(1), 65));
+}
+
+#[test]
+fn new_field_in_a_logged_command_halts_an_old_replica() {
+    let unknown = |path: &str| Err(EncodingError::UnknownField(path.into()));
+    let put = json!({ "type": "Put", "name": 1, "tags": [] });
+    for value in
+        [json!(5), json!(false), json!([]), (0..100).map(|key| (key.to_string(), json!(1))).collect()]
+    {
+        assert_eq!(replay::<Order>(&json!({ "type": "Put", "name": 1, "newer": value })).0, unknown("newer"));
+        let delete = json!({ "type": "Delete", "key": 1, "newer": value });
+        assert_eq!(replay::<Order>(&batch(&[put.clone(), delete])).0, unknown("orders.newer"));
+    }
+    let delete = json!({ "type": "Delete", "key": 1, "tags": [1] });
+    assert_eq!(replay::<Order>(&batch(&[put, delete])).0, unknown("orders.tags"));
+}
+
 #[test]
 fn duplicate_keys_in_a_buffered_command_are_rejected() {
     let map = [&b"\xb8\x40"[..], &b"\x60\x00".repeat(64)].concat();
     let nested = (0..5).fold(map, |item, _| [&b"\x82"[..], &item, &item].concat());
     let bytes = [&[FORMAT][..], &nested].concat();
     assert_eq!(admit::<Value>(&bytes), Err(EncodingError::UnknownField("".into())));
+    assert!(decode_command::<Value>(&bytes).is_ok());
 }
 
 /// Turns every error into `None`, as `deserialize_with` functions often do.
@@ -206,6 +263,10 @@ fn malformed_request_does_not_reach_the_type() {
     for item in [&b"\x61\xff"[..], b"\xfc"] {
         let bytes = [b"\x02\x9f", item, b"\xff"].concat();
         assert!(matches!(admit::<Vec<Lenient<String>>>(&bytes), Err(EncodingError::TypeMismatch(_))));
+        assert!(matches!(
+            decode_command::<Vec<Lenient<String>>>(&bytes),
+            Err(EncodingError::TypeMismatch(_))
+        ));
     }
 }
 
@@ -257,7 +318,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Counted<T> {
 fn check_cost<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     let plain = allocation_counter::measure(|| drop(decode::<T>(bytes))).bytes_max;
     let decoders = [decode_command, decode_forwarded_command, decode_new_command::<Counted<T>>];
-    for (decode, decodes_max) in decoders.into_iter().zip([1, 1, 2]) {
+    // A replica probes an unknown field, and the first key inside it.
+    let probes = if decode_forwarded_command::<T>(bytes).is_ok() { 0 } else { 2 };
+    for (decode, decodes_max) in decoders.into_iter().zip([1 + probes, 1, 2]) {
         DECODES.set(0);
         let peak = allocation_counter::measure(|| drop(decode(bytes))).bytes_max;
         assert!(DECODES.get() <= decodes_max, "decoded {} times", DECODES.get());

@@ -1,128 +1,84 @@
-//! Finds the fields of an encoded command that were ignored during decoding.
+//! Finds the fields of an encoded command or query that were ignored during decoding.
 //!
-//! For `tag`, `untagged` and `flatten`, serde buffers items and decodes them from the buffer, so the
-//! deserializer cannot see which ones are dropped. The decoded command is therefore encoded again, and **every key
-//! must reappear, unless its value is null**. Keys are counted per path. Array positions are not part of a path,
-//! because the order of a set is not stable.
-//!
-//! The result depends only on the bytes and the type, so all servers running the same application version
-//! agree on it.
+//! In a new request, **every key must [reappear](super::keys), unless its value is null**. That is cheap to check, but
+//! also rejects some keys that the type knows, such as an `alias`. A command in the log cannot be rejected, so it fails
+//! only if the type provably ignores such a key.
 
-use std::{
-    borrow::Cow,
-    collections::BTreeMap,
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
-};
-
-use cbor4ii::core::{dec, major, marker, types::UncheckedStr};
+use std::collections::BTreeSet;
 
 use super::{
-    deserializer::Deserializer,
     error::{EncodingError, Error},
-    input::Input,
+    keys::{Key, KeyCounts, for_each_key},
 };
 
-/// An error shows this many of the innermost keys of a path, and this many bytes of each.
-const SHOWN_KEYS_MAX: usize = 8;
-const SHOWN_KEY_BYTES_MAX: usize = 64;
+/// Replaces a value to test whether the type reads it. This is a byte string that is not UTF-8, which most types reject.
+const PROBE: &[u8] = b"\x46\xffprobe";
 
-/// Stands for every key that is not a text string. Only text can name a field, so counting the others is enough.
-const OTHER_KEY: &[u8] = b"*";
-
-/// How many keys of the re-encoded command with one path have no counterpart in the original yet.
-#[derive(Default)]
-struct Unmatched {
-    all: usize,
-    nulls: usize,
-}
+/// The most paths that are probed because none of their keys reappears. Each entry of a map has paths of its own, so
+/// without a limit, the cost could be quadratic. The limit hides no field of a newer application version: that version
+/// has admitted the command only if all keys reappeared, so its new field is among the first that are missing here.
+const PROBED_PATHS_MAX: usize = 64;
 
 /// Fails with [`EncodingError::UnknownField`] if a key in `original` does not reappear in `reencoded`.
-pub(super) fn require_known(original: &[u8], reencoded: &[u8]) -> Result<(), Error> {
-    if original == reencoded {
-        return Ok(());
-    }
-    let mut paths = BTreeMap::<u64, Unmatched>::new();
-    for_each_key(reencoded, |path, is_null| {
-        let unmatched = paths.entry(path.hash).or_default();
-        unmatched.all += 1;
-        unmatched.nulls += usize::from(is_null);
-        Ok(())
+pub(super) fn require_all_reappear(original: &[u8], reencoded: &[u8]) -> Result<(), Error> {
+    let counts = KeyCounts::new(original, reencoded)?;
+    let mut first = FirstKey::default();
+    for_each_key(original, |key| {
+        if counts.is_missing(key) {
+            first.offer(key);
+        }
     })?;
-    for_each_key(original, |path, is_null| {
-        let mut absent = Unmatched::default();
-        let unmatched = paths.get_mut(&path.hash).unwrap_or(&mut absent);
-        // A null need not reappear. If it does, it must not stand in for an ignored key in another array element.
-        if is_null {
-            if unmatched.nulls == 0 {
-                return Ok(());
-            }
-            unmatched.nulls -= 1;
-        }
-        unmatched.all = unmatched.all.checked_sub(1).ok_or_else(|| path.unknown_field())?;
-        Ok(())
-    })
+    first.into_result()
 }
 
-/// Calls `visit` with the path of each map key in `encoded`, and with whether the key's value is null.
-fn for_each_key(
-    encoded: &[u8],
-    mut visit: impl FnMut(&Path<'_>, bool) -> Result<(), Error>,
+/// Fails with [`EncodingError::UnknownField`] if a key in `original` does not reappear in `reencoded`, and the command
+/// `decodes_the_same` with another value there.
+pub(super) fn require_none_ignored(
+    original: &[u8],
+    reencoded: &[u8],
+    decodes_the_same: impl Fn(&[u8]) -> bool,
 ) -> Result<(), Error> {
-    let root = Path { parent: None, key: &[], hash: 0 };
-    visit_item(&mut Deserializer::new(Input::Slice(encoded))?, &root, &mut visit)
-}
-
-type Visit<'a> = dyn FnMut(&Path<'_>, bool) -> Result<(), Error> + 'a;
-
-fn visit_item(items: &mut Deserializer<'_>, path: &Path<'_>, visit: &mut Visit<'_>) -> Result<(), Error> {
-    match dec::if_major(items.peek()?) {
-        major::ARRAY => items.for_each_element(|items| visit_item(items, path, visit)),
-        major::MAP => items.for_each_element(|items| visit_entry(items, path, visit)),
-        major::TAG => {
-            items.take_tag()?;
-            visit_item(items, path, visit)
+    let counts = KeyCounts::new(original, reencoded)?;
+    let mut probed = BTreeSet::new();
+    let mut first = FirstKey::default();
+    for_each_key(original, |key| {
+        if !counts.is_missing(key) || !first.would_take(key) {
+            return;
         }
-        _ => items.skip(),
-    }
-}
-
-fn visit_entry(items: &mut Deserializer<'_>, map: &Path<'_>, visit: &mut Visit<'_>) -> Result<(), Error> {
-    let key = if dec::if_major(items.peek()?) == major::STRING {
-        items.take::<UncheckedStr<Cow<'_, [u8]>>>()?.0
-    } else {
-        // The key may be a struct, which has fields of its own.
-        visit_item(items, &map.join(OTHER_KEY), visit)?;
-        OTHER_KEY.into()
-    };
-    let path = map.join(&key);
-    visit(&path, items.peek()? == marker::NULL)?;
-    visit_item(items, &path, visit)
-}
-
-/// A map key, and the keys that enclose it.
-struct Path<'a> {
-    /// `None` for the command as a whole, which has no key.
-    parent: Option<&'a Self>,
-    key: &'a [u8],
-    /// A hash of all the keys.
-    hash: u64,
-}
-
-impl<'a> Path<'a> {
-    fn join(&'a self, key: &'a [u8]) -> Self {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.hash, key));
-        Self { parent: Some(self), key, hash }
-    }
-
-    fn unknown_field(&self) -> EncodingError {
-        let mut keys = Vec::new();
-        let mut path = self;
-        while let Some(parent) = path.parent
-            && keys.len() < SHOWN_KEYS_MAX
+        let must_probe = match counts.shortfall(key) {
+            None => false,
+            Some(0) => probed.len() < PROBED_PATHS_MAX && probed.insert((key.path.hash, key.content)),
+            // Some variants of an enum know this key, so a probe says nothing about its other occurrences.
+            Some(_) => true,
+        };
+        if must_probe
+            && decodes_the_same(&[&original[..key.value.start], PROBE, &original[key.value.end..]].concat())
         {
-            keys.insert(0, String::from_utf8_lossy(&path.key[..path.key.len().min(SHOWN_KEY_BYTES_MAX)]));
-            path = parent;
+            first.offer(key);
         }
-        EncodingError::UnknownField(keys.join(".").into())
+    })?;
+    first.into_result()
+}
+
+/// The position and the path of the first unknown key in the encoding, which encloses any others that it overlaps.
+#[derive(Default)]
+struct FirstKey(Option<(usize, String)>);
+
+impl FirstKey {
+    fn would_take(&self, key: &Key<'_>) -> bool {
+        self.0.as_ref().is_none_or(|(start, _)| key.value.start < *start)
+    }
+
+    fn offer(&mut self, key: &Key<'_>) {
+        if self.would_take(key) {
+            self.0 = Some((key.value.start, key.path.text()));
+        }
+    }
+
+    fn into_result(self) -> Result<(), Error> {
+        match self.0 {
+            Some((_, path)) => Err(EncodingError::UnknownField(path.into()).into()),
+            None => Ok(()),
+        }
     }
 }

@@ -287,6 +287,12 @@ release!(
     #[serde(alias = "tags")]
     names
 );
+release!(
+    Unaware,
+    UnawareLabel,
+    #[serde(default)]
+    names
+);
 
 const NO_TAGS: OriginalLabel = OriginalLabel::Label { tags: Vec::new() };
 
@@ -305,17 +311,15 @@ fn server_logs_the_unknown_field_of_a_request_once() {
 }
 
 #[test]
-fn replica_names_the_unknown_field_in_its_log_and_resumes_without_the_new_attribute() {
-    fn expect_halt<S: Replicated + Default>() {
-        let upgraded = server(ADDRESS).start(S::default()).unwrap();
-        let failure = eventually("the replica halts", || upgraded.status()?.failure);
-        assert!(failure.to_string().contains("unknown field `tags`"), "{failure}");
-    }
+fn logged_command_is_applied_despite_a_new_attribute_and_halts_only_if_its_field_is_unknown() {
     simulate(|| {
         server(ADDRESS).start(Original::default()).unwrap().call(vec![NO_TAGS]).unwrap();
-        expect_halt::<Omitting>();
-        expect_halt::<Aliased>();
-        assert_eq!(server(ADDRESS).start(Original::default()).unwrap().query(NO_TAGS), Ok(1));
+        let unaware = server(ADDRESS).start(Unaware::default()).unwrap();
+        let failure = eventually("the replica halts", || unaware.status()?.failure);
+        assert!(failure.to_string().contains("unknown field `tags`"), "{failure}");
+        drop(unaware);
+        assert_eq!(server(ADDRESS).start(Omitting::default()).unwrap().read(|it| it.0), Ok(1));
+        assert_eq!(server(ADDRESS).start(Aliased::default()).unwrap().read(|it| it.0), Ok(1));
     });
 }
 
