@@ -10,6 +10,7 @@
 
 mod dependencies;
 mod documents;
+mod golden_files;
 mod guarantees;
 mod layers;
 mod monitoring;

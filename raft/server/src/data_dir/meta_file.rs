@@ -1,7 +1,7 @@
 //! Storage for the small bookkeeping files in a data directory.
 //!
 //! Each file consists of two identical, page-aligned halves, so it survives one corrupt page. A half contains
-//! a CRC-32 of its remaining bytes and the value's length (4 bytes each, little-endian), the [encoded](codec)
+//! a CRC-32 of its remaining bytes and the value's length (4 bytes each, little-endian), the [encoded](Stored)
 //! value, and zero padding. The file is replaced atomically, so a crash leaves either the old or the new
 //! version.
 
@@ -11,17 +11,27 @@ use std::{
     sync::Arc,
 };
 
-use serde::{Serialize, de::DeserializeOwned};
 use slog::{Logger, warn};
 
 use crate::{
     env::{OpenMode, sync::Mutex},
     error::ServerError,
     log::FileSystem,
-    util::{atomic_file, codec, resource_errors::is_exhausted},
+    util::{atomic_file, codec::DecodeError, resource_errors::is_exhausted},
 };
 
 const PAGE: usize = 4096;
+
+/// The value in a [`MetaFile`]. The first byte of its encoding is the format version.
+pub(crate) trait Stored: Sized {
+    /// The version that [`encode`](Self::encode) writes.
+    const VERSION: u8;
+
+    fn encode(&self) -> Vec<u8>;
+
+    /// Decodes this version or any earlier one.
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
+}
 
 /// A small file that can be repaired from memory.
 pub(crate) struct MetaFile {
@@ -37,27 +47,28 @@ impl MetaFile {
     }
 
     /// Reads the value. Returns `None` if there is no such file.
-    pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, ServerError> {
+    pub(crate) fn read<T: Stored>(&self) -> Result<Option<T>, ServerError> {
         let path = &self.path;
         let directory = || path.parent().unwrap_or(path).to_owned();
+        let corrupt = || ServerError::Corrupt { path: path.clone(), problem: "is corrupt" };
         let value = match copies(&*self.files, path) {
-            Ok([first, second]) => first
-                .or(second)
-                .ok_or_else(|| ServerError::Corrupt { path: path.clone(), problem: "is corrupt" })?,
+            Ok([first, second]) => first.or(second).ok_or_else(corrupt)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(ServerError::Directory { path: directory(), cause }),
         };
         *self.stored.lock() = Some(value.clone());
-        // The checksum is valid, so a decode failure means that a different release wrote the file.
-        codec::decode(&value).map(Some).map_err(|_| ServerError::UnknownFormat(directory()))
+        if value.first().is_some_and(|version| *version > T::VERSION) {
+            return Err(ServerError::UnknownFormat(directory()));
+        }
+        T::decode(&value).map(Some).map_err(|_| corrupt())
     }
 
     /// Replaces the file. The new value is durable when this returns.
-    pub(crate) fn write(&self, value: &impl Serialize) -> io::Result<()> {
+    pub(crate) fn write(&self, value: &impl Stored) -> io::Result<()> {
         let mut stored = self.stored.lock();
-        let value = codec::encode(value);
+        let value = value.encode();
         atomic_file::write(&*self.files, &self.path, &contents(&value))?;
-        *stored = Some(value.to_vec());
+        *stored = Some(value);
         Ok(())
     }
 

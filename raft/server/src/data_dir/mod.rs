@@ -25,8 +25,6 @@ use std::{
     sync::Arc,
 };
 
-#[cfg(test)]
-pub(crate) use self::predecessor::example;
 pub use self::restored::RecoveryError;
 pub(crate) use self::{
     applying::{ApplyingFile, Call, CrashLoopDetector},
@@ -36,6 +34,8 @@ pub(crate) use self::{
     restored::RestoredCluster,
     skips::{GroupSkips, Skips},
 };
+#[cfg(test)]
+pub(crate) use self::{meta_file::Stored, predecessor::example};
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, state::StateDirs};
 
 /// Entries that a directory may contain and still count as empty. The server leaves them alone. Tools such
@@ -227,7 +227,11 @@ mod tests {
             fs::write(&identity, corrupt).unwrap();
             assert!(matches!(open(), Err(ServerError::Corrupt { .. })), "byte {at}");
         }
-        fs::write(&identity, meta_file::contents(&[2, 1, 2, 3])).unwrap();
+        for version in 0..=IdentityFile::VERSION {
+            fs::write(&identity, meta_file::contents(&[version, 1, 2, 3])).unwrap();
+            assert!(matches!(open(), Err(ServerError::Corrupt { .. })), "version {version} is not newer");
+        }
+        fs::write(&identity, meta_file::contents(&[IdentityFile::VERSION + 1, 1, 2, 3])).unwrap();
         assert!(matches!(open(), Err(ServerError::UnknownFormat(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();

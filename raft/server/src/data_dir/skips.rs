@@ -13,8 +13,14 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::MetaFile;
-use crate::{env::sync::Mutex, error::ServerError, group::GroupId, log::FileSystem};
+use super::{MetaFile, meta_file::Stored};
+use crate::{
+    env::sync::Mutex,
+    error::ServerError,
+    group::GroupId,
+    log::FileSystem,
+    util::codec::{self, DecodeError},
+};
 
 /// One group's skip decisions and promises on this server.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -23,6 +29,18 @@ pub(crate) struct GroupSkips {
     pub(crate) skipped: BTreeSet<u64>,
     /// Maps a command's index to the skip round that must end before the replica may apply it.
     pub(crate) promises: BTreeMap<u64, u64>,
+}
+
+impl Stored for BTreeMap<GroupId, GroupSkips> {
+    const VERSION: u8 = 1;
+
+    fn encode(&self) -> Vec<u8> {
+        codec::encode(self).into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes)
+    }
 }
 
 /// The `skips` file and its contents.

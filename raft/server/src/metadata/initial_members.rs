@@ -20,17 +20,51 @@ pub(crate) struct InitialMember {
     pub(crate) created_ms: u64,
 }
 
-/// All servers that bootstrap a cluster. They determine the cluster ID.
+/// All servers that bootstrap a cluster. **The cluster ID is a hash of this struct's encoding**, which therefore must
+/// never change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InitialMembers {
     /// The first member's node ID. This is 1, except in a restored cluster, whose server must not be mistaken
     /// for a server of the old cluster.
-    first_node: u64,
+    pub(crate) first_node: ServerId,
     /// Sorted by address.
-    members: Vec<InitialMember>,
-    /// A random number that a restored cluster draws at its first start, so that copies of its directory get
-    /// different cluster IDs. `None` until then. Servers that bootstrap a cluster all use 0.
-    pub(crate) nonce: Option<u64>,
+    pub(crate) members: Vec<InitialMember>,
+    #[serde(default, skip_serializing_if = "Nonce::is_absent")]
+    pub(crate) nonce: Nonce,
+}
+
+/// A number that gives the copies of a restored directory different cluster IDs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Option<u64>", into = "Option<u64>")]
+pub(crate) enum Nonce {
+    /// The cluster was created without a nonce, and never gets one. The field is left out of hashes and messages.
+    #[default]
+    Absent,
+    /// The cluster was restored, and draws a random nonce at its first start.
+    Pending,
+    /// Servers that bootstrap a cluster all use 0.
+    Drawn(u64),
+}
+
+impl Nonce {
+    fn is_absent(&self) -> bool {
+        *self == Self::Absent
+    }
+}
+
+impl From<Option<u64>> for Nonce {
+    fn from(number: Option<u64>) -> Self {
+        number.map_or(Self::Pending, Self::Drawn)
+    }
+}
+
+impl From<Nonce> for Option<u64> {
+    fn from(nonce: Nonce) -> Self {
+        match nonce {
+            Nonce::Absent | Nonce::Pending => None,
+            Nonce::Drawn(number) => Some(number),
+        }
+    }
 }
 
 impl InitialMembers {
@@ -39,12 +73,15 @@ impl InitialMembers {
         let mut members: Vec<_> = members.into_iter().collect();
         members.sort_by(|one, other| one.address.cmp(&other.address));
         let are_different = members.windows(2).all(|pair| pair[0].address != pair[1].address);
-        (are_different && !members.is_empty()).then_some(Self { first_node: 1, members, nonce: Some(0) })
+        if members.is_empty() || !are_different {
+            return None;
+        }
+        Some(Self { first_node: ServerId(1), members, nonce: Nonce::Drawn(0) })
     }
 
     /// Returns the single-server member set of a restored cluster, with ID `node`.
     pub(crate) fn single(node: ServerId, member: InitialMember) -> Self {
-        Self { first_node: node.0, members: vec![member], nonce: None }
+        Self { first_node: node, members: vec![member], nonce: Nonce::Pending }
     }
 
     /// Returns the cluster ID.
@@ -55,14 +92,9 @@ impl InitialMembers {
         first.max(1)
     }
 
-    /// Returns the lowest possible server ID in this cluster.
-    pub(crate) const fn first_node(&self) -> ServerId {
-        ServerId(self.first_node)
-    }
-
     /// Returns the members with their node IDs.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (ServerId, &InitialMember)> {
-        (0..).map(|offset| ServerId(self.first_node.saturating_add(offset))).zip(&self.members)
+        (0..).map(|offset| ServerId(self.first_node.0.saturating_add(offset))).zip(&self.members)
     }
 
     /// Returns the addresses of the members, in ascending order.
@@ -87,7 +119,7 @@ impl InitialMembers {
 
     /// Returns whether `server` created the cluster by itself.
     pub(crate) fn is_only(&self, server: ServerId) -> bool {
-        self.members.len() == 1 && server == self.first_node()
+        self.members.len() == 1 && server == self.first_node
     }
 
     /// Returns the member at this address.

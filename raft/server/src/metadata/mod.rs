@@ -8,7 +8,6 @@
 
 mod address;
 mod cluster;
-
 mod initial_members;
 mod members;
 mod placement;
@@ -17,7 +16,7 @@ mod server_id;
 pub(crate) use self::{
     address::OptionalAddress,
     cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
-    initial_members::{InitialMember, InitialMembers, MemberInfo},
+    initial_members::{InitialMember, InitialMembers, MemberInfo, Nonce},
     members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement, Skip},
     server_id::ServerId,

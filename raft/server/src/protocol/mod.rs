@@ -10,6 +10,7 @@ mod group;
 mod peer;
 mod permissions;
 mod timing;
+mod without_nonce;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -198,6 +199,12 @@ pub(crate) fn append(id: u64, message: &impl Serialize, out: &mut Vec<u8>) {
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(u64, Option<T>)> {
     let (id, message) = body.split_first_chunk::<ID_BYTES>()?;
     Some((u64::from_be_bytes(*id), codec::decode(message).ok()))
+}
+
+/// Like [`decode`], but also understands the requests of earlier releases.
+pub(crate) fn decode_request(body: &[u8]) -> Option<(u64, Option<Request>)> {
+    let (id, request) = decode(body)?;
+    Some((id, request.or_else(|| without_nonce::decode_bootstrap(&body[ID_BYTES..]))))
 }
 
 impl Request {

@@ -248,7 +248,7 @@ impl MetadataCache {
         let ClusterMetadata { members, predecessors, .. } = &*self.snapshot();
         let _changing = self.announced.lock();
         // The log of a restored cluster starts with the servers of its predecessor, which must not be dialed.
-        let first_node = self.initial_members.first_node();
+        let first_node = self.initial_members.first_node;
         for (node, member) in members.iter().filter(|(node, _)| *node >= first_node) {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
             // Ignore a missing address unless the member is marked as lost, because it only means that the

@@ -273,7 +273,7 @@ impl Connection {
                 self.admitted = Some((charge, since.unwrap_or_else(Instant::now)));
                 break;
             };
-            let request = if kind == Kind::Request { protocol::decode(body) } else { None };
+            let request = if kind == Kind::Request { protocol::decode_request(body) } else { None };
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
             let step = request
                 .map_or(NextStep::Ready(Response::NotUnderstood), |request| self.serve(request, shared));

@@ -10,17 +10,19 @@ use std::fmt::Debug;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    admin::rpc::{self, Rpc as _},
     consensus::{LogIndex, NodeId},
-    data_dir::{IdentityFile, Stage},
+    data_dir::{IdentityFile, Stage, Stored as _},
     group::GroupId,
     log::{CorruptEntries, internals::LogSummary},
     metadata::{
         ClusterMetadata, ForceNewCluster, GroupChange, GroupReply, InitialMember, InitialMembers,
-        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId, Skip,
+        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, Nonce, ServerId,
+        Skip,
     },
     node::{Consistency, RejectionReason, SizeLimit},
     protocol::{
-        AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
+        self, AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
         ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
     },
     sessions::{SessionId, SessionRejection, SessionResponse, SystemCommand},
@@ -29,9 +31,6 @@ use crate::{
 };
 
 /// Golden files for each format version, oldest first.
-const REQUESTS: [&str; 1] = ["server-requests-1"];
-const RESPONSES: [&str; 1] = ["server-responses-1"];
-const IDENTITIES: [&str; 1] = ["server-identities-1"];
 const SYSTEM_COMMANDS: [&str; 1] = ["server-system-commands-1"];
 const METADATA_COMMANDS: [&str; 1] = ["server-metadata-commands-1"];
 const METADATA_REPLIES: [&str; 1] = ["server-metadata-replies-1"];
@@ -39,6 +38,7 @@ const METADATA: [&str; 1] = ["server-metadata-1"];
 
 const GROUP: GroupId = GroupId(300);
 const CLOCK_MS: u64 = 1_800_000_000_000;
+const NONCES: [Nonce; 3] = [Nonce::Absent, Nonce::Pending, Nonce::Drawn(300)];
 
 fn address(number: u64) -> String {
     format!("10.0.0.{number}:7000")
@@ -48,8 +48,13 @@ fn member(number: u64) -> InitialMember {
     InitialMember { address: address(number), dir_id: 1000 + number, created_ms: 1_700_000_000_000 }
 }
 
-fn initial_members() -> InitialMembers {
-    InitialMembers::new([member(1), member(2)]).unwrap()
+/// Returns the nonce of the clusters that a release creates.
+fn nonce_of(release: &str) -> Nonce {
+    if release == "e6ab8bdb" { Nonce::Absent } else { Nonce::Drawn(0) }
+}
+
+fn initial_members(nonce: Nonce) -> InitialMembers {
+    InitialMembers { nonce, ..InitialMembers::new([member(1), member(2)]).unwrap() }
 }
 
 fn in_memory() -> InitialState {
@@ -60,10 +65,10 @@ fn new_member() -> NewMember {
     NewMember { address: address(4).into(), dir_id: 1004, takes_over: true, is_learner: true }
 }
 
-fn member_info() -> MemberInfo {
+fn member_info(nonce: Nonce) -> MemberInfo {
     MemberInfo {
         node: ServerId(4),
-        initial_members: initial_members(),
+        initial_members: initial_members(nonce),
         addresses: [(ServerId(1), address(1).into()), (ServerId(4), address(4).into())].into(),
         skipped: [300].into(),
         initial_state: Some(in_memory()),
@@ -87,7 +92,7 @@ fn operations() -> Vec<AdminCommand> {
     ]
 }
 
-fn requests() -> Vec<Request> {
+fn requests(nonce: Nonce) -> Vec<Request> {
     let mut requests = vec![
         GroupRequest::Propose(Batch(vec!["command".into()])).to(GROUP),
         GroupRequest::Topology.to(GROUP),
@@ -103,7 +108,7 @@ fn requests() -> Vec<Request> {
         AdminRequest::Backup,
     ];
     requests.extend(of_admins.map(Request::Admin));
-    requests.extend(peer_requests().into_iter().map(Request::Peer));
+    requests.extend(peer_requests(nonce).into_iter().map(Request::Peer));
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
         (Read::Watch { query: "command".into(), seen: "reply".into() }, Consistency::Lease),
@@ -125,7 +130,7 @@ fn requests() -> Vec<Request> {
     requests
 }
 
-fn peer_requests() -> Vec<PeerRequest> {
+fn peer_requests(nonce: Nonce) -> Vec<PeerRequest> {
     let mut requests = vec![
         PeerRequest::TransferLeader { group: GROUP, to: NodeId(1) },
         PeerRequest::CanExport(vec![GROUP]),
@@ -151,11 +156,11 @@ fn peer_requests() -> Vec<PeerRequest> {
             has_given_up: false,
         },
         BootstrapState::Prepared {
-            members: initial_members(),
+            members: initial_members(nonce),
             initial_state: InitialState::OnDisk(Some(53)),
             has_given_up: true,
         },
-        BootstrapState::Created(initial_members(), Some(in_memory())),
+        BootstrapState::Created(initial_members(nonce), Some(in_memory())),
         BootstrapState::Joining,
     ];
     requests.extend(states.map(|state| PeerRequest::Bootstrap {
@@ -247,7 +252,7 @@ fn group_responses() -> Vec<Response> {
     responses
 }
 
-fn responses() -> Vec<Response> {
+fn responses(nonce: Nonce) -> Vec<Response> {
     let mut responses = vec![
         Response::Unknown,
         Response::Failed("why".to_owned()),
@@ -265,8 +270,8 @@ fn responses() -> Vec<Response> {
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
         Response::AddressTaken(ServerId(4)),
-        Response::of(&(BootstrapState::Created(initial_members(), Some(in_memory())), CLOCK_MS)),
-        Response::of(&member_info()),
+        Response::of(&(BootstrapState::Created(initial_members(nonce), Some(in_memory())), CLOCK_MS)),
+        Response::of(&member_info(nonce)),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
         Response::of(&[None, Some(RejectionReason::StateMachineFailed { index: LogIndex(300) })]),
@@ -295,11 +300,11 @@ fn replica_summary() -> ReplicaSummary {
     ReplicaSummary { log, state: 299, leads_in: Some(4) }
 }
 
-fn identities() -> Vec<IdentityFile> {
-    let member = |log| Stage::Member { info: member_info(), log };
+fn identities(nonce: Nonce) -> Vec<IdentityFile> {
+    let member = |log| Stage::Member { info: member_info(nonce), log };
     let stages = [
         Stage::New,
-        Stage::Prepared(initial_members(), in_memory()),
+        Stage::Prepared(initial_members(nonce), in_memory()),
         member(None),
         member(Some(7)),
         Stage::Removed,
@@ -378,36 +383,78 @@ fn metadata_commands() -> Vec<MetadataCommand> {
     commands
 }
 
-/// Checks that the values decode from every version's golden file, and that their encoding matches the latest
+/// Checks that the values decode from every version's golden files, and that their encoding matches the latest
 /// one. Values are identified by their position in the list, so add new ones at the end.
 pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
-    let names: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
-    let bytes = values.iter().map(|value| encode(value).to_vec());
-    let today: Vec<_> = names.iter().map(String::as_str).zip(bytes).collect();
-    files::expect_today(versions[versions.len() - 1], &today);
+    expect_today(versions[versions.len() - 1], values, |value| encode(value).into());
     for version in versions {
-        let known = files::read(version);
-        assert!(!known.is_empty(), "{version}");
-        for (name, bytes) in known {
-            let place = names.iter().position(|known| *known == name).unwrap();
-            assert_eq!(decode::<T>(&bytes).as_ref(), Ok(&values[place]), "{version}: {name}");
+        for (number, bytes) in files::read(version) {
+            assert_eq!(decode::<T>(&bytes).as_ref(), Ok(example(values, &number)), "{version}: {number}");
+        }
+    }
+}
+
+fn expect_today<T>(name: &str, values: &[T], encode: impl Fn(&T) -> Vec<u8>) {
+    let numbers: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
+    let today: Vec<_> = numbers.iter().map(String::as_str).zip(values.iter().map(encode)).collect();
+    files::expect_today(name, &today);
+}
+
+fn example<'a, T>(values: &'a [T], number: &str) -> &'a T {
+    &values[number.parse::<usize>().unwrap() - 1]
+}
+
+/// Calls `check` with the bytes of each release's examples, and with their values in a cluster of that release.
+fn check_releases<T>(name: &str, values: fn(Nonce) -> Vec<T>, check: impl Fn(&[u8], &T)) {
+    let releases = files::releases_with(name);
+    assert!(releases.len() >= 2, "{name}");
+    for release in releases {
+        let values = values(nonce_of(release));
+        for (number, bytes) in files::examples(&files::path(release, name)) {
+            check(&bytes, example(&values, &number));
         }
     }
 }
 
 #[test]
-fn servers_understand_requests_of_every_version() {
-    check(&REQUESTS, &requests());
+fn servers_exchange_the_requests_of_every_version() {
+    let name = "server-requests-1";
+    expect_today(name, &requests(Nonce::Drawn(0)), |request| encode(request).into());
+    check_releases(name, requests, |bytes, request| {
+        let body = [&7_u64.to_be_bytes(), bytes].concat();
+        assert_eq!(protocol::decode_request(&body), Some((7, Some(request.clone()))));
+        assert_eq!(protocol::encode(7, request), body, "{request:?}");
+    });
 }
 
 #[test]
-fn servers_and_clients_understand_responses_of_every_version() {
-    check(&RESPONSES, &responses());
+fn servers_and_clients_exchange_the_responses_of_every_version() {
+    let name = "server-responses-1";
+    expect_today(name, &responses(Nonce::Drawn(0)), |response| encode(response).into());
+    check_releases(name, responses, |bytes, response| {
+        assert_eq!(decode(bytes).as_ref(), Ok(response));
+        assert_eq!(encode(response), bytes, "{response:?}");
+    });
+}
+
+#[test]
+fn nonce_survives_the_reply_to_a_join() {
+    for nonce in NONCES {
+        assert_eq!(rpc::Join::decode(Response::of(&member_info(nonce))).ok(), Some(member_info(nonce)));
+    }
 }
 
 #[test]
 fn identity_files_of_every_version_can_be_read() {
-    check(&IDENTITIES, &identities());
+    check_releases("server-identities-1", identities, |bytes, identity| {
+        assert_eq!(IdentityFile::decode(bytes).as_ref(), Ok(identity));
+    });
+    let name = "server-identities-2";
+    let values = NONCES.map(identities).concat();
+    expect_today(name, &values, IdentityFile::encode);
+    for (number, bytes) in files::read(name) {
+        assert_eq!(IdentityFile::decode(&bytes).as_ref(), Ok(example(&values, &number)), "{number}");
+    }
 }
 
 #[test]
@@ -420,7 +467,7 @@ fn replicas_understand_system_commands_of_every_version() {
 
 #[test]
 fn cluster_metadata_of_every_version_can_be_read() {
-    let mut cluster = ClusterMetadata::new(&initial_members());
+    let mut cluster = ClusterMetadata::new(&initial_members(Nonce::Drawn(0)));
     cluster.predecessors.insert(7);
     let joins = MemberChange::Register(NewMember::new(address(3), 1003));
     for change in [

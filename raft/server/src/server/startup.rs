@@ -21,7 +21,7 @@ use crate::{
     env::{net::resolve, random_u64, sync::Mutex},
     error::ServerError,
     health::Conditions,
-    metadata::{MemberInfo, NewMember, OptionalAddress},
+    metadata::{MemberInfo, NewMember, Nonce, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
     state::{InitialState, StartArgument},
     task::block_on,
@@ -75,7 +75,9 @@ impl Settings {
             }
             Stage::Member { info: stored, log } => {
                 let mut info = stored.clone();
-                info.initial_members.nonce.get_or_insert_with(random_u64);
+                if info.initial_members.nonce == Nonce::Pending {
+                    info.initial_members.nonce = Nonce::Drawn(random_u64());
+                }
                 // A cluster that has had other members may just have a stale address in its list, which must
                 // not keep it down. The running server reports that address.
                 if !info.has_had_peers {

@@ -31,7 +31,7 @@ fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// Writes the latest file if it is missing.
+/// Writes a file in the current format.
 fn add(path: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("incarnations");
@@ -44,14 +44,16 @@ fn add(path: &Path) {
 
 #[test]
 fn files_of_every_version_detect_a_peer_that_lost_its_data() {
-    let latest = files::path(FILES[FILES.len() - 1]);
-    if files::may_add() && !latest.exists() {
-        add(&latest);
+    let latest = FILES[FILES.len() - 1];
+    if files::releases_with(latest).is_empty()
+        && let Some(file) = files::to_add(latest)
+    {
+        add(&file);
     }
-    for file in FILES {
+    for file in FILES.into_iter().flat_map(files::all) {
         let directory = tempfile::tempdir().unwrap();
-        let copy = directory.path().join(file);
-        fs::copy(files::path(file), &copy).unwrap();
+        let copy = directory.path().join("incarnations");
+        fs::copy(file, &copy).unwrap();
         let one = bind(1, 1001, TcpOptions { incarnations: Some(copy), ..TcpOptions::default() });
         let (same, other) = (bind(2, 1002, TcpOptions::default()), bind(2, 9999, TcpOptions::default()));
         one.set_peer(NodeId(2), other.local_address().to_string());

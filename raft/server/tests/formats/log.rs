@@ -12,7 +12,7 @@ use quorate::{
     logging,
 };
 
-use crate::{files, server::copy};
+use crate::{files, samples::copy};
 
 /// Golden logs produced by [`write`], oldest first.
 const DIRECTORIES: [&str; 1] = ["log-4"];
@@ -141,23 +141,23 @@ fn expect_groups(log: &DiskLog) {
 #[test]
 fn logs_of_several_groups_hold_what_was_written() {
     check_log(GROUPS[GROUPS.len() - 1], write_groups);
-    for name in GROUPS {
+    for log in GROUPS.into_iter().flat_map(files::all) {
         let directory = tempfile::tempdir().unwrap();
-        copy(&files::path(name), directory.path());
+        copy(&log, directory.path());
         expect_groups(&open_log(directory.path()));
     }
 }
 
 #[test]
 fn groups_can_be_created_in_logs_of_every_version() {
-    for name in DIRECTORIES {
+    for log in DIRECTORIES.into_iter().flat_map(files::all) {
         let directory = tempfile::tempdir().unwrap();
-        copy(&files::path(name), directory.path());
+        copy(&log, directory.path());
         for last in 1..=3 {
-            let log = open_log(directory.path());
-            expect_log(&log.group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap());
-            let mut storage = log.group(GroupId(5), NodeId(1), initial_members()).unwrap();
-            assert_eq!(storage.reader().last_index().unwrap(), LogIndex(last - 1), "{name}");
+            let opened = open_log(directory.path());
+            expect_log(&opened.group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap());
+            let mut storage = opened.group(GroupId(5), NodeId(1), initial_members()).unwrap();
+            assert_eq!(storage.reader().last_index().unwrap(), LogIndex(last - 1), "{log:?}");
             storage.write(&ready(entries(1, last, last), hard_state(1, last))).unwrap();
         }
     }
@@ -166,26 +166,29 @@ fn groups_can_be_created_in_logs_of_every_version() {
 #[test]
 fn logs_of_every_version_hold_what_was_written() {
     check_log(DIRECTORIES[DIRECTORIES.len() - 1], write);
-    for name in DIRECTORIES {
+    for log in DIRECTORIES.into_iter().flat_map(files::all) {
         let directory = tempfile::tempdir().unwrap();
-        copy(&files::path(name), directory.path());
+        copy(&log, directory.path());
         let mut storage = open(directory.path());
         expect_log(&storage);
         // The old log must also accept new writes.
         let ready = Ready { entries: vec![entries(3, 61, 99)], must_sync: true, ..Ready::default() };
         storage.write(&ready).unwrap();
         drop(storage);
-        assert_eq!(open(directory.path()).reader().last_index().unwrap(), LogIndex(99), "{name}");
+        assert_eq!(open(directory.path()).reader().last_index().unwrap(), LogIndex(99), "{log:?}");
     }
 }
 
 /// Checks that the current encoding matches the latest golden log.
 fn check_log(latest: &str, write: impl Fn(&Path)) {
-    let (made, latest) = (tempfile::tempdir().unwrap(), files::path(latest));
+    let made = tempfile::tempdir().unwrap();
     write(made.path());
-    if files::may_add() && !latest.exists() {
-        copy(made.path(), &latest);
+    if files::releases_with(latest).is_empty()
+        && let Some(directory) = files::to_add(latest)
+    {
+        copy(made.path(), &directory);
     }
+    let latest = files::all(latest).pop().unwrap();
     assert!(
         contents(made.path()) == contents(&latest),
         "the log's format has changed: give it a new version, go on reading this one, and add a log for the new one"

@@ -36,6 +36,7 @@ fn commands_of_this_version_match_the_golden_file() {
 fn snapshots_of_this_version_hold_the_sessions_before_the_state() {
     let mut replica = Replica { index: LogIndex(298), time: TIMESTAMP, ..Replica::default() };
     commands()[..3].iter().for_each(|(_, command)| drop(replica.apply(command)));
+    let stored = replica.table.contents();
     files::expect_today(SNAPSHOTS, &[("one session", bytes_of(replica.table.contents()))]);
     for (name, bytes) in files::read(SNAPSHOTS) {
         assert!(
@@ -44,10 +45,7 @@ fn snapshots_of_this_version_hold_the_sessions_before_the_state() {
         );
         let mut rest = &[&bytes[..], b"state"].concat()[..];
         let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut rest).unwrap();
-        assert_eq!(
-            (system, &sessions, rest),
-            (SystemState::new(300, 2), &replica.table.contents(), &b"state"[..])
-        );
+        assert_eq!((system, &sessions, rest), (SystemState::new(300, 2), &stored, &b"state"[..]));
         replica.table.restore(sessions);
         assert_eq!(
             replica.apply(&apply(SESSION, 2, 1, "x")),

@@ -1,8 +1,8 @@
 //! The `identity` file, which records the server and cluster that a directory belongs to.
 
-use std::collections::BTreeSet;
+mod format;
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 use crate::{
     env,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Contents of the `identity` file.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct IdentityFile {
     /// A random ID chosen when the directory was first used. If a server's directory ID changes, it has lost
     /// its data.
@@ -25,7 +25,7 @@ pub(crate) struct IdentityFile {
 }
 
 /// A server's lifecycle stage.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     /// The server neither belongs to a cluster nor is prepared to create one.
     New,
