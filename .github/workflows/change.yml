@@ -18,6 +18,9 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
+        with:
+          # Without the history, the checks against earlier releases are skipped.
+          fetch-depth: 0
       - run: .ci/prepare-ubuntu
       - run: .ci/run
 

@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # `.ci/rolling-upgrade` needs the latest release.
+          # Without the history, the checks against earlier releases are skipped.
           fetch-depth: 0
       - run: .ci/prepare-ubuntu
       - name: Install Maelstrom
