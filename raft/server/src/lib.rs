@@ -41,7 +41,7 @@
 //! [`cluster`](ServerBuilder::cluster). If one fails, the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
-//! quorate = { path = "../quorate/raft/server" } # in your clone; there is no release yet
+//! quorate = { path = "../quorate/raft/server" } # in your clone
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
