@@ -1,9 +1,19 @@
 //! Tests that each layout of version 1 is told from the other. `server/format_tests.rs` checks the golden records.
 
+use std::{fs, net::TcpListener, thread, time::Duration};
+
+use blake2::{Blake2s256, Digest as _};
 use proptest::{collection, option, prelude::*};
 
 use super::*;
-use crate::{data_dir::MetaFile, env::file_system, server::format_tests::files};
+use crate::{
+    Server,
+    data_dir::{MetaFile, meta_file},
+    env::file_system,
+    logging,
+    server::format_tests::files,
+    state,
+};
 
 fn golden(release: &str, name: &str) -> MetaFile {
     MetaFile::new(file_system(), files::path(release, name))
@@ -18,7 +28,7 @@ fn nonce_of(file: &MetaFile) -> Nonce {
 #[test]
 fn server_without_address_parses_as_both_layouts_and_has_no_nonce() {
     let name = "lone-server/1/identity";
-    let file = std::fs::read(files::path("e6ab8bdb", name)).unwrap();
+    let file = fs::read(files::path("e6ab8bdb", name)).unwrap();
     let length = u32::from_le_bytes(file[4..8].try_into().unwrap()) as usize;
     assert!(
         codec::decode::<Record<Option<u64>>>(&file[8..][..length]).is_ok(),
@@ -33,6 +43,39 @@ fn restored_directory_draws_a_nonce_only_if_its_release_would_have() {
     let name = "restored-cluster/identity-before-first-start";
     assert_eq!(nonce_of(&golden("e6ab8bdb", name)), Nonce::Absent);
     assert_eq!(nonce_of(&golden("d126a2c7", name)), Nonce::Pending);
+}
+
+/// The servers have promised each other a cluster, whose ID one of them may already have told a client.
+#[test]
+fn servers_prepared_without_a_nonce_create_that_cluster() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string());
+    addresses.sort();
+    let created_ms = 1_700_000_000_000;
+    let members = [1, 2].map(|dir_id| InitialMember {
+        address: addresses[dir_id - 1].clone(),
+        dir_id: dir_id as u64,
+        created_ms,
+    });
+    let record = || MembersRecord { first_node: ServerId(1), members: members.to_vec(), nonce: () };
+    let start = |member: &InitialMember| {
+        let directory = tempfile::tempdir().unwrap();
+        let stage = StageRecord::Prepared(record(), InitialState::InMemory(state::encode(&()).unwrap()));
+        let identity = Record { dir_id: member.dir_id, created_ms, stage, restored_from: BTreeSet::new() };
+        fs::write(directory.path().join("identity"), meta_file::contents(&codec::encode(&identity))).unwrap();
+        let builder = Server::builder(directory.path()).listen(&member.address).cluster(&addresses);
+        let builder =
+            builder.configure(|config| config.disk.segment_bytes = 1 << 20).logger(logging::discard());
+        (builder.timeout(Duration::from_secs(60)).start(()).unwrap(), directory)
+    };
+    let servers = thread::scope(|scope| {
+        let threads = members.each_ref().map(|member| scope.spawn(|| start(member)));
+        threads.map(|thread| thread.join().unwrap())
+    });
+    let hash = Blake2s256::digest(codec::encode(&record()));
+    for (server, _) in &servers {
+        assert_eq!(server.cluster_id().to_be_bytes(), hash[..8]);
+    }
 }
 
 /// Favors the small numbers that also pass for lengths and tags.
