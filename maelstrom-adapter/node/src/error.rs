@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// The result type for handlers and `main`.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -52,9 +52,18 @@ impl Error {
 
     /// Parses the body of an `error` response.
     pub(crate) fn from_body(body: &str) -> Self {
-        let body: Value = serde_json::from_str(body).unwrap_or_default();
-        let number = body["code"].as_u64().and_then(|number| u32::try_from(number).ok());
-        let text = body["text"].as_str().unwrap_or("no reason was given");
+        // Raw values cost no memory, however large they are, and one invalid field does not hide the other.
+        #[derive(Default, Deserialize)]
+        struct Fields<'a> {
+            #[serde(borrow)]
+            code: Option<&'a RawValue>,
+            #[serde(borrow)]
+            text: Option<&'a RawValue>,
+        }
+        let fields: Fields<'_> = serde_json::from_str(body).unwrap_or_default();
+        let number = fields.code.and_then(|code| code.get().parse::<u32>().ok());
+        let text = fields.text.and_then(|text| serde_json::from_str(text.get()).ok());
+        let text = text.unwrap_or_else(|| "no reason was given".to_owned());
         Self::new(number.map_or(ErrorCode::Crash, ErrorCode::from), text)
     }
 }

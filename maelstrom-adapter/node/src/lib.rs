@@ -3,6 +3,7 @@
 
 mod error;
 pub(crate) mod io;
+mod json;
 mod message;
 mod node;
 pub mod raw;
@@ -20,3 +21,9 @@ pub use node::Node;
 pub use rpc::Ticket;
 pub use run::{run, run_on};
 pub use services::KeyValueStore;
+
+/// What the adapter and the workbench share with this crate. May change in any release.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::json::{TooComplex, check_complexity, tokens};
+}

@@ -54,7 +54,7 @@ impl<'a> Message<'a> {
     #[must_use]
     pub fn return_address(&self) -> Option<ReturnAddress> {
         let address = self.envelope.return_address(self.node.outbox())?;
-        let is_client = !self.node.names().iter().any(|name| name == self.sender());
+        let is_client = !self.node.is_member(self.sender());
         Some(if is_client { address.with_client_timeout() } else { address })
     }
 }

@@ -196,6 +196,11 @@ impl Node {
         &self.shared.outbox
     }
 
+    /// Returns whether `name` is a node, rather than a client or a service.
+    pub(crate) fn is_member(&self, name: &str) -> bool {
+        self.names().iter().any(|member| member == name)
+    }
+
     /// Returns a handle for processing a message from `sender`.
     pub(crate) fn with_sender(&self, sender: &str) -> Self {
         Self { shared: self.shared.clone(), sender: sender.into() }

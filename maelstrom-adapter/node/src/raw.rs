@@ -44,6 +44,7 @@ use std::thread;
 use crate::{
     error::{Error, ErrorCode, Result},
     io::lines::LineReader,
+    json::check_complexity,
     message::{Envelope, parse},
     node::{Init, Node},
     rpc::Calls,
@@ -76,7 +77,8 @@ pub trait Handler {
 
     /// Handles a request or a one-way message. Responses are not passed to this method.
     ///
-    /// Messages that arrive before `init` are buffered and delivered after it.
+    /// Messages that arrive before `init` are buffered and delivered after it. The library itself rejects a
+    /// client's request that exceeds the [limits](crate#limits).
     fn receive(&mut self, message: &Message<'_>);
 
     /// Called after each batch of messages that arrived together. Use it for work that is cheaper in batches.
@@ -226,11 +228,25 @@ impl<H: Handler> Reader<H> {
             }
             Some(node) if node.name() != envelope.dest => self.drop_line(line, "addressed to another node"),
             Some(node) => {
+                // A peer may send its whole state in one message.
+                if !node.is_member(&envelope.src)
+                    && let Err(error) = check_request(envelope.body)
+                {
+                    return self.reject(line, &envelope, error);
+                }
                 if envelope.kind == "topology" {
                     node.learn_topology(envelope.body);
                 }
                 self.handler.receive(&Message { node, envelope: &envelope });
             }
+        }
+    }
+
+    /// Responds with `error`, or logs it if the sender expects no response.
+    fn reject(&mut self, line: &[u8], envelope: &Envelope<'_>, error: Error) {
+        match envelope.return_address(&self.outbox) {
+            Some(address) => address.answer::<()>(&Err(error)),
+            None => self.drop_line(line, error.text()),
         }
     }
 
@@ -249,6 +265,7 @@ impl<H: Handler> Reader<H> {
     }
 
     fn initialized(&mut self, envelope: &Envelope<'_>) -> Result {
+        check_request(envelope.body)?;
         let init: Init = parse(&envelope.kind, envelope.body)?;
         let node = Node::new(init, self.outbox.clone(), self.calls.clone(), self.schedule.clone())?;
         match &self.node {
@@ -284,6 +301,13 @@ impl<H: Handler> Reader<H> {
         let end = if line.len() > LENGTH { "…" } else { "" };
         self.handler.notice(&format!("dropping line ({reason}): {beginning}{end}"));
     }
+}
+
+/// Rejects a client's request that would take too much memory to deserialize.
+fn check_request(body: &str) -> Result {
+    check_complexity(body).map_err(|error| {
+        Error::new(ErrorCode::MalformedRequest, format!("{error}; send the data in smaller requests"))
+    })
 }
 
 /// Closes the outbox on drop, including during a panic.

@@ -10,6 +10,7 @@
 
 mod harness;
 mod init;
+mod limits;
 mod requests;
 mod rpc;
 mod services;
