@@ -70,7 +70,7 @@
 //! |---|---|
 //! | unknown request type | error 10 |
 //! | the request definitely had no effect: there is no leader, the cluster is overloaded, or a new leader dropped it | error 11 |
-//! | fields are missing or invalid, or the request is larger than 16 MiB | error 12 |
+//! | fields are missing or invalid, or the request exceeds a [limit](#limits) | error 12 |
 //! | the outcome is unknown: the leader failed, or the node stopped | error 13 |
 //! | `apply` or `query` panicked; the request had no effect on any node | error 13 |
 //! | on `init`: the data directory is in use, is corrupt, or belongs to another cluster | error 13 |
@@ -79,6 +79,11 @@
 //! leader and then fails with error 11. If the cluster makes no progress for four seconds, a read fails with
 //! error 11, and a command already in the log with error 13. The client may have timed out by then: `lin-kv`
 //! clients wait one second or ten times the latency, whichever is longer, and all others wait five seconds.
+//!
+//! # Limits
+//! A request's body may have up to 16 MiB, 100,000 JSON objects, and 1,048,576 JSON values of any kind. A
+//! command may be nested 100 levels deep, and a query 127, counting the body as the first level. The limits do
+//! not apply to responses, or to commands that are already in the log.
 //!
 //! # Supported types
 //! Requests and snapshots are [encoded](quorate_typed#which-types) with field and variant names, so all
@@ -96,6 +101,7 @@ mod log_names;
 mod lossy_file_system;
 mod options;
 mod relay;
+mod request;
 mod service;
 mod state_machine;
 mod transport;

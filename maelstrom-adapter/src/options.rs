@@ -84,7 +84,7 @@ const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
 /// The maximum command size. Commands are base64-encoded in peer messages, which must be shorter than
 /// [`LINE_BYTES_MAX`](maelstrom::raw::LINE_BYTES_MAX).
-const COMMAND_BYTES_MAX: usize = 16 << 20;
+pub(crate) const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 impl NodeOptions {
     /// Checks the constraints that the argument parser cannot, so that errors are reported before `init`

@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use maelstrom::{
     Error, ErrorCode, Result,
     raw::{Handler, Message, Outbox, ReturnAddress},
@@ -19,7 +18,7 @@ use quorate_node::{
     consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
     transport::Inbox as _,
 };
-use quorate_typed::{Replicated, encode};
+use quorate_typed::Replicated;
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 
@@ -28,6 +27,7 @@ use crate::{
     data_dir::{self, DataDir},
     log_names::with_names,
     options::NodeOptions,
+    request::Request,
     state_machine::PanicSafe,
     transport::{Arrival, Links, PeerError, PeerTransport},
 };
@@ -57,32 +57,6 @@ impl<S: Replicated<Reply = Result<A>, Answer = Result<B>>, A: Serialize, B: Seri
                 member.handle.query(query).on_done(move |outcome| open.answer(outcome));
             }
         }
-    }
-}
-
-/// A client's request, encoded for the state machine.
-enum Request {
-    Command(Bytes),
-    Query(Bytes),
-}
-
-impl Request {
-    /// Parses a message as a query of `S` if possible, and otherwise as a command.
-    fn parse<S: Replicated>(message: &Message<'_>) -> Result<Self> {
-        let query_error = match message.parse::<S::Query>() {
-            Ok(query) => return encode(&query).map(Self::Query).map_err(|error| crash(&error)),
-            Err(error) => error,
-        };
-        let command_error = match message.parse::<S::Command>() {
-            Ok(command) => return encode(&command).map(Self::Command).map_err(|error| crash(&error)),
-            Err(error) => error,
-        };
-        // `Query = ()` would report every unknown request type as malformed.
-        let has_queries = serde_json::from_str::<S::Query>("null").is_err();
-        if has_queries && command_error.code() == ErrorCode::NotSupported {
-            return Err(query_error);
-        }
-        Err(command_error)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests the real `lin-kv` binary by running it the way Maelstrom does.
 
+mod limits;
 mod network;
 mod one_node;
 mod process;
