@@ -31,7 +31,8 @@ pub(crate) fn run(options: &TestOptions) -> Result<bool, Error> {
     };
     let first_seed = options.seed.unwrap_or_else(random_seed);
     let mut verdicts = Vec::new();
-    for seed in (first_seed..).take(usize::try_from(options.test_count).unwrap_or(usize::MAX)) {
+    for number in 0..options.test_count {
+        let seed = first_seed.wrapping_add(number);
         verdicts.push((seed, test(options, seed, &program)?));
     }
     let valid = verdicts.iter().filter(|(_, verdict)| verdict.is_valid).count();

@@ -7,7 +7,7 @@ pub(crate) mod pipes;
 pub(crate) mod process;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -246,7 +246,7 @@ impl Cluster {
     /// Returns the last lines that a node wrote to stderr.
     pub(crate) fn stderr_tail(&self, node: usize) -> String {
         const LINES: usize = 20;
-        let bytes = fs::read(&self.nodes[node].log_path).unwrap_or_default();
+        let bytes = read_tail(&self.nodes[node].log_path).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
         match lines.len() {
@@ -285,6 +285,17 @@ fn start_process(
         .map_err(|source| Error::Store { path: log_path.to_owned(), source })?;
     Process::start(program, data_directory, origin, log, inbox)
         .map_err(|source| Error::Start { node: program.names.of(origin.node).to_owned(), source })
+}
+
+/// Reads the end of a log file, which may be larger than memory.
+fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
+    const TAIL_BYTES: u64 = 16 << 10;
+    let mut log = File::open(path)?;
+    let start = log.metadata()?.len().saturating_sub(TAIL_BYTES);
+    log.seek(SeekFrom::Start(start))?;
+    let mut tail = Vec::new();
+    log.take(TAIL_BYTES).read_to_end(&mut tail)?;
+    Ok(tail)
 }
 
 fn open_log(path: &Path, life: u64) -> io::Result<File> {

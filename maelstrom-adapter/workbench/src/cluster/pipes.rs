@@ -9,6 +9,7 @@ use std::process::{ChildStderr, ChildStdin, ChildStdout};
 use std::sync::Arc;
 use std::time::Instant;
 
+use maelstrom::raw::LINE_BYTES_MAX;
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
@@ -18,6 +19,9 @@ use crate::{
         wire::{Line, excerpt, parse_line},
     },
 };
+
+/// The length at which a line on a node's stderr is truncated.
+const LOG_LINE_BYTES_MAX: usize = 1 << 20;
 
 /// An event sent from a node's reader thread to the router.
 pub(crate) enum FromNode {
@@ -93,6 +97,14 @@ pub(crate) fn read_stdout(mut stdout: ChildStdout, origin: Origin, names: &Names
             Ok(_) | Err(_) => break,
         };
         let arrival = Instant::now();
+        // Only the first line in the chunk can be longer than the chunk.
+        let line_end = chunk[..count].iter().position(|byte| *byte == b'\n').unwrap_or(count);
+        if unfinished.len() + line_end > LINE_BYTES_MAX {
+            let name = names.of(origin.node);
+            let limit = LINE_BYTES_MAX >> 20;
+            inbox.put(FromNode::Violation(format!("{name} wrote a line longer than {limit} MiB")));
+            return;
+        }
         let Some(newline) = chunk[..count].iter().rposition(|byte| *byte == b'\n') else {
             unfinished.extend_from_slice(&chunk[..count]);
             continue;
@@ -202,12 +214,22 @@ pub(crate) fn fill_stdin(mut stdin: ChildStdin, outbox: &Outbox) {
 pub(crate) fn keep_stderr(stderr: ChildStderr, name: &str, mut log: File, is_shown: bool) {
     let mut reader = BufReader::new(stderr);
     let mut line = Vec::new();
-    while reader.read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
+    let read_bytes_max = LOG_LINE_BYTES_MAX as u64 + 1;
+    while reader.by_ref().take(read_bytes_max).read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
+        let is_too_long = line.len() > LOG_LINE_BYTES_MAX && !line.ends_with(b"\n");
+        if is_too_long {
+            line.truncate(LOG_LINE_BYTES_MAX);
+            let marker = format!("… (line truncated at {} MiB)\n", LOG_LINE_BYTES_MAX >> 20);
+            line.extend_from_slice(marker.as_bytes());
+        }
         // If the log cannot be written, the test continues without it.
         let _ = log.write_all(&line);
         if is_shown {
             let _ = write!(std::io::stderr().lock(), "{name}: {}", String::from_utf8_lossy(&line));
         }
         line.clear();
+        if is_too_long && reader.skip_until(b'\n').is_err() {
+            return;
+        }
     }
 }

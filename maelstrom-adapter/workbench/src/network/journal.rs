@@ -2,10 +2,9 @@
 //! diagram.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
-use std::sync::Arc;
 use std::time::Instant;
 
+use maelstrom::internals::check_complexity;
 use serde_json::Value;
 
 use crate::{
@@ -43,21 +42,14 @@ pub(crate) struct Entry {
     pub(crate) sent: Instant,
     /// The arrival time, if the message was delivered.
     pub(crate) received: Option<Instant>,
-    bytes: Arc<Vec<u8>>,
-    range: Range<usize>,
+    /// A copy of the body. A reference would keep the message's whole batch in memory.
+    body: Box<str>,
 }
 
 impl Entry {
     /// Returns the body, truncated for display.
     pub(crate) fn body(&self) -> Body {
-        match serde_json::from_slice(&self.bytes[self.range.clone()]) {
-            Ok(Value::Object(body)) => {
-                body.into_iter().map(|(name, value)| (name, shortened(value))).collect()
-            }
-            // The body of an inter-node message can be any JSON value.
-            Ok(other) => [("body".to_owned(), shortened(other))].into_iter().collect(),
-            Err(_) => Body::new(),
-        }
+        shortened_body(&self.body)
     }
 }
 
@@ -115,19 +107,14 @@ impl Journal {
         }
     }
 
-    /// Records a sent message whose body is at `range` in `bytes`. Returns the message's number.
-    pub(crate) fn sent(
-        &mut self,
-        now: Instant,
-        (from, to): (Place, Place),
-        bytes: &Arc<Vec<u8>>,
-        range: Range<usize>,
-    ) -> usize {
-        let mut entry = Entry { from, to, sent: now, received: None, bytes: Arc::clone(bytes), range };
-        if entry.range.len() > LARGE {
-            let body = Value::Object(entry.body()).to_string().into_bytes();
-            (entry.range, entry.bytes) = (0..body.len(), Arc::new(body));
-        }
+    /// Records a sent message. Returns the message's number.
+    pub(crate) fn sent(&mut self, now: Instant, (from, to): (Place, Place), body: &str) -> usize {
+        let body = if body.len() > LARGE {
+            Value::Object(shortened_body(body)).to_string().into()
+        } else {
+            body.into()
+        };
+        let entry = Entry { from, to, sent: now, received: None, body };
         if self.shows_sent {
             self.show("sent", &entry);
         }
@@ -146,7 +133,7 @@ impl Journal {
     /// Records a message to or from a client. Such messages are delivered immediately.
     pub(crate) fn record_client_message(&mut self, now: Instant, message: &Message, kind: &str) {
         self.count(message.from, message.to, kind);
-        let number = self.sent(now, (message.from, message.to), &message.bytes, message.body.clone());
+        let number = self.sent(now, (message.from, message.to), message.body());
         self.received(number, now);
     }
 
@@ -167,13 +154,25 @@ impl Journal {
 
     fn show(&self, what: &str, entry: &Entry) {
         let (from, to) = (entry.from.name(&self.names), entry.to.name(&self.names));
-        let body = String::from_utf8_lossy(&entry.bytes[entry.range.clone()]);
-        console::notice(&format!("{what} {from} → {to} {body}"));
+        console::notice(&format!("{what} {from} → {to} {}", entry.body));
     }
 
     /// Returns the stored messages and the number omitted from the middle of the run.
     pub(crate) fn entries(&self) -> (impl Iterator<Item = &Entry>, usize) {
         (self.first.iter().chain(&self.last), self.count - self.first.len() - self.last.len())
+    }
+}
+
+/// Parses a body and truncates it for display. Of a body that is too complex to parse, only the size remains.
+fn shortened_body(body: &str) -> Body {
+    if check_complexity(body).is_err() {
+        return Body::from_iter([("body".to_owned(), format!("… ({} bytes)", body.len()).into())]);
+    }
+    match serde_json::from_str(body) {
+        Ok(Value::Object(body)) => body.into_iter().map(|(name, value)| (name, shortened(value))).collect(),
+        // The body of an inter-node message can be any JSON value.
+        Ok(other) => Body::from_iter([("body".to_owned(), shortened(other))]),
+        Err(_) => Body::new(),
     }
 }
 

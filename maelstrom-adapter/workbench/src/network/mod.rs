@@ -155,7 +155,7 @@ impl Network {
 
     fn note(&mut self, now: Instant, message: &mut Message) {
         let way = (message.from, message.to);
-        message.number = self.journal.sent(now, way, &message.bytes, message.body.clone());
+        message.number = self.journal.sent(now, way, message.body());
     }
 
     fn happens(&mut self, probability: f64) -> bool {

@@ -5,6 +5,7 @@
 
 use std::{borrow::Cow, ops::Range};
 
+use maelstrom::internals::check_complexity;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
@@ -110,6 +111,11 @@ pub(crate) fn parse_line(
         let dest = &envelope.dest;
         return Err(format!("{name} sent a message to unknown destination {dest:?}: {}", excerpt(line)));
     };
+    // The clients and services deserialize their messages.
+    if !matches!(destination, Destination::Node(_)) {
+        check_complexity(body)
+            .map_err(|error| format!("{name} sent an oversized message ({error}): {}", excerpt(line)))?;
+    }
     let kind = serde_json::from_str::<Kind<'_>>(body).ok().map(|body| body.kind.into_owned());
     // `body` is a subslice of `line`.
     let body_start = start + (body.as_ptr().addr() - line.as_ptr().addr());

@@ -19,7 +19,7 @@ impl TestOptions {
     /// Returns an error that names the first invalid option and its valid values.
     pub fn validate(&self) -> Result<(), Error> {
         let is_probability = |p: f64| (0.0..1.0).contains(&p);
-        let node_count = self.names().count();
+        let node_count = self.node_count();
         let demands = [
             (
                 (1..=NODE_COUNT_MAX).contains(&node_count),
@@ -52,8 +52,8 @@ impl TestOptions {
             (self.max_writes_per_key > 0, "--max-writes-per-key must be greater than 0"),
             ((0.0..=60_000.0).contains(&self.latency), "--latency must be between 0 and 60000 ms"),
             (
-                self.nemesis_interval > 0.0 && self.nemesis_interval <= 1e6,
-                "--nemesis-interval must be greater than 0 and at most 1000000 seconds",
+                (0.001..=1e6).contains(&self.nemesis_interval),
+                "--nemesis-interval must be between 0.001 and 1000000 seconds",
             ),
             (
                 (0.0..=1e6).contains(&self.recovery_time),

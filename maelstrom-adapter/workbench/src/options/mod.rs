@@ -46,7 +46,7 @@ pub struct TestOptions {
     /// The node binary [default: build and run this project's node for the workload].
     #[arg(long, value_name = "FILE")]
     pub bin: Option<PathBuf>,
-    /// The number of nodes, named n0, n1 and so on. Overrides --nodes.
+    /// The number of nodes, at most 100, named n0, n1 and so on. Overrides --nodes.
     #[arg(long, value_name = "N")]
     pub node_count: Option<usize>,
     /// Comma-separated node names.
@@ -141,12 +141,17 @@ impl TestOptions {
         Names::new(self.node_count.map_or_else(|| self.nodes.clone(), numbered))
     }
 
+    /// Returns the number of nodes without building their names, so it is safe to call before validation.
+    fn node_count(&self) -> usize {
+        self.node_count.unwrap_or(self.nodes.len())
+    }
+
     /// Returns the number of clients.
     #[must_use]
     pub fn client_count(&self) -> usize {
         match self.concurrency {
             Concurrency::Clients(count) => count,
-            Concurrency::PerNode(count) => count.saturating_mul(self.node_count.unwrap_or(self.nodes.len())),
+            Concurrency::PerNode(count) => count.saturating_mul(self.node_count()),
         }
     }
 

@@ -80,7 +80,6 @@ fn microseconds(start: Instant, now: Instant) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use crate::options::TestOptions;
@@ -95,8 +94,7 @@ mod tests {
         let later = |milliseconds| start + Duration::from_millis(milliseconds);
         journal.begin(start);
         let mut send = |from, to, body: Value, sent, received: Option<u64>| {
-            let bytes = Arc::new(body.to_string().into_bytes());
-            let number = journal.sent(later(sent), (from, to), &bytes, 0..bytes.len());
+            let number = journal.sent(later(sent), (from, to), &body.to_string());
             received.into_iter().for_each(|received| journal.received(number, later(received)));
         };
         let (node, service) = (Place::Node, Place::Service(Service::SeqKv));
@@ -121,9 +119,9 @@ mod tests {
     fn long_run_keeps_first_and_last_messages() {
         let options = TestOptions::parsed("--node-count 2").unwrap();
         let mut journal = Journal::new(&options);
-        let (now, bytes) = (Instant::now(), Arc::new(b"{}".to_vec()));
+        let now = Instant::now();
         for _ in 0..50_000 {
-            let number = journal.sent(now, (Place::Node(0), Place::Node(1)), &bytes, 0..2);
+            let number = journal.sent(now, (Place::Node(0), Place::Node(1)), "{}");
             journal.received(number, now);
         }
         let (entries, missing) = journal.entries();
