@@ -128,7 +128,8 @@ impl NodeOptions {
     /// Returns how long to wait for a peer's response before trying relays. This should exceed the heartbeat
     /// interval, but leave time to find a relay before the peer starts an election.
     pub(crate) fn response_timeout(&self) -> Duration {
-        Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
+        let ticks = self.heartbeat_ticks.saturating_mul(2).saturating_add(1);
+        Duration::from_millis(self.tick_ms).saturating_mul(ticks)
     }
 
     /// Returns the options for the on-disk log.
@@ -180,6 +181,13 @@ mod tests {
         assert_eq!(slow.runtime().request_timeout, Some(Duration::from_secs(35)));
         let glacial = parse(&["--tick-ms", "100000"]).unwrap();
         assert!(glacial.runtime().validate().is_ok());
+    }
+
+    #[test]
+    fn response_timeout_saturates() {
+        let options =
+            parse(&["--tick-ms", &u64::MAX.to_string(), "--heartbeat-ticks", "4000000000"]).unwrap();
+        assert_eq!(options.response_timeout(), Duration::MAX);
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Relay {
             peer.asked.get_or_insert(now);
             peer.unanswered += 1;
         }
-        let is_silent = peer.asked.is_some_and(|asked| now >= asked + timeout);
+        let is_silent = peer.asked.is_some_and(|asked| now >= asked.saturating_add(timeout));
         let is_tried =
             peer.unanswered <= UNANSWERED_MAX || peer.unanswered.is_multiple_of(REQUESTS_PER_PROBE);
         let through = if is_silent {
@@ -131,7 +131,7 @@ impl Peer {
     /// Returns the relays that deliver the peer's messages, or `None` if they arrive directly.
     fn relayed_by(&self, timeout: Duration) -> Option<Vec<usize>> {
         let (relayed, node) = self.relayed?;
-        let arrives_directly = self.heard.is_some_and(|heard| heard + timeout > relayed);
+        let arrives_directly = self.heard.is_some_and(|heard| heard.saturating_add(timeout) > relayed);
         if arrives_directly { None } else { Some(vec![node]) }
     }
 }
