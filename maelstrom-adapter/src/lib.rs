@@ -85,6 +85,8 @@
 //! command may be nested 100 levels deep, and a query 127, counting the body as the first level. The limits do
 //! not apply to responses, or to commands that are already in the log.
 //!
+//! An integer of more than 64 bits is rejected if the request's type would round it, as `serde_json::Value` does.
+//!
 //! # Supported types
 //! Requests and snapshots are [encoded](quorate_typed#which-types) with field and variant names, so all
 //! serde attributes, `serde_json::Value`, and maps with arbitrary keys are supported. A node can read

@@ -52,3 +52,22 @@ fn objects_are_accepted_up_to_the_limit() {
     assert_rejected(&mut node, &write(&rows(100_000)), "100000 JSON objects");
     assert_rejected(&mut node, &json!({"type": "read", "key": rows(100_000)}), "100000 JSON objects");
 }
+
+#[test]
+fn integer_that_would_be_rounded_is_rejected() {
+    let mut node = SingleNode::start();
+    let mut call = |fields: &str| {
+        let line = format!(r#"{{"src":"c1","dest":"n1","body":{{"msg_id":1,{fields}}}}}"#);
+        node.process.write(format!("{line}\n").as_bytes());
+        node.line()["body"].take()
+    };
+    for fields in [
+        r#""type":"write","key":1,"value":[18446744073709551617]"#,
+        r#""type":"read","key":-9223372036854775809"#,
+    ] {
+        let reply = call(fields);
+        assert_eq!(reply["code"], 12, "{reply}");
+        assert!(reply["text"].as_str().unwrap().contains("would be rounded"), "{reply}");
+    }
+    assert_eq!(call(r#""type":"write","key":1,"value":100000000000000000000"#)["type"], "write_ok");
+}
