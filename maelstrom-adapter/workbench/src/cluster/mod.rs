@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Queues a line for a node; `flush` sends it. Returns false if the line was dropped because the node is
-    /// down, or is paused with a full queue.
+    /// down or its queue is full.
     pub(crate) fn send(&mut self, node: usize, line: &[u8]) -> bool {
         let node = &mut self.nodes[node];
         node.state != State::Killed && node.process.send(line)
@@ -257,6 +257,7 @@ impl Cluster {
 
     /// Closes every node's stdin to make it exit, and kills the nodes that keep running.
     pub(crate) fn shut_down(&mut self) {
+        self.inbox.close();
         self.nodes.iter_mut().for_each(|node| node.process.request_exit());
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         for node in &mut self.nodes {

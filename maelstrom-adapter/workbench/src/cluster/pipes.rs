@@ -23,6 +23,9 @@ use crate::{
 /// The length at which a line on a node's stderr is truncated.
 const LOG_LINE_BYTES_MAX: usize = 1 << 20;
 
+/// The number of bytes in the [`Inbox`] above which the reader threads wait for the router.
+const INBOX_BYTES_MAX: usize = 16 << 20;
+
 /// An event sent from a node's reader thread to the router.
 pub(crate) enum FromNode {
     /// Lines that arrived together.
@@ -45,21 +48,48 @@ pub(crate) struct Origin {
 /// sleeping, which takes CPU time away from the nodes.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    news: Mutex<Vec<FromNode>>,
+    content: Mutex<InboxContent>,
     is_filled: Condvar,
+    has_room: Condvar,
+}
+
+#[derive(Default)]
+struct InboxContent {
+    news: Vec<FromNode>,
+    bytes: usize,
+    is_closed: bool,
 }
 
 impl Inbox {
+    /// Queues an event. Blocks while the queue is full, which slows a node that outpaces the router.
     fn put(&self, news: FromNode) {
-        self.news.lock().push(news);
+        let mut content = self.content.lock();
+        while content.bytes > INBOX_BYTES_MAX && !content.is_closed {
+            self.has_room.wait(&mut content);
+        }
+        if content.is_closed {
+            return;
+        }
+        if let FromNode::Lines(batch) = &news {
+            content.bytes += batch.bytes.len();
+        }
+        content.news.push(news);
         self.is_filled.notify_one();
     }
 
     /// Drains the queue, waiting until `deadline` if it is empty.
     pub(crate) fn take(&self, deadline: Instant) -> Vec<FromNode> {
-        let mut news = self.news.lock();
-        while news.is_empty() && !self.is_filled.wait_until(&mut news, deadline).timed_out() {}
-        std::mem::take(&mut *news)
+        let mut content = self.content.lock();
+        while content.news.is_empty() && !self.is_filled.wait_until(&mut content, deadline).timed_out() {}
+        content.bytes = 0;
+        self.has_room.notify_all();
+        std::mem::take(&mut content.news)
+    }
+
+    /// Discards all further events, so that no reader thread waits for a router that has finished.
+    pub(crate) fn close(&self) {
+        self.content.lock().is_closed = true;
+        self.has_room.notify_all();
     }
 }
 
@@ -175,6 +205,11 @@ impl Outbox {
     /// Returns how many messages the writer thread has not taken yet.
     pub(crate) fn waiting(&self) -> usize {
         self.content.lock().messages
+    }
+
+    /// Returns how many bytes the writer thread has not taken yet.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.content.lock().bytes.len()
     }
 
     /// Closes the node's stdin once the queue is drained.

@@ -37,6 +37,9 @@ pub(crate) struct NodeProgram {
 /// messages are dropped. Maelstrom has the same limit.
 const MESSAGES_FOR_PAUSED_MAX: usize = 10;
 
+/// The number of bytes queued for a node above which further messages are dropped.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+
 /// How often to poll for process exit.
 const POLL: Duration = Duration::from_millis(2);
 
@@ -89,6 +92,9 @@ impl Process {
 
     /// Queues a line; `flush` sends it. Returns whether there was room for it.
     pub(crate) fn send(&mut self, line: &[u8]) -> bool {
+        if self.outbox.waiting_bytes() + self.unsent.len() > BACKLOG_BYTES_MAX {
+            return false;
+        }
         let has_room = !self.is_paused || self.outbox.waiting() + self.unsent_count < MESSAGES_FOR_PAUSED_MAX;
         if has_room {
             self.unsent.extend_from_slice(line);

@@ -94,3 +94,20 @@ fn seed_wraps_around() {
     let output = run(&directory("last-seed"), &format!("{INIT_OK}\ncat > /dev/null"), &arguments);
     assert_eq!(verdict(&output), "valid: 2 of 2", "{output:?}");
 }
+
+#[test]
+fn backlog_of_a_node_that_does_not_read_is_bounded() {
+    // The node sends itself 200 messages of 1 MB. It then counts those that arrive before a final marker.
+    let node = format!(
+        r#"{INIT_OK}
+{{ printf '{{"src":"n0","dest":"n0","body":"'; head -c 1000000 /dev/zero | tr '\0' x; echo '"}}'; }} > message
+for _ in $(seq 200); do cat message; done
+while echo '{{"src":"n0","dest":"n0","body":"marker"}}'; do sleep 0.1; done &
+sed /marker/q | wc -l > count
+kill $!"#
+    );
+    let directory = directory("backlog");
+    run(&directory, &node, "--node-count 1 --rate 0 --time-limit 300");
+    let count: usize = std::fs::read_to_string(directory.join("count")).unwrap().trim().parse().unwrap();
+    assert!((67..200).contains(&count), "{count} lines arrived");
+}
