@@ -37,6 +37,8 @@ const TICK: Duration = Duration::from_millis(70);
 /// The number of commands between log compactions. The same number of entries is retained for slightly
 /// lagging followers.
 const COMPACT_AFTER: u64 = 200;
+/// The maximum size of a client's request. As a `Value`, JSON can take a hundred times its size in memory.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 // Maelstrom's error codes. Each tells the client that its request had no effect.
 const TEMPORARILY_UNAVAILABLE: u32 = 11;
@@ -54,10 +56,16 @@ enum Input {
 /// A Maelstrom message. Client requests are stored in the log in this form, so each entry identifies the
 /// client to reply to.
 #[derive(Serialize, Deserialize)]
-struct Message {
+struct Message<B = Value> {
     src: String,
     dest: String,
-    body: Value,
+    body: B,
+}
+
+/// The field that tells a client's request from a Raft message.
+#[derive(Deserialize)]
+struct RequestId {
+    msg_id: u64,
 }
 
 /// The message bodies that this node supports.
@@ -81,9 +89,9 @@ fn main() -> Result {
     });
     thread::spawn(move || {
         for line in io::stdin().lock().split(b'\n').map_while(io::Result::ok) {
-            match serde_json::from_slice(&line) {
+            match parse(&line) {
                 Ok(message) => sender.send(Input::Message(message))?,
-                Err(error) => eprintln!("ignoring malformed line: {error}"),
+                Err(error) => eprintln!("ignoring line: {error}"),
             }
         }
         sender.send(Input::End)
@@ -101,6 +109,19 @@ fn main() -> Result {
         }
     }
     Ok(())
+}
+
+/// Parses a line. An oversized request gets an error response instead.
+fn parse(line: &[u8]) -> Result<Message> {
+    if line.len() > REQUEST_BYTES_MAX
+        && let Ok(Message { src, dest, body: RequestId { msg_id } }) = serde_json::from_slice(line)
+    {
+        let text = format!("the request is larger than {REQUEST_BYTES_MAX} bytes");
+        let request = Message { src, dest, body: json!({ "msg_id": msg_id }) };
+        reply(&request, error(MALFORMED_REQUEST, &text))?;
+        return Err(text.into());
+    }
+    Ok(serde_json::from_slice(line)?)
 }
 
 struct Node {
