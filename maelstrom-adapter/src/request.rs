@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result, internals::tokens, raw::Message};
-use quorate_typed::{Replicated, encode, internals::encode_new_command};
+use quorate_typed::{Replicated, encode_new_command, internals::encode_query};
 use serde::Serialize;
 
 use crate::options::COMMAND_BYTES_MAX;
@@ -29,7 +29,7 @@ impl Request {
         let query_error = match message.parse::<S::Query>() {
             Ok(query) => {
                 reject_rounded_integer(message.body(), &query)?;
-                return encode(&query).map(Self::Query).map_err(|error| malformed(&error));
+                return encode_query(&query).map(Self::Query).map_err(|error| malformed(&error));
             }
             Err(error) => error,
         };

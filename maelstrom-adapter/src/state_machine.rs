@@ -4,12 +4,10 @@ use std::{
     cell::RefCell,
     io::Read,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
 };
 
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
-use parking_lot::Mutex;
 use quorate_node::{
     BoxError, Options, StartError, StateMachine, UnknownCommand,
     consensus::{Entry, EntryId, WriteSnapshotFn},
@@ -20,8 +18,8 @@ use slog::Logger;
 
 /// A state machine wrapper that recovers from panicking commands.
 ///
-/// A command that panics may leave the state partially modified. The state is then rebuilt from the copy made
-/// for the latest snapshot, by replaying the commands since. The panicking command thus has no effect on any
+/// A command that panics may leave the state partially modified. The state is then rebuilt from a copy made
+/// at the latest snapshot, by replaying the commands since. The panicking command thus has no effect on any
 /// node.
 pub(crate) struct PanicSafe<S> {
     state: Typed<S>,
@@ -29,14 +27,13 @@ pub(crate) struct PanicSafe<S> {
 }
 
 struct Backup<S> {
-    /// The saved state, shared with the snapshot writer thread.
-    state: Arc<Mutex<S>>,
+    state: S,
     since: Vec<Entry>,
 }
 
 impl<S: Clone> Backup<S> {
     fn of(state: &S) -> Self {
-        Self { state: Arc::new(Mutex::new(state.clone())), since: Vec::new() }
+        Self { state: state.clone(), since: Vec::new() }
     }
 }
 
@@ -49,7 +46,7 @@ impl<S: Replicated> PanicSafe<S> {
     /// Restores the backup and replays the entries applied since.
     fn roll_back(&mut self) -> Result<(), BoxError> {
         let backup = self.backup.get_mut();
-        self.state = backup.state.lock().clone();
+        self.state = backup.state.clone();
         for entry in &backup.since {
             if !self.state.intercept(entry)? {
                 self.state.apply(entry.id, entry.data())?;
@@ -97,14 +94,8 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        let backup = Backup::of(&self.state);
-        let state = Arc::clone(&backup.state);
-        self.backup.replace(backup);
-        Box::new(move |output| {
-            // Release the lock before writing, because a rollback needs it too.
-            let write = state.lock().snapshot();
-            write(output)
-        })
+        self.backup.replace(Backup::of(&self.state));
+        self.state.snapshot()
     }
 
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
@@ -226,7 +217,7 @@ mod tests {
     fn apply_does_not_clone_state() {
         let mut machine = PanicSafe::new(Map::default());
         (0..5000).for_each(|number| drop(apply(&mut machine, put(number))));
-        assert_eq!(*machine.backup.borrow().state.lock().state(), Map::default());
+        assert_eq!(*machine.backup.borrow().state.state(), Map::default());
     }
 
     #[test]

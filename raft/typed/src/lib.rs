@@ -68,9 +68,12 @@
 //! `flatten` or `skip_serializing_if`, `serde_json::Value`, `Option<Option<T>>`, and maps with keys of any
 //! type.
 //!
-//! **A value is either preserved or rejected, never changed.** The library decodes each value right after
-//! encoding it, and compares the result with the original. It rejects a value if:
+//! **The encoding never changes a value.** The library decodes each value right after encoding it, and compares the
+//! result with the original. It rejects a value if:
 //!
+//! - it is a new command or a query with more than 250,000 non-empty maps, not counting structs, or with more than
+//!   1,250,000 lists, maps and structs inside `tag`, `untagged`, `flatten` or a `Value`. The limit keeps a small
+//!   request from exhausting a server's memory;
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
@@ -79,6 +82,11 @@
 //!   128-bit integer inside `tag`, `untagged` or `flatten`, where serde does not support it;
 //! - it would decode to a different value, such as an untagged enum variant that an earlier variant also
 //!   matches.
+//!
+//! Some types **normalize** a float or a string when they are decoded, for example by rounding a decimal. Such a
+//! difference is accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself
+//! round-trips exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a
+//! restored replica would otherwise diverge.
 //!
 //! | rejected value | consequence |
 //! |---|---|
@@ -96,7 +104,8 @@
 //!
 //! Serde does not reveal what it ignores inside `tag`, `untagged`, `flatten` or a `serde_json::Value`. If a command
 //! contains any of these, the server encodes it again, and **every key must reappear, unless its value is null**. Keys are
-//! counted per path, regardless of array positions.
+//! counted per path, regardless of array positions. Those that are not empty are also counted apart, so that one
+//! element's default does not stand in for another's unknown field. A default that is not empty still can.
 //!
 //! Whatever a Rust client with the same types sends passes. Other clients, and clients with earlier types, must not use
 //! any of the following anywhere in such a command:
@@ -116,7 +125,8 @@
 //! - **Fields and variants are identified by name**, so their order does not matter. To rename one, keep the
 //!   old name on the wire with `#[serde(rename)]`. Tuple fields have no names, so never reorder them.
 //! - **Give a new field `#[serde(default)]`**, so that earlier commands, replies and snapshots can still be
-//!   decoded.
+//!   decoded. In a state, keep it empty while older binaries run, because they stop at a snapshot that they would
+//!   lose data from. To remove a field from a state, list it in [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
 //! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
 //!   `skip_serializing_if`, so that older servers accept commands that do not use it.
 //! - In a command with `tag`, `untagged`, `flatten` or a `Value`, **never add `alias` or `skip_serializing_if` to an
@@ -124,7 +134,7 @@
 //! - Do not use `#[serde(other)]` in commands. An older server would apply a new variant as the fallback
 //!   variant.
 //! - The same rules apply to queries. A server rejects a query that it does not know, and keeps running.
-//! - Unknown fields in replies, answers and states are ignored.
+//! - Unknown fields in replies and answers are ignored.
 //!
 //! A bare [`Node`](quorate_node::Node) does not negotiate versions with its peers. If you use one, never change how
 //! `apply` handles an existing command, and upgrade all nodes before any client uses a new command. A node
@@ -145,7 +155,9 @@ use std::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    encoding::{Digest, EncodingError, decode, decode_command, decode_new_command, encode},
+    encoding::{
+        Digest, EncodingError, decode, decode_command, decode_new_command, encode, encode_new_command,
+    },
     query::QueryTyped,
     state_machine::Typed,
 };
@@ -156,19 +168,20 @@ pub mod internals {
     pub use crate::{
         clone_check::{CloneCheck, SHARED_DATA},
         encoding::{
-            answer_hash, decode_forwarded_command, decode_query, encode_new_command, encode_to_vec,
-            encode_within, read_state,
+            answer_hash, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
+            read_state,
         },
-        state_machine::write_state,
         verify::{SharedVerifier, write_and_verify},
     };
 }
 
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 ///
-/// **A clone must not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`. A snapshot is
-/// written from a clone, so it would include later commands, and a restart would apply them again. Persistent maps
-/// and `Arc::make_mut` are safe. Debug builds check this during the first commands of a small state, and log an error.
+/// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a snapshot
+/// is written from a clone. Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library logs an error,
+/// fails that snapshot, and encodes later ones while commands wait. It can miss a change that happens just before a
+/// snapshot is encoded, past the first 1,024 elements of a collection or the first 4,096 of the state. A restart would
+/// then apply that command again.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",
@@ -198,6 +211,16 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// types](self#which-types). Otherwise an undecodable snapshot can replace the log, after which **no
     /// server can be restarted**.
     const VERIFY_SNAPSHOTS: bool = true;
+
+    /// The names of the fields that were removed from the state on purpose.
+    ///
+    /// A replica stops if a snapshot or the initial state has data in a field that the type ignores, because its next
+    /// snapshot would lose that data for good. The error names the field. To discard the data, list the name here, and
+    /// keep it for as long as older snapshots, backups or the initial state may be loaded. A name matches at any depth.
+    ///
+    /// Zero, `false`, `None`, an empty string, and a collection or struct of such values count as no data. Data that
+    /// reappears under another name, as with `alias`, is not lost.
+    const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// Whether [`apply`](Self::apply), or a method that handles time or epochs, may block or take more than a few
     /// microseconds. If not, a standalone node [calls them on its main loop](quorate_node::StateMachine::may_block). A

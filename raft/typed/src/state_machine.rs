@@ -1,10 +1,6 @@
 //! Adapts a `Replicated` type to the `StateMachine` trait.
 
-use std::{
-    any::type_name,
-    io::{self, Read},
-    time::Duration,
-};
+use std::{io::Read, time::Duration};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use quorate_consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn};
@@ -17,12 +13,12 @@ use quorate_node::{
 use crate::{
     Replicated,
     clone_check::CloneCheck,
-    encoding::{
-        EncodingError, decode_command, decode_forwarded_command, decode_new_command, read, write,
-        write_verified,
-    },
+    encoding::{decode_command, decode_forwarded_command, decode_new_command, read_state, sample},
     verify::SharedVerifier,
 };
+
+const NO_LOG_TIME: &str = "the state uses log time, which does not advance because the state machine that wraps `Typed` \
+                           does not forward `StateMachine::extension`; forward that method and restart";
 
 /// A [`StateMachine`] that wraps a [`Replicated`] type. See the [crate documentation](super).
 ///
@@ -50,6 +46,10 @@ pub struct Typed<R> {
     state: R,
     /// Header of the last applied command. Its epoch never decreases.
     header: Option<Header>,
+    /// Whether a node has set up the [`Extension`], without which no command has a timestamp.
+    has_clock: bool,
+    /// Whether the state, which gets no time, was found not to keep a clock.
+    ignores_time: bool,
     clone_check: CloneCheck,
     _verifier: SharedVerifier,
 }
@@ -92,13 +92,32 @@ impl<R: Replicated> Typed<R> {
     /// see [`Node::start`](quorate_node::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state, header: None, clone_check: CloneCheck::default(), _verifier: SharedVerifier::default() }
+        Self {
+            state,
+            header: None,
+            has_clock: false,
+            ignores_time: false,
+            clone_check: CloneCheck::default(),
+            _verifier: SharedVerifier::default(),
+        }
     }
 
     /// Returns the state as of this node's last applied entry.
     #[must_use]
     pub fn state(&self) -> &R {
         &self.state
+    }
+
+    /// Returns whether the state has a deadline, or keeps a clock. The latter is tested once, on a clone.
+    fn uses_time(&mut self) -> bool {
+        if !self.ignores_time {
+            let mut clone = self.state.clone();
+            let before = sample(&clone).ok();
+            let is_stable = sample(&clone).ok() == before;
+            clone.advance_time(Duration::from_secs(1));
+            self.ignores_time = !is_stable || sample(&clone).ok() == before;
+        }
+        !self.ignores_time || self.state.time_until_deadline().is_some()
     }
 
     /// Passes a command's epoch and time to the state machine. Returns the command without its header.
@@ -127,7 +146,11 @@ impl<R: Replicated> StateMachine for Typed<R> {
 
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<R::Reply, BoxError> {
         let command = decode_command(self.advance(command)).map_err(UnknownCommand::new)?;
-        Ok(self.clone_check.run(&mut self.state, |state| state.apply(command)))
+        let reply = self.clone_check.run(&mut self.state, |state| state.apply(command));
+        if !self.has_clock && self.uses_time() {
+            return Err(NO_LOG_TIME.into());
+        }
+        Ok(reply)
     }
 
     fn query(&self, query: Self::Query) {
@@ -136,7 +159,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
 
     fn snapshot(&self) -> WriteSnapshotFn {
         let header = self.header.map(|header| header.before(&[])).unwrap_or_default();
-        let write = write_state(self.state.clone());
+        let write = self.clone_check.snapshot(&self.state);
         Box::new(move |output| {
             output.write_all(&header)?;
             write(output)
@@ -148,7 +171,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
         snapshot.take(Header::BYTES as u64).read_to_end(&mut beginning)?;
         let mut rest = &beginning[..];
         self.header = Header::take(&mut rest);
-        self.state = read(&mut Read::chain(rest, snapshot))?;
+        self.state = read_state(&mut Read::chain(rest, snapshot), R::REMOVED_FIELDS)?;
         Ok(())
     }
 
@@ -174,6 +197,7 @@ impl<R: Replicated> Extension for Typed<R> {
         if R::VERSION != 1 {
             return Err(StartError::Versioned(R::VERSION));
         }
+        self.has_clock = true;
         self.clone_check = CloneCheck::new(logger);
         let epoch = options.epoch;
         let stamp = move |command: Bytes, time| Header { time, epoch }.before(&command);
@@ -199,20 +223,6 @@ fn require_first_version<R: Replicated>(command: &R::Command) -> Result<(), Unkn
     } else {
         Ok(())
     }
-}
-
-/// Returns a function that encodes `state`, verifying the output if `R::VERIFY_SNAPSHOTS` is set.
-pub fn write_state<R: Replicated>(state: R) -> WriteSnapshotFn {
-    Box::new(move |output| {
-        let written =
-            if R::VERIFY_SNAPSHOTS { write_verified(&state, output) } else { write(&state, output) };
-        written.map_err(|error| match error.downcast::<EncodingError>() {
-            Ok(error) => {
-                io::Error::other(format!("the state of type {} cannot be encoded: {error}", type_name::<R>()))
-            }
-            Err(error) => error,
-        })
-    })
 }
 
 #[cfg(test)]

@@ -66,7 +66,6 @@ kinds! {
     NoLeader: "no_leader", Critical, 10 s, "a leader is available again; accepting commands";
     LeaderUnreachable: "leader_unreachable", Critical, 0 s, "this server can reach its leader again, or no longer follows it";
     CatchingUp: "catching_up", Critical, 60 s, "the replica has caught up";
-    FieldsDropped: "fields_dropped", Warning, 0 s, "the replica loaded a snapshot without dropping fields";
     ReplicasDiverged: "replicas_diverged", Warning, 0 s, "the replicas match again";
     GroupNotStarted: "group_not_started", Critical, 60 s, "the application started the group, or no longer needs to";
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";

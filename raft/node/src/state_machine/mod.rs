@@ -179,8 +179,8 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// Returns the internal hooks of `Typed` and `Server`. **A wrapper around `Typed` must forward this method**, or its
-    /// log time silently stops:
+    /// Returns the internal hooks of `Typed` and `Server`. A wrapper around `Typed` must forward this method if the
+    /// state uses log time. Otherwise the node stops, and names this method:
     ///
     /// ```text
     /// fn extension(&mut self) -> Option<&mut dyn quorate_node::internals::Extension> {

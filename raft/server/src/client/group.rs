@@ -225,7 +225,7 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not block. Up to 1,024 reads can be in flight, and the rest are
     /// queued locally.
     pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
-        match state::encode(query.borrow()) {
+        match state::encode_query(query.borrow()) {
             Ok(query) => read::query(self, query),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
@@ -266,7 +266,7 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not block.
     pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
-        let watch = state::encode(query.borrow()).and_then(|query| read::watch(self, query, seen));
+        let watch = state::encode_query(query.borrow()).and_then(|query| read::watch(self, query, seen));
         watch.unwrap_or_else(|error| Pending::new(CallError::Encoding(error)))
     }
 

@@ -111,7 +111,10 @@ pub(super) fn watch<S: State>(
     seen: &S::Answer,
 ) -> Result<Pending<S::Answer>, EncodingError> {
     let seen_hash = state::answer_hash(seen)?;
-    let read = Read::Watch { query: query.clone(), seen: state::encode(seen)? };
+    let read = Read::Watch {
+        query: query.clone(),
+        seen: state::encode_answer::<S::Answer>(seen, usize::MAX)?.into(),
+    };
     let reader = Reader::new(group, read, None, true);
     let mut response = reader.send(reader.mode, reader.options.consistency);
     Ok(Arc::clone(&reader).into_pending(async move {

@@ -8,7 +8,6 @@
 //! the last complete table by the same code that first applied them.
 
 use std::{
-    collections::BTreeSet,
     io::{self, BufRead as _, BufReader, Read},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -18,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slog::{Logger, info, warn};
+use slog::{Logger, info};
 
 use super::{
     digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
@@ -27,7 +26,7 @@ use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, Term, WriteSnapshotFn},
     env::sync::Mutex,
     group::GroupId,
-    health::{Conditions, Kind},
+    health::Conditions,
     node::{
         Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
         internals::{Extension, LogClock, Report, Setup, Timestamp},
@@ -37,7 +36,7 @@ use crate::{
         SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
     state::{Commit, DatabaseError, InitialState, UserState},
-    util::{codec, list},
+    util::codec,
 };
 
 /// Fallback deadline for when a state machine's `time_until_deadline` panics.
@@ -419,17 +418,8 @@ impl GroupState {
     }
 
     fn load_initial_value(&mut self, mut bytes: &[u8]) -> Result<(), DatabaseError> {
-        let dropped = self.user.restore(&mut bytes).map_err(|error| {
-            format!(
-                "cannot load the group's initial state: {error}; run a build that can decode earlier states"
-            )
-        })?;
-        // Raise no condition. The record never changes, so a field that the log has long since emptied would
-        // keep the server unhealthy at every start.
-        if !dropped.is_empty() {
-            warn!(self.conditions.logger(), "{}", describe_dropped(&dropped, "the group's initial state"));
-        }
-        Ok(())
+        let restored = self.user.restore(&mut bytes);
+        restored.map_err(|error| format!("cannot load the group's initial state: {error}").into())
     }
 
     fn check_new_database(&mut self, recorded: &InitialState) -> Result<(), DatabaseError> {
@@ -445,14 +435,6 @@ impl GroupState {
             .into())
     }
 
-    /// Restores the application's state, and reports any fields that its type drops.
-    fn restore_user(&mut self, state: &mut dyn Read) -> Result<(), DatabaseError> {
-        let dropped = self.user.restore(state)?;
-        let message = describe_dropped(&dropped, "a snapshot");
-        self.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
-        Ok(())
-    }
-
     fn begin_digest(&mut self, index: LogIndex) {
         self.is_digest_due = false;
         self.digests.begin(self.group, index, &*self.user, self.state_type);
@@ -466,15 +448,6 @@ impl GroupState {
             self.user.begin_epoch(self.system.epoch);
         }
     }
-}
-
-fn describe_dropped(fields: &BTreeSet<String>, source: &str) -> String {
-    format!(
-        "this replica dropped the data in {} from {source} because the application's state has no such \
-         field; unless this is intended, stop the server before its next snapshot and run a build that has \
-         the field",
-        list(fields.iter().map(|name| format!("`{name}`")))
-    )
 }
 
 impl StateMachine for ReplicaMachine {
@@ -504,7 +477,7 @@ impl StateMachine for ReplicaMachine {
         if snapshot.fill_buf()?.is_empty() {
             self.state.load_initial()?;
         } else {
-            self.state.restore_user(&mut snapshot)?;
+            self.state.user.restore(&mut snapshot)?;
         }
         self.state.log_version_switch(last.index, system.version);
         self.sessions.restore(sessions);

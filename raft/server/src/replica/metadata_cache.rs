@@ -112,7 +112,7 @@ impl UserState for Arc<MetadataCache> {
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, BoxError> {
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         let metadata: ClusterMetadata = codec::decode(&bytes)?;
@@ -120,7 +120,7 @@ impl UserState for Arc<MetadataCache> {
         let before = mem::replace(&mut *self.metadata.lock(), Arc::new(metadata));
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
         self.update_peers(&before.members);
-        Ok(BTreeSet::new())
+        Ok(())
     }
 }
 

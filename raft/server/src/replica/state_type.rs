@@ -28,7 +28,7 @@ pub(super) struct StateType {
     pub(super) version: u32,
     /// Returns the version that introduced an encoded command, or 1 if the command cannot be decoded.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Answers an encoded query. The last argument is the size limit for [`state::encode_within`]. Fails if the query
+    /// Answers an encoded query. The last argument is the size limit for [`state::encode_answer`]. Fails if the query
     /// cannot be decoded.
     pub(super) query: fn(&dyn Any, &[u8], usize) -> Result<ReadResult, EncodingError>,
     /// Encodes the whole state, subject to a size limit.
@@ -86,8 +86,8 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
 fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> Result<ReadResult, EncodingError> {
     let Some(state) = state.downcast_ref() else { return Ok(ReadResult::UnknownQuery) };
     let answer = S::query(state, state::decode_query(query)?);
-    Ok(match answer.map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {
-        Ok(Ok(answer)) => ReadResult::Value(answer),
+    Ok(match answer.map(|answer| state::encode_answer::<S::Answer>(answer, max_bytes)) {
+        Ok(Ok(answer)) => ReadResult::Value(answer.into_boxed_slice().into()),
         Ok(Err(error)) => ReadResult::Failed(format!("cannot send the answer: {error}")),
         Err(error) => ReadResult::Failed(format!("the database cannot be read: {error}")),
     })

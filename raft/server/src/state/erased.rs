@@ -2,7 +2,6 @@
 
 use std::{
     any::Any,
-    collections::BTreeSet,
     io::Read,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
@@ -13,14 +12,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use slog::Logger;
 
 use super::{
-    Commit, DatabaseError, Digest, EncodingError, Replicated, decode, decode_command, encode_to_vec,
-    encode_within, initial::StartArgument, state_dir::StateDir,
+    Commit, DatabaseError, Digest, EncodingError, Replicated, decode, decode_command, encode_answer,
+    initial::StartArgument, state_dir::StateDir,
 };
 use crate::{
     consensus::WriteSnapshotFn,
     node::{
         SyncFn, UnknownCommand,
-        typed::internals::{CloneCheck, read_state, write_state},
+        typed::internals::{CloneCheck, read_state},
     },
     sessions::Reply,
 };
@@ -118,8 +117,7 @@ pub trait UserState: Send {
 
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
-    /// Restores a snapshot. Returns the names of the snapshot fields that the state machine discarded.
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError>;
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
 
     /// Returns the database if this is an on-disk state machine.
     fn database(&mut self) -> Option<&mut dyn Database> {
@@ -153,7 +151,7 @@ pub trait Database {
 /// Encodes a state machine's reply. The command cannot be undone, so an encoding failure is only reported to
 /// the caller.
 pub(super) fn encode_reply<T: Serialize + DeserializeOwned>(reply: T) -> Reply {
-    match catch_unwind(AssertUnwindSafe(|| encode_to_vec::<T>(reply, usize::MAX))) {
+    match catch_unwind(AssertUnwindSafe(|| encode_answer::<T>(reply, usize::MAX))) {
         // Release spare capacity, because sessions retain the reply.
         Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
         Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
@@ -189,7 +187,7 @@ impl<R: Replicated> Erase<R> for R {
     }
 
     fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {
-        encode_within::<R>(view, max_bytes)
+        Ok(encode_answer::<R>(view, max_bytes)?.into())
     }
 
     fn decode_view(bytes: &[u8]) -> Result<R, EncodingError> {
@@ -245,12 +243,11 @@ impl<R: Replicated> UserState for InMemory<R> {
     }
 
     fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
-        write_state(self.state.clone())
+        self.clone_check.snapshot(&self.state)
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
-        let (state, dropped) = read_state(snapshot)?;
-        self.state = state;
-        Ok(dropped)
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        self.state = read_state(snapshot, R::REMOVED_FIELDS)?;
+        Ok(())
     }
 }

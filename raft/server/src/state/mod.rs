@@ -22,10 +22,13 @@ pub(crate) use self::{
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::typed::internals::{
-    answer_hash, decode_forwarded_command, decode_query, encode_new_command, encode_to_vec, encode_within,
+    answer_hash, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
     write_and_verify,
 };
 pub use crate::node::{
     SyncFn,
-    typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, decode_new_command, encode},
+    typed::{
+        Digest, EncodingError, Replicated, Typed, decode, decode_command, decode_new_command, encode,
+        encode_new_command,
+    },
 };

@@ -5,7 +5,6 @@ pub(crate) mod snapshot;
 
 use std::{
     any::{Any, type_name},
-    collections::BTreeSet,
     fmt,
     io::{self, Read},
     panic::{AssertUnwindSafe, catch_unwind},
@@ -600,7 +599,7 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         })
     }
 
-    fn restore(&mut self, input: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
+    fn restore(&mut self, input: &mut dyn Read) -> Result<(), DatabaseError> {
         // Check the format first, so that a snapshot of an in-memory state machine does not destroy the old
         // state.
         let format = read_format(input)?;
@@ -610,7 +609,7 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         self.dir.empty()?;
         let restored = self.open.restore(format, &*self.dir.states.files, &self.dir.path, input)?;
         self.journal = Journal::replacing(self.state.insert(restored))?;
-        Ok(BTreeSet::new())
+        Ok(())
     }
 }
 

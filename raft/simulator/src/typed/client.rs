@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate::{Consistency, GroupApi, client::CallError, internals::Sealed, state::State};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::erased::{decoded, encoded};
+use super::erased::{decoded, encoded, encoded_command};
 use crate::simulation::fail;
 
 /// The release of the user's application that a client belongs to.
@@ -88,7 +88,7 @@ impl<S: State> SimulatedClient<S> {
     /// Returns a [`CallError`] if the call fails. Some simulated timeouts are very short. As in production, a
     /// command that timed out may still take effect later.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        self.send(UserRequest::Call(encoded(command.borrow())))
+        self.send(UserRequest::Call(encoded_command(command.borrow())))
     }
 
     /// Sends a query, like [`Group::query`](quorate::Group::query).

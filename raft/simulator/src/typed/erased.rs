@@ -2,7 +2,7 @@
 
 use std::{
     any::{Any, TypeId},
-    fmt,
+    fmt, io,
     rc::Rc,
     time::Duration,
 };
@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     LeadershipGuard, NodeId, Replicated,
-    node::typed::internals::answer_hash,
+    node::typed::internals::{answer_hash, decode_query, encode_answer, read_state},
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -153,7 +153,8 @@ pub(crate) trait AnyState: Send {
     /// Returns the digest of all serialized data, which the application's own digest may not cover.
     fn full_digest(&self) -> Option<state::Digest>;
     fn encode(&self) -> Bytes;
-    fn restore(&mut self, snapshot: &Bytes);
+    /// Loads a snapshot as a server does.
+    fn restore(&mut self, snapshot: &Bytes) -> io::Result<()>;
     fn as_any(&self) -> &dyn Any;
 }
 
@@ -238,11 +239,12 @@ impl<R: Replicated> AnyState for InMemory<R> {
     }
 
     fn encode(&self) -> Bytes {
-        encoded(&self.0)
+        state::encode(&self.0).unwrap_or_else(|error| fail(&format!("cannot encode the state: {error}")))
     }
 
-    fn restore(&mut self, snapshot: &Bytes) {
-        self.0 = decoded(snapshot);
+    fn restore(&mut self, snapshot: &Bytes) -> io::Result<()> {
+        self.0 = read_state(&mut &snapshot[..], R::REMOVED_FIELDS)?;
+        Ok(())
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -282,7 +284,7 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 
     fn decode_query(&self, query: &Bytes) -> Result<(), EncodingError> {
-        quorate::node::typed::internals::decode_query::<<W::State as State>::Query>(query).map(drop)
+        decode_query::<<W::State as State>::Query>(query).map(drop)
     }
 
     fn state_type(&self) -> TypeId {
@@ -370,9 +372,15 @@ fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
     }
 }
 
+/// Encodes a query, a reply or an answer.
 pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
-    let encoded = state::encode(value);
-    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a command, reply or state: {error}")))
+    let encoded = encode_answer::<T>(value, usize::MAX);
+    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a query, reply or answer: {error}"))).into()
+}
+
+pub(super) fn encoded_command<T: Serialize + DeserializeOwned>(command: &T) -> Bytes {
+    let encoded = state::encode_new_command(command);
+    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a command: {error}"))).into()
 }
 
 pub(super) fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {

@@ -1,9 +1,9 @@
 //! Deserializes CBOR into serde's data model.
 //!
-//! The input is untrusted, so the nesting [depth](super::depth) is limited and length prefixes are not relied
+//! The input is untrusted, so the nesting [depth](super::limits) is limited and length prefixes are not relied
 //! on: memory for a string is allocated only as its bytes arrive.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, mem};
 
 use cbor4ii::core::{
     dec::{self, Decode, Read as _, Reference},
@@ -14,9 +14,10 @@ use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, Visitor, value::S
 
 use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,
-    depth::{Depth, Level},
     error::{EncodingError, Error},
     input::Input,
+    limits::{Counted, Level, Limits},
+    residue::{Mark, Residue},
 };
 
 /// Collections preallocate at most this many elements, whatever length the input claims.
@@ -33,36 +34,21 @@ const SOME_TAG_HEAD: u8 = 0xda;
 const SHORT_TEXT_FIRST: u8 = 0x60;
 const SHORT_TEXT_LAST: u8 = 0x77;
 
-/// The encodings of 0, `false`, null, and an empty byte string, text string, array and map.
-const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
-
-/// Limits on how many ignored fields are collected, and on the length of each name.
-const IGNORED_MAX: usize = 100;
-const NAME_BYTES_MAX: usize = 100;
-
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
-    depth: Depth,
+    limits: Limits,
     /// Whether the type skipped an item other than null, or read one through `deserialize_any`. Serde uses
     /// `deserialize_any` to buffer items, and may later drop them unnoticed.
     pub(super) may_have_ignored: bool,
-    /// The names of the fields that the type skipped, if the caller collects them, and whether each had a non-empty
-    /// value. Requires stream input.
-    pub(super) ignored: Option<BTreeMap<String, bool>>,
-    /// The last string read from a stream. Just before a field's value, this is the field name.
-    last_text: Vec<u8>,
+    /// Whether the map key that is being read may name a field of a struct.
+    may_be_field: bool,
 }
 
 impl<'de> Deserializer<'de> {
     /// Reads the format byte at the start of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
-        let mut deserializer = Self {
-            input,
-            depth: Depth::new(),
-            may_have_ignored: false,
-            ignored: None,
-            last_text: Vec::new(),
-        };
+        let mut deserializer =
+            Self { input, limits: Limits::VALUE, may_have_ignored: false, may_be_field: false };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
             other => return Err(EncodingError::UnknownFormat(other).into()),
@@ -70,9 +56,8 @@ impl<'de> Deserializer<'de> {
         Ok(deserializer)
     }
 
-    /// Replaces the default nesting limits.
-    pub(super) fn with_depth(self, depth: Depth) -> Self {
-        Self { depth, ..self }
+    pub(super) fn with_limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
     }
 
     /// Decodes a value that must span the rest of the input.
@@ -80,9 +65,7 @@ impl<'de> Deserializer<'de> {
         let value = T::deserialize(&mut *self);
         // The type may have swallowed this error. Its value would then depend on the limit, which is not the same
         // when a command is admitted and when it is applied.
-        if self.depth.was_exceeded() {
-            return Err(EncodingError::TooDeep.into());
-        }
+        self.limits.check()?;
         let value = value?;
         if self.bytes_left()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
     }
@@ -109,9 +92,9 @@ impl<'de> Deserializer<'de> {
 
     /// Reads the value inside a `Some` or a newtype struct.
     fn wrapped<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
-        self.depth.enter(Level::Wrapper)?;
+        self.limits.enter(Level::Wrapper)?;
         let value = read(self);
-        self.depth.leave(Level::Wrapper);
+        self.limits.leave(Level::Wrapper);
         value
     }
 
@@ -122,7 +105,10 @@ impl<'de> Deserializer<'de> {
     ) -> Result<T, Error> {
         let mut elements = self.begin_container()?;
         let value = read(&mut elements);
-        elements.deserializer.depth.leave(Level::Container);
+        elements.deserializer.limits.leave(Level::Container);
+        if let Some(residue) = elements.deserializer.input.residue() {
+            residue.end_container();
+        }
         if value.is_ok() && elements.has_next()? {
             return Err(Error::custom("too many elements for the type"));
         }
@@ -146,8 +132,37 @@ impl<'de> Deserializer<'de> {
     fn begin_container(&mut self) -> Result<Elements<'_, 'de>, Error> {
         let is_map = dec::if_major(self.peek()?) == major::MAP;
         let left = if is_map { Map::len(&mut self.input)? } else { Array::len(&mut self.input)? };
-        self.depth.enter(Level::Container)?;
-        Ok(Elements { deserializer: self, left })
+        self.limits.enter(Level::Container)?;
+        if let Some(residue) = self.input.residue() {
+            residue.begin_container(is_map);
+        }
+        Ok(Elements { deserializer: self, left, is_first: true, entry: Mark::default() })
+    }
+
+    /// Like [`item`](Self::item), for an item that the type may drop.
+    fn untyped<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(residue) = self.input.residue() {
+            residue.keep();
+        }
+        let value = self.copied(|deserializer| deserializer.item(visitor));
+        self.may_be_field = true;
+        value
+    }
+
+    /// Calls `read`, and copies what it reads to the residue.
+    #[inline]
+    fn copied<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let was_copying = self.input.residue().is_some_and(|residue| residue.set_copying(true));
+        let value = read(self);
+        if let Some(residue) = self.input.residue() {
+            residue.set_copying(was_copying);
+        }
+        value
+    }
+
+    #[inline]
+    fn mark(&mut self) -> Mark {
+        self.input.residue().map_or_else(Mark::default, |residue: &mut Residue| residue.mark())
     }
 
     /// Passes the next item, of any type, to `visitor`. Leaf items are read in separate methods to keep each
@@ -172,15 +187,9 @@ impl<'de> Deserializer<'de> {
         };
         let value = match available {
             Reference::Long(bytes) if end <= bytes.len() => visitor.visit_borrowed_str(utf8(&bytes[1..end])?),
-            Reference::Short(bytes) if end <= bytes.len() => {
-                bytes[1..end].clone_into(&mut self.last_text);
-                visitor.visit_str(utf8(&self.last_text)?)
-            }
+            Reference::Short(bytes) if end <= bytes.len() => visitor.visit_str(utf8(&bytes[1..end])?),
             Reference::Long(_) | Reference::Short(_) => {
                 let UncheckedStr::<Cow<'_, [u8]>>(text) = self.take()?;
-                if self.ignored.is_some() {
-                    text[..text.len().min(NAME_BYTES_MAX)].clone_into(&mut self.last_text);
-                }
                 return visit_text(text, visitor);
             }
         };
@@ -278,21 +287,15 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.may_have_ignored = true;
-        self.item(visitor)
+        if matches!(dec::if_major(self.peek()?), major::ARRAY | major::MAP) {
+            self.limits.count(Counted::Untyped)?;
+        }
+        self.untyped(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let first = self.peek()?;
-        self.may_have_ignored |= first != marker::NULL;
-        // Take the names temporarily, so that items nested inside this one are not recorded.
-        let Some(mut names) = self.ignored.take() else { return self.item(visitor) };
-        if names.len() < IGNORED_MAX {
-            let has_data = names.entry(String::from_utf8_lossy(&self.last_text).into()).or_default();
-            *has_data |= !EMPTY_VALUES.contains(&first);
-        }
-        let value = self.item(visitor);
-        self.ignored = Some(names);
-        value
+        self.may_have_ignored |= self.peek()? != marker::NULL;
+        self.untyped(visitor)
     }
 
     /// Rejects an `f64` that serde would silently round, such as one written by an application version with a
@@ -312,6 +315,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     /// Accepts any item, not only a string, because the keys of a flattened map may have any type.
     #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.may_be_field = true;
         if dec::if_major(self.peek()?) == major::STRING { self.text(visitor) } else { self.item(visitor) }
     }
 
@@ -366,6 +370,10 @@ struct Elements<'d, 'de> {
     deserializer: &'d mut Deserializer<'de>,
     /// Number of elements remaining, or `None` for an indefinite-length container.
     left: Option<usize>,
+    /// Whether no map key has been read yet.
+    is_first: bool,
+    /// Where the current map entry starts in the residue.
+    entry: Mark,
 }
 
 impl Elements<'_, '_> {
@@ -385,7 +393,15 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        if self.has_next()? { seed.deserialize(&mut *self.deserializer).map(Some) } else { Ok(None) }
+        if !self.has_next()? {
+            return Ok(None);
+        }
+        let start = self.deserializer.mark();
+        let element = seed.deserialize(&mut *self.deserializer);
+        if let Some(residue) = self.deserializer.input.residue() {
+            residue.end_element(start);
+        }
+        element.map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -397,11 +413,25 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        de::SeqAccess::next_element_seed(self, seed)
+        if !self.has_next()? {
+            return Ok(None);
+        }
+        self.entry = self.deserializer.mark();
+        self.deserializer.may_be_field = false;
+        let key = self.deserializer.copied(|deserializer| seed.deserialize(deserializer))?;
+        if mem::take(&mut self.is_first) && !self.deserializer.may_be_field {
+            self.deserializer.limits.count(Counted::Map)?;
+        }
+        Ok(Some(key))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(&mut *self.deserializer)
+        let start = self.deserializer.mark();
+        let value = seed.deserialize(&mut *self.deserializer);
+        if let Some(residue) = self.deserializer.input.residue() {
+            residue.end_entry(self.entry, start);
+        }
+        value
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -426,7 +456,13 @@ impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        Ok((seed.deserialize(&mut *self.deserializer)?, self))
+        // The name of a variant with data is a map key.
+        let name = if self.has_data {
+            self.deserializer.copied(|deserializer| seed.deserialize(deserializer))?
+        } else {
+            seed.deserialize(&mut *self.deserializer)?
+        };
+        Ok((name, self))
     }
 }
 

@@ -7,7 +7,8 @@
 //!   also matters in unknown collections, so that a watch does not miss a change.
 //! - A [`fingerprint`] lets one process check that a value round-trips. It covers everything that the value
 //!   passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
-//!   enum is decoded as a different variant, even though both have the same bytes.
+//!   enum is decoded as a different variant, even though both have the same bytes. A [`shape`] and a [`sample`] are
+//!   fingerprints that cover less.
 //!
 //! Element order is ignored in sets and maps, because equal `HashSet`s and `HashMap`s iterate in different
 //! orders. Serde presents a set like a list, so only the collection's type name distinguishes them. List
@@ -29,8 +30,8 @@ use std::{
 use serde::ser::{self, Serialize, SerializeSeq as _};
 
 use super::{
-    depth::{Depth, Level},
     error::{EncodingError, Error},
+    limits::{Level, Limits},
 };
 
 /// A 64-bit hash of a state, which replicas compare to detect divergence. Not meant to resist an attacker.
@@ -63,7 +64,7 @@ impl Digest {
     /// # Errors
     /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
     pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
-        let mut hasher = Hasher::<false>::new(Depth::new());
+        let mut hasher = Hasher::<false>::new(Limits::VALUE);
         Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
     }
 
@@ -90,19 +91,38 @@ impl AddAssign for Digest {
 /// variants with equal fields.
 pub(crate) type Fingerprint<T> = (u64, Discriminant<T>);
 
-/// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
-/// depth.
+/// Returns the fingerprint of a value.
 pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher = Hasher::<true>::new(Depth::UNLIMITED);
+    let mut hasher = Hasher::<true>::new(Limits::FINGERPRINT);
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
+
+/// Like [`fingerprint`], but ignores the content of floats and strings, except in map keys. The encoding carries that
+/// content exactly, so only the type itself can change it, for example by rounding.
+pub(super) fn shape<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
+    let mut hasher = Hasher::<true> { ignores_content: true, ..Hasher::new(Limits::FINGERPRINT) };
+    Ok((hasher.hash_of(START, value)?, discriminant(value)))
+}
+
+/// Like [`fingerprint`], but takes bounded time, because it covers only the length and the start of large collections
+/// and strings. Samples are comparable only for one and the same value, whose hash maps keep their order.
+pub(crate) fn sample<T: Serialize>(value: &T) -> Result<u64, Error> {
+    let mut hasher = Hasher::<true> { sample_left: Some(SAMPLE_ELEMENTS), ..Hasher::new(Limits::VALUE) };
+    hasher.hash_of(START, value)
+}
+
+/// A [`sample`] covers this many elements of all collections together, and then only their lengths.
+const SAMPLE_ELEMENTS: u32 = 4_096;
+
+/// A [`sample`] covers this many elements of one collection, and this many bytes of one string.
+const SAMPLE_PREFIX: u32 = 1_024;
 
 /// Returns a hash of `answer` that ignores only the order of maps and sets.
 ///
 /// # Errors
 /// The same as for [`Digest::of`].
 pub fn answer_hash<T: Serialize>(answer: &T) -> Result<u64, EncodingError> {
-    let mut hasher = Hasher::<false> { is_ordered_by_default: true, ..Hasher::new(Depth::new()) };
+    let mut hasher = Hasher::<false> { is_ordered_by_default: true, ..Hasher::new(Limits::VALUE) };
     Ok(hasher.hash_of(START, answer)?)
 }
 
@@ -182,11 +202,17 @@ enum Kind {
 /// A serializer that adds a value to its hash. `IS_EXACT` is true for a fingerprint, and false for a digest.
 struct Hasher<const IS_EXACT: bool> {
     hash: u64,
-    depth: Depth,
+    limits: Limits,
     /// Stays empty for a fingerprint.
     layout: BTreeSet<u64>,
     /// Whether element order matters in a sequence that is not known to be a list or a set.
     is_ordered_by_default: bool,
+    /// Whether this is a [`shape`].
+    ignores_content: bool,
+    /// For a [`sample`], the number of elements that it may still cover.
+    sample_left: Option<u32>,
+    /// Whether the error that is being returned only ends the sample of a collection.
+    is_leaving: bool,
 }
 
 /// A sequence, tuple, map or struct whose parts are being added.
@@ -196,11 +222,21 @@ struct Parts<'a, const IS_EXACT: bool> {
     parts: u64,
     /// The hash of the most recent map key.
     key: u64,
+    /// The number of elements that a [`sample`] has covered.
+    sampled: u32,
 }
 
 impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
-    const fn new(depth: Depth) -> Self {
-        Self { hash: START, depth, layout: BTreeSet::new(), is_ordered_by_default: false }
+    const fn new(limits: Limits) -> Self {
+        Self {
+            hash: START,
+            limits,
+            layout: BTreeSet::new(),
+            is_ordered_by_default: false,
+            ignores_content: false,
+            sample_left: None,
+            is_leaving: false,
+        }
     }
 
     /// Returns whether element order matters in the collection with this type name.
@@ -211,7 +247,15 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
     /// Returns the hash of `value` alone, seeded with `start`.
     fn hash_of<T: Serialize + ?Sized>(&mut self, start: u64, value: &T) -> Result<u64, Error> {
         let outer = mem::replace(&mut self.hash, start);
-        value.serialize(&mut *self)?;
+        let limits = self.limits;
+        match value.serialize(&mut *self) {
+            // A sample leaves a collection with an error, which is the only way to stop its iteration.
+            Err(_) if self.is_leaving => {
+                self.is_leaving = false;
+                self.limits = limits;
+            }
+            result => result?,
+        }
         Ok(mem::replace(&mut self.hash, outer))
     }
 
@@ -223,6 +267,26 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
     fn bytes(&mut self, kind: Kind, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.hash = mix_bytes::<IS_EXACT>(mix::<IS_EXACT>(self.hash, kind as u64), bytes);
         self
+    }
+
+    /// Adds the content of a float or a string.
+    fn content(&mut self, kind: Kind, bytes: &[u8]) -> &mut Self {
+        if self.ignores_content {
+            self.word(kind, 0)
+        } else if self.sample_left.is_some() {
+            self.word(kind, bytes.len() as u64).bytes(kind, &bytes[..bytes.len().min(SAMPLE_PREFIX as usize)])
+        } else {
+            self.bytes(kind, bytes)
+        }
+    }
+
+    /// Adds the length of a collection to a [`sample`].
+    fn length(&mut self, length: Option<usize>) -> &mut Self {
+        if self.sample_left.is_some() {
+            self.word(Kind::List, length.unwrap_or_default() as u64)
+        } else {
+            self
+        }
     }
 
     /// Adds data that affects only fingerprints, such as a type name.
@@ -247,6 +311,16 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
         }
     }
 
+    /// Adds a float, whose own width has these `bytes`.
+    fn float(&mut self, value: f64, bytes: &[u8]) {
+        if IS_EXACT {
+            self.word(Kind::Float, bytes.len() as u64).content(Kind::Float, bytes);
+        } else {
+            // The bit pattern of a computed NaN varies between CPUs.
+            self.word(Kind::Float, if value.is_nan() { u64::MAX } else { value.to_bits() });
+        }
+    }
+
     /// Records that the value has a field of the type `T`. `name` is the hash of its name.
     fn note_field<T: ?Sized>(&mut self, name: u64) {
         if !IS_EXACT {
@@ -255,15 +329,15 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
     }
 
     fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.depth.enter(Level::Wrapper)?;
+        self.limits.enter(Level::Wrapper)?;
         value.serialize(&mut *self)?;
-        self.depth.leave(Level::Wrapper);
+        self.limits.leave(Level::Wrapper);
         Ok(())
     }
 
     fn begin(&mut self) -> Result<Parts<'_, IS_EXACT>, Error> {
-        self.depth.enter(Level::Container)?;
-        Ok(Parts { hasher: self, parts: 0, key: START })
+        self.limits.enter(Level::Container)?;
+        Ok(Parts { hasher: self, parts: 0, key: START, sampled: 0 })
     }
 }
 
@@ -278,7 +352,22 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
         Ok(())
     }
 
+    /// Fails if a [`sample`] must not cover another element of this collection.
+    #[inline]
+    fn next_element(&mut self) -> Result<(), Error> {
+        let Some(left) = &mut self.hasher.sample_left else { return Ok(()) };
+        if *left == 0 || self.sampled == SAMPLE_PREFIX {
+            self.hasher.word(Kind::List, self.parts);
+            self.hasher.is_leaving = true;
+            return Err(EncodingError::TooComplex.into());
+        }
+        *left -= 1;
+        self.sampled += 1;
+        Ok(())
+    }
+
     fn add_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.next_element()?;
         if !IS_EXACT && self.hasher.is_ordered_by_default {
             return self.add_ordered(value);
         }
@@ -298,7 +387,7 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     }
 
     fn finish(self, kind: Kind) {
-        self.hasher.depth.leave(Level::Container);
+        self.hasher.limits.leave(Level::Container);
         self.hasher.word(kind, self.parts);
     }
 }
@@ -339,7 +428,6 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
     widened! {
         Signed, serialize_i128: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64);
         Natural, serialize_u128: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64);
-        Float, serialize_f64: serialize_f32(f32);
     }
 
     scalars! {
@@ -348,12 +436,11 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         serialize_i128(value: i128) => |it| it
             .detail(Kind::Signed, [])
             .integer(if value < 0 { Kind::Negative } else { Kind::Natural }, value.unsigned_abs());
-        // The bit pattern of a computed NaN varies between CPUs.
-        serialize_f64(value: f64) =>
-            |it| it.word(Kind::Float, if value.is_nan() && !IS_EXACT { u64::MAX } else { value.to_bits() });
+        serialize_f32(value: f32) => |it| it.float(value.into(), &value.to_le_bytes());
+        serialize_f64(value: f64) => |it| it.float(value, &value.to_le_bytes());
         serialize_char(value: char) => |it| it.detail(Kind::Char, []).bytes(Kind::Text, value.encode_utf8(&mut [0; 4]));
-        serialize_str(value: &str) => |it| it.bytes(Kind::Text, value);
-        serialize_bytes(value: &[u8]) => |it| it.bytes(Kind::Bytes, value);
+        serialize_str(value: &str) => |it| it.content(Kind::Text, value.as_bytes());
+        serialize_bytes(value: &[u8]) => |it| if it.ignores_content { it.bytes(Kind::Bytes, value) } else { it.content(Kind::Bytes, value) };
         serialize_none() => |it| it.word(Kind::None, 0);
         serialize_unit() => |it| it.word(Kind::Unit, 0);
         serialize_unit_struct(name: &str) => |it| it.detail(Kind::Struct, name).word(Kind::Unit, 0);
@@ -382,16 +469,18 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         Ok(())
     }
 
-    fn serialize_seq(self, _length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
-        self.begin()
+    fn serialize_seq(self, length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.length(length).begin()
     }
 
     /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same
     /// elements.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
         let is_ordered = !IS_EXACT && self.is_ordered(type_name::<I>());
-        let mut list = self.detail(Kind::List, type_name::<I>()).begin()?;
+        let elements = elements.into_iter();
+        let mut list = self.detail(Kind::List, type_name::<I>()).length(elements.size_hint().1).begin()?;
         for element in elements {
+            list.next_element()?;
             if is_ordered { list.add_ordered(&element) } else { list.add_unordered(START, &element) }?;
         }
         list.end()
@@ -420,8 +509,8 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.variant(name, index, variant).serialize_tuple(length)
     }
 
-    fn serialize_map(self, _length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
-        self.begin()
+    fn serialize_map(self, length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.length(length).begin()
     }
 
     fn serialize_struct(self, name: &str, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
@@ -478,7 +567,10 @@ impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.next_element()?;
+        let ignores_content = mem::take(&mut self.hasher.ignores_content);
         self.key = self.hasher.hash_of(START, key)?;
+        self.hasher.ignores_content = ignores_content;
         // Add `str` keys to the layout, because they are field names: serde presents a struct with `flatten`
         // as a map with `str` keys, whereas collections have owned keys.
         if !IS_EXACT && type_name::<T>() == type_name::<str>() {

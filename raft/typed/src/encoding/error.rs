@@ -25,12 +25,24 @@ pub enum EncodingError {
     /// keys and its own, joined by dots.
     #[error("unknown field `{0}`: this version ignores it, or encodes the value without that key")]
     UnknownField(Arc<str>),
+    /// A stored state has data in this field, which its type [would lose](crate::Replicated::REMOVED_FIELDS).
+    #[error(
+        "the stored state has data in the field `{0}`, which this build would lose; run a build that has the field, \
+         or to discard the data, add {0:?} to `Replicated::REMOVED_FIELDS`"
+    )]
+    LostField(Arc<str>),
     /// The value is [nested too deeply](crate#which-types).
     #[error(
         "the value is nested too deeply (the limit is 100 levels for a command, otherwise 128); flatten it \
          into a list or map, or send it as text or bytes"
     )]
     TooDeep,
+    /// A new command or query has [too many maps or lists](crate#which-types).
+    #[error(
+        "the request has more than 250,000 maps, or 1,250,000 lists, maps and structs inside `tag`, `untagged`, \
+         `flatten` or a `Value`; split it, or send it as text or bytes"
+    )]
+    TooComplex,
     /// The value's `Serialize` implementation failed with this message.
     #[error("the value's `Serialize` implementation failed: {0}")]
     NotSerialized(Arc<str>),
@@ -60,7 +72,7 @@ pub enum EncodingError {
 }
 
 quorate_consensus::debug_with_message! {
-    EncodingError: UnknownFormat, TypeMismatch, TrailingBytes, UnknownField, TooDeep, NotSerialized,
+    EncodingError: UnknownFormat, TypeMismatch, TrailingBytes, UnknownField, LostField, TooDeep, TooComplex, NotSerialized,
     RoundTripMismatch, StaysOnDisk, TooLarge
 }
 

@@ -8,12 +8,16 @@ use std::{
 
 use cbor4ii::core::dec::{self, Reference};
 
-use super::error::Error;
+use super::{error::Error, residue::Residue};
 
 /// One type for both kinds of input, so that each `Deserialize` implementation is monomorphized only once.
 pub(super) enum Input<'de> {
     Slice(&'de [u8]),
-    Stream { stream: BufReader<&'de mut dyn io::Read>, last_lent: &'de Lent },
+    Stream {
+        stream: BufReader<&'de mut dyn io::Read>,
+        last_lent: &'de Lent,
+        residue: Option<&'de mut Residue>,
+    },
 }
 
 /// Some types can be decoded only from a string that is borrowed until the whole value is decoded. A stream
@@ -25,6 +29,14 @@ pub(super) struct Lent {
 }
 
 impl<'de> Input<'de> {
+    #[inline]
+    pub(super) fn residue(&mut self) -> Option<&mut Residue> {
+        match self {
+            Self::Slice(_) => None,
+            Self::Stream { residue, .. } => residue.as_deref_mut(),
+        }
+    }
+
     /// Returns `bytes`, which were read from this input, as borrowed bytes if possible.
     pub(super) fn lend(&mut self, bytes: Cow<'de, [u8]>) -> Cow<'de, [u8]> {
         let Self::Stream { last_lent, .. } = self else { return bytes };
@@ -54,7 +66,12 @@ impl<'de> dec::Read<'de> for Input<'de> {
     fn advance(&mut self, count: usize) {
         match self {
             Self::Slice(bytes) => *bytes = &bytes[count..],
-            Self::Stream { stream, .. } => stream.consume(count),
+            Self::Stream { stream, residue, .. } => {
+                if let Some(residue) = residue {
+                    residue.on_read(&stream.buffer()[..count]);
+                }
+                stream.consume(count);
+            }
         }
     }
 }

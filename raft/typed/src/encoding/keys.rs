@@ -18,7 +18,7 @@ use cbor4ii::core::{
     types::{Bytes, UncheckedStr},
 };
 
-use super::{deserializer::Deserializer, error::Error, input::Input};
+use super::{deserializer::Deserializer, error::Error, input::Input, residue::UNTYPED_TAG};
 
 /// An error shows this many of the innermost keys of a path, and this many bytes of each.
 const SHOWN_KEYS_MAX: usize = 8;
@@ -42,6 +42,8 @@ pub(super) struct Key<'a> {
     pub(super) content: Content,
     /// The position of the value in the encoding.
     pub(super) value: Range<usize>,
+    /// The sum of the hashes of the data in the value, except for data that has keys of its own.
+    pub(super) data: u64,
     /// The number of maps that the value consists of: itself, or the elements of its arrays.
     maps: u32,
 }
@@ -53,16 +55,24 @@ pub(super) struct Path<'a> {
     name: &'a [u8],
     /// A hash of all the keys.
     pub(super) hash: u64,
+    /// Whether the innermost key is inside an item with the [`UNTYPED_TAG`].
+    is_untyped: bool,
 }
 
 impl<'a> Path<'a> {
-    fn join(&'a self, name: &'a [u8]) -> Self {
-        Self { parent: Some(self), name, hash: hash((self.hash, name)) }
+    fn join(&'a self, name: &'a [u8], is_untyped: bool) -> Self {
+        Self { parent: Some(self), name, hash: hash((self.hash, name)), is_untyped }
     }
 
     /// Returns the innermost key.
     pub(super) fn name(&self) -> Cow<'a, str> {
         String::from_utf8_lossy(&self.name[..self.name.len().min(SHOWN_KEY_BYTES_MAX)])
+    }
+
+    /// Returns whether one of the keys is among `names`.
+    pub(super) fn has_any(&self, names: &[&str]) -> bool {
+        let Some(parent) = self.parent else { return false };
+        names.iter().any(|name| *name == self.name()) || parent.has_any(names)
     }
 
     /// Returns the keys, joined by dots.
@@ -79,7 +89,7 @@ impl<'a> Path<'a> {
     }
 }
 
-fn hash(value: impl Hash) -> u64 {
+pub(super) fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
@@ -122,6 +132,27 @@ impl KeyCounts {
         kept_nulls + empty + data > counts.reencoded.iter().sum()
     }
 
+    /// Returns whether `key` has data, and may be missing although its path has enough keys. The type may have ignored
+    /// it in one array element, and added an empty default with the same name to another.
+    pub(super) fn is_hidden(&self, key: &Key<'_>) -> bool {
+        let counts_of = |path: &Path<'_>| self.0.get(&path.hash);
+        let (Some(counts), Some(parent)) = (counts_of(key.path), key.path.parent.and_then(counts_of)) else {
+            return false;
+        };
+        let has_room_for_default = counts.original.iter().sum::<u32>() < parent.maps;
+        key.content == Content::Data && has_room_for_default && self.shortfall(key).is_some()
+    }
+
+    /// Returns the outermost field that `path` in a [residue](super::residue) went missing with.
+    pub(super) fn outermost_missing<'a>(&self, path: &'a Path<'a>) -> &'a Path<'a> {
+        match path.parent {
+            Some(parent) if path.is_untyped && !self.0.contains_key(&parent.hash) => {
+                self.outermost_missing(parent)
+            }
+            Some(_) | None => path,
+        }
+    }
+
     /// Returns how many keys with the path and the [`Content`] of `key` reappear, unless all do.
     pub(super) fn shortfall(&self, key: &Key<'_>) -> Option<u32> {
         let Some(counts) = self.0.get(&key.path.hash) else { return Some(0) };
@@ -132,38 +163,52 @@ impl KeyCounts {
 
 /// Calls `visit` for each key in `encoded`, after the keys inside its value.
 pub(super) fn for_each_key(encoded: &[u8], mut visit: impl FnMut(&Key<'_>)) -> Result<(), Error> {
-    let root = Path { parent: None, name: &[], hash: 0 };
-    let mut walk = Walk { length: encoded.len(), visit: &mut visit };
+    let root = Path { parent: None, name: &[], hash: 0, is_untyped: false };
+    let mut walk = Walk { encoded, is_untyped: false, visit: &mut visit };
     walk.value(&mut Deserializer::new(Input::Slice(encoded))?, &root).map(drop)
 }
 
 struct Walk<'a> {
-    length: usize,
+    encoded: &'a [u8],
+    /// See [`Path::is_untyped`].
+    is_untyped: bool,
     visit: &'a mut dyn FnMut(&Key<'_>),
 }
 
 /// What a [`Key`] records about its value.
 struct Item {
     content: Content,
+    data: u64,
     maps: u32,
 }
 
 impl Walk<'_> {
+    fn position(&self, items: &mut Deserializer<'_>) -> Result<usize, Error> {
+        Ok(self.encoded.len() - items.bytes_left()?)
+    }
+
     /// Reads the value of the key at `path`.
     fn value(&mut self, items: &mut Deserializer<'_>, path: &Path<'_>) -> Result<Item, Error> {
-        let start = self.length - items.bytes_left()?;
+        let start = self.position(items)?;
         let item = self.item(items, path)?;
-        let end = self.length - items.bytes_left()?;
-        (self.visit)(&Key { path, content: item.content, value: start..end, maps: item.maps });
+        let end = self.position(items)?;
+        (self.visit)(&Key {
+            path,
+            content: item.content,
+            value: start..end,
+            data: item.data,
+            maps: item.maps,
+        });
         Ok(item)
     }
 
     fn item(&mut self, items: &mut Deserializer<'_>, path: &Path<'_>) -> Result<Item, Error> {
-        let mut whole = Item { content: Content::Empty, maps: 0 };
+        let mut whole = Item { content: Content::Empty, data: 0, maps: 0 };
         match dec::if_major(items.peek()?) {
             major::ARRAY => items.for_each_element(|items| {
                 let element = self.item(items, path)?;
                 whole.content = whole.content.max(element.content);
+                whole.data = whole.data.wrapping_add(element.data);
                 whole.maps += element.maps;
                 Ok(())
             })?,
@@ -175,11 +220,19 @@ impl Walk<'_> {
                 })?;
             }
             major::TAG => {
-                items.take_tag()?;
+                let was_untyped = self.is_untyped;
+                self.is_untyped |= items.take_tag()? == u64::from(UNTYPED_TAG);
                 whole = self.item(items, path)?;
+                self.is_untyped = was_untyped;
                 whole.content = whole.content.max(Content::Empty);
             }
-            _ => whole.content = scalar(items)?,
+            _ => {
+                let start = self.position(items)?;
+                whole.content = scalar(items)?;
+                if whole.content == Content::Data {
+                    whole.data = hash(&self.encoded[start..self.position(items)?]);
+                }
+            }
         }
         Ok(whole)
     }
@@ -189,10 +242,10 @@ impl Walk<'_> {
             items.take::<UncheckedStr<Cow<'_, [u8]>>>()?.0
         } else {
             // The key may be a struct, which has fields of its own.
-            self.item(items, &map.join(OTHER_KEY))?;
+            self.item(items, &map.join(OTHER_KEY, self.is_untyped))?;
             OTHER_KEY.into()
         };
-        self.value(items, &map.join(&name))
+        self.value(items, &map.join(&name, self.is_untyped))
     }
 }
 

@@ -101,6 +101,31 @@ fn field_of_another_variant_does_not_hide_an_unknown_one() {
 }
 
 #[test]
+fn default_of_another_variant_does_not_hide_an_unknown_field() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Step {
+        Put {
+            #[serde(default)]
+            dry_run: bool,
+            #[serde(default)]
+            timeout: std::time::Duration,
+        },
+        Delete {},
+    }
+    for (field, value) in [("dry_run", json!(true)), ("timeout", json!({ "secs": 1, "nanos": 0 }))] {
+        let steps = json!([{ "type": "Put" }, { "type": "Delete", field: value }]);
+        assert_eq!(rejected_field::<Vec<Step>>(&steps).unwrap(), field);
+        assert!(
+            decode_command::<Vec<Step>>(&encode(&steps).unwrap()).is_ok(),
+            "d126a2c7 has logged such commands"
+        );
+        let steps = json!([{ "type": "Put" }, { "type": "Put", field: value }, { "type": "Delete" }]);
+        assert_eq!(unknown_field::<Vec<Step>>(&steps), None);
+    }
+}
+
+#[test]
 fn reordered_defaulted_and_null_fields_pass() {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "type")]

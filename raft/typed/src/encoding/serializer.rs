@@ -11,8 +11,8 @@ use serde::ser::{self, Serialize};
 
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,
-    depth::{Depth, Level},
     error::{EncodingError, Error},
+    limits::{Counted, Level, Limits},
 };
 
 /// Spare buffer capacity, reserved initially and after a long string, to avoid frequent reallocation.
@@ -31,11 +31,12 @@ pub(super) fn serialize<'a, T: Serialize>(
     value: &T,
     buffer: &'a mut Vec<u8>,
     overflow: Overflow<'a>,
+    limits: Limits,
 ) -> Result<(), Error> {
     buffer.reserve(if matches!(overflow, Overflow::Stream(_)) { BUFFER_BYTES } else { SPARE_BYTES });
     buffer.push(FORMAT);
     let output = Output { buffer, overflow };
-    value.serialize(&mut Serializer { output, depth: Depth::new(), somes: 0, is_in_byte_list: false })
+    value.serialize(&mut Serializer { output, limits, somes: 0, is_in_byte_list: false })
 }
 
 /// One type for both kinds of output, so that each `Serialize` implementation is monomorphized only once.
@@ -80,7 +81,7 @@ impl enc::Write for Output<'_> {
 
 struct Serializer<'a> {
     output: Output<'a>,
-    depth: Depth,
+    limits: Limits,
     /// The number of `Some`s directly around the next item. They are written only if that item is null.
     somes: u16,
     /// Whether `u8`s are written as raw bytes of a byte string rather than as CBOR items.
@@ -96,7 +97,7 @@ impl<'a> Serializer<'a> {
 
     /// Starts an array or map. An indefinite-length one must be terminated with a break.
     fn begin(&mut self, major: u8, length: Option<usize>) -> Result<Container<'_, 'a>, Error> {
-        self.depth.enter(Level::Container)?;
+        self.limits.enter(Level::Container)?;
         self.somes = 0;
         match (major, length) {
             (major::MAP, Some(length)) => Map::bounded(length, &mut self.output),
@@ -115,9 +116,9 @@ impl<'a> Serializer<'a> {
     }
 
     fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.depth.enter(Level::Wrapper)?;
+        self.limits.enter(Level::Wrapper)?;
         value.serialize(&mut *self)?;
-        self.depth.leave(Level::Wrapper);
+        self.limits.leave(Level::Wrapper);
         Ok(())
     }
 
@@ -263,6 +264,10 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Container<'s, 'a>, Error> {
+        // A struct with a flattened field is a map of unknown length.
+        if length.is_some_and(|length| length > 0) {
+            self.limits.count(Counted::Map)?;
+        }
         self.begin(major::MAP, length)
     }
 
@@ -301,9 +306,9 @@ impl Container<'_, '_> {
 
     #[inline]
     fn finish(self) -> Result<(), Error> {
-        self.serializer.depth.leave(Level::Container);
+        self.serializer.limits.leave(Level::Container);
         if self.is_in_variant {
-            self.serializer.depth.leave(Level::Container);
+            self.serializer.limits.leave(Level::Container);
         }
         if self.needs_break {
             enc::Write::push(&mut self.serializer.output, &[marker::BREAK])

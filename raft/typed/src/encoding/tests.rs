@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fmt::{self, Debug},
+    io,
     net::IpAddr,
     thread,
 };
@@ -12,6 +13,10 @@ use serde::{Deserialize, de};
 use serde_json::{Value, json};
 
 use super::*;
+
+fn read<T: Serialize + DeserializeOwned + 'static>(source: &mut dyn io::Read) -> io::Result<T> {
+    read_state(source, &[])
+}
 
 /// Covers every type in serde's data model, and every kind of null directly inside an `Option`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -311,37 +316,4 @@ fn declared_length_does_not_drive_allocation() {
     for head in [&b"\x5b"[..], b"\x7b", b"\x9b", b"\xbb", b"\xd8\x40\x5b", b"\xc2\x5b"] {
         assert!(decode::<Value>(&huge(head)).is_err() && read::<Value>(&mut &huge(head)[..]).is_err());
     }
-}
-
-#[test]
-fn dropped_state_fields_are_reported_at_any_depth() {
-    #[derive(Default, Serialize, Deserialize)]
-    #[serde(default)]
-    struct Job {
-        #[serde(alias = "title")]
-        name: String,
-    }
-    /// Writes the field `type`, and ignores it when it is decoded.
-    #[derive(Serialize, Deserialize)]
-    #[serde(tag = "type")]
-    struct Named {
-        name: String,
-        #[serde(skip_deserializing)]
-        cached: u8,
-    }
-    fn dropped<T: Serialize + DeserializeOwned + 'static>(value: &Value) -> Vec<String> {
-        read_state::<T>(&mut &encode(value).unwrap()[..]).unwrap().1.into_iter().collect()
-    }
-
-    let long = "a_field_with_a_name_that_is_long";
-    for size in [1, 5 << 20] {
-        let text = "x".repeat(size);
-        let jobs = json!([{"title": text, "empty": []}, {"owner": {"id": 1}, long: 2}]);
-        assert_eq!(dropped::<Vec<Job>>(&jobs), [long, "owner"]);
-        let named = json!({"type": "Named", "name": text, "cached": 1});
-        assert!(dropped::<Named>(&named).is_empty(), "these fields reappear");
-        assert_eq!(dropped::<(Named, Job)>(&json!([named, {"owner": 1}])), ["owner"]);
-    }
-    let same_name = json!([{"key": 1}, {"key": 1}]);
-    assert_eq!(dropped::<(BTreeMap<String, u8>, Job)>(&same_name), ["key"], "it reappears only elsewhere");
 }

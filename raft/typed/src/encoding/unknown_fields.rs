@@ -24,7 +24,7 @@ pub(super) fn require_all_reappear(original: &[u8], reencoded: &[u8]) -> Result<
     let counts = KeyCounts::new(original, reencoded)?;
     let mut first = FirstKey::default();
     for_each_key(original, |key| {
-        if counts.is_missing(key) {
+        if counts.is_missing(key) || counts.is_hidden(key) {
             first.offer(key);
         }
     })?;

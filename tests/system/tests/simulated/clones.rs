@@ -12,9 +12,9 @@ use std::{
 
 use quorate::{
     Replicated,
-    consensus::{EntryId, MemStorage},
-    logging::Level,
-    node::{Node, StateMachine as _},
+    consensus::{EntryId, MemStorage, WriteSnapshotFn},
+    logging::{self, Level},
+    node::{Node, Options, StateMachine as _},
     state::{Typed, encode},
     transport::MemNetwork,
 };
@@ -124,12 +124,12 @@ fn errors_after(changes: &[Change]) -> [Vec<String>; 2] {
 }
 
 #[test]
-fn shared_data_is_reported_once_in_debug_builds() {
+fn shared_data_is_reported_once() {
     simulate(|| {
         // The shared data does not exist at first.
         let changes: Vec<_> = (0..10).map(Change::Owned).chain(vec![Change::Shared(1); 5]).collect();
         for errors in errors_after(&changes) {
-            assert_eq!(errors.len(), usize::from(cfg!(debug_assertions)), "{errors:?}");
+            assert_eq!(errors.len(), 1, "{errors:?}");
             for error in errors {
                 assert_contains(&error, "Accounts");
                 assert_contains(&error, "share mutable data");
@@ -169,6 +169,13 @@ fn state_is_not_cloned_once_it_is_large_or_has_applied_many_commands() {
     assert_eq!(clones(&many[..130]), clones(&many));
 }
 
+/// Returns a state machine that is set up as on a node, but logs nothing.
+fn without_log(state: Accounts) -> Typed<Accounts> {
+    let mut typed = Typed::new(state);
+    typed.extension().unwrap().setup(&Options::default(), &logging::discard()).unwrap();
+    typed
+}
+
 #[test]
 fn snapshot_of_a_changing_state_names_shared_data() {
     /// Applies a command after the state has been encoded, but before the snapshot is verified.
@@ -188,10 +195,43 @@ fn snapshot_of_a_changing_state_names_shared_data() {
     }
 
     simulate(|| {
-        // The state is too large for the check in debug builds.
+        // The state is too large for the check of the first commands.
         let faulty = Faulty("x".repeat(40_000));
-        let typed = Typed::new(Accounts { shared: [(1, 0.into())].into(), faulty, ..Accounts::default() });
+        let typed = without_log(Accounts { shared: [(1, 0.into())].into(), faulty, ..Accounts::default() });
         let write = typed.snapshot();
         assert_contains(&write(&mut Output(Some(typed))).unwrap_err(), "share mutable data");
     });
+}
+
+/// Returns the count that a restart finds in this snapshot, or why there is no snapshot.
+fn restored_count(write: &WriteSnapshotFn) -> io::Result<u64> {
+    let mut bytes = Vec::new();
+    write(&mut bytes)?;
+    let mut restarted = Typed::<Accounts>::default();
+    restarted.restore(EntryId::ZERO, &mut &bytes[..]).unwrap();
+    Ok(restarted.state().shared[&1].0.load(Relaxed))
+}
+
+#[test]
+fn snapshot_never_includes_a_later_command() {
+    let command = encode(&Change::Shared(1)).unwrap();
+    for owned_bytes in [0, 40_000] {
+        simulate(|| {
+            let faulty = Faulty("x".repeat(owned_bytes));
+            let mut typed =
+                without_log(Accounts { shared: [(1, 0.into())].into(), faulty, ..Accounts::default() });
+            typed.apply(EntryId::ZERO, &command).unwrap();
+            // A command comes between each snapshot's start and its first byte.
+            let [first, second] = [(); 2].map(|()| {
+                let write = typed.snapshot();
+                typed.apply(EntryId::ZERO, &command).unwrap();
+                restored_count(&write)
+            });
+            match first {
+                Ok(count) => assert_eq!(count, 1),
+                Err(error) => assert_contains(&error, "share mutable data"),
+            }
+            assert_eq!(second.unwrap(), 2);
+        });
+    }
 }

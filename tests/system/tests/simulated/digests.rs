@@ -289,7 +289,7 @@ fn interrupted_rebuild_keeps_local_data() {
         let count = || wrong.read(|state| state.count.get()).unwrap();
         let mut copies_begun = 0;
         // Each encoding fails in turn: first those for the source's snapshot, and then the copy.
-        for round in 1..10 {
+        for round in 1..30 {
             wrong.call(()).unwrap();
             assert_eq!(count(), 100 + round);
             ENCODINGS_LEFT.set(round - 1);

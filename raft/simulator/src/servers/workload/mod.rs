@@ -291,6 +291,7 @@ impl UserState {
         let reply = self.step(Input::Command(command), |replica| replica.reach(view, view.time));
         let reply = reply.unwrap_or_default();
         programs::compare_reply(self.group, view, command, &reply);
+        programs::check_snapshot(self.group, view, &*self.state);
         reply
     }
 
@@ -369,7 +370,7 @@ impl From<UserState> for (usize, Bytes) {
 impl From<(usize, Bytes)> for UserState {
     fn from((group, bytes): (usize, Bytes)) -> Self {
         let mut user = Self::new(group).unwrap_or_else(|| fail("this group has no workload"));
-        user.state.restore(&bytes);
+        user.state.restore(&bytes).unwrap_or_else(|error| fail(&format!("cannot load a snapshot: {error}")));
         Self { decoded_from: Some(bytes), ..user }
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         ledger::{LATEST, View},
         names,
     },
-    typed::{AnyTypedWorkload, Initial, Release, UserRequest},
+    typed::{AnyState, AnyTypedWorkload, Initial, Release, UserRequest},
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
@@ -218,6 +218,31 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
         )
     };
     context.report(group, ensure(is_equal, Violation::EQUAL_STATES, message));
+}
+
+/// Checks that the other release could load a snapshot of `state`. The previous release has to do so only until the new
+/// version is active.
+pub(super) fn check_snapshot(group: usize, view: &View, state: &dyn AnyState) {
+    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+    let (other, name) = match release_of(group, state.as_any().type_id()) {
+        Some(Release::Earlier) => (Release::Latest, "new"),
+        Some(Release::Latest) if view.upgrades == 0 => (Release::Earlier, "previous"),
+        Some(Release::Latest) | None => return,
+    };
+    let Some(Initial::InMemory(mut loaded)) = workload_of(group, other).map(|workload| workload.state())
+    else {
+        return;
+    };
+    let Err(error) = loaded.restore(&state.encode()) else { return };
+    let problem = match (other, error.downcast()) {
+        (Release::Earlier, Ok(EncodingError::LostField(field))) => {
+            format!("it would lose the field `{field}`; keep a new field empty until its `VERSION` is active")
+        }
+        (_, Ok(error)) => reason(&error),
+        (_, Err(error)) => error.to_string(),
+    };
+    let message = format!("the {name} release cannot load a snapshot of the other: {problem}");
+    context.report(group, Err(BrokenGuarantee::new(COMPATIBILITY, message)));
 }
 
 fn has_upgrades(plan: &Plan) -> bool {

@@ -239,3 +239,68 @@ fn new_alias_or_omission_in_a_tagged_command_is_detected() {
         assert!(found.contains("do not add `alias` or `skip_serializing_if`"), "{found}");
     }
 }
+
+/// Declares a release with this version, whose state has a field for the sum, and perhaps other fields and constants.
+macro_rules! summing_release {
+    ($name:ident, $version:literal, $sum:ident $(, $other:ident = $value:literal)? $(; $removed:literal)?) => {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        #[serde(default)]
+        struct $name {
+            $sum: u64,
+            $($other: u64,)?
+        }
+
+        impl Replicated for $name {
+            type Command = u64;
+            type Reply = ();
+            type Query = ();
+            type Answer = ();
+            const VERSION: u32 = $version;
+            const REMOVED_FIELDS: &[&str] = &[$($removed)?];
+
+            fn apply(&mut self, more: u64) {
+                self.$sum += more;
+                $(self.$other = $value;)?
+            }
+
+            fn query(&self, (): ()) {}
+
+            fn digest(&self) -> Option<quorate::state::Digest> {
+                None
+            }
+        }
+
+        impl TypedWorkload for $name {
+            type State = Self;
+
+            fn state(&self) -> Self {
+                Self::default()
+            }
+
+            fn run_client(&self, client: &SimulatedClient<Self>, _random: &mut Random) -> TaskResult {
+                Ok(client.call(1)?)
+            }
+        }
+    };
+}
+
+summing_release!(Summing, 1, sum);
+summing_release!(Flagged, 1, sum, flag = 1);
+summing_release!(Unflagged, 2, sum; "flag");
+summing_release!(Renamed, 2, total);
+summing_release!(WithEarlyField, 2, sum, flag = 1);
+summing_release!(WithEmptyField, 2, sum, flag = 0);
+
+#[test]
+fn state_field_that_a_release_would_lose_is_detected() {
+    let upgrade = |old: Workload, new: Workload| {
+        let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
+        run(plan, new.upgraded_from(old), false).violation.map(|it| it.to_string()).unwrap_or_default()
+    };
+    let found = upgrade(typed(Summing::default()), typed(Renamed::default()));
+    assert!(found.contains("add \"sum\" to `Replicated::REMOVED_FIELDS`"), "{found}");
+    let found = upgrade(typed(Summing::default()), typed(WithEarlyField::default()));
+    assert!(found.contains("`flag`; keep a new field empty"), "{found}");
+    assert_eq!(upgrade(typed(Summing::default()), typed(WithEmptyField::default())), "");
+    assert_eq!(upgrade(typed(Flagged::default()), typed(Unflagged::default())), "");
+}

@@ -21,6 +21,7 @@ mod storage_errors;
 mod tickets;
 mod typed;
 mod wakeups;
+mod wrappers;
 
 use std::time::Duration;
 

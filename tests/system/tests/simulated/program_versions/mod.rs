@@ -3,7 +3,7 @@
 #![expect(unreachable_pub, reason = "the guide shows the three programs as a user would write them")]
 
 mod clients;
-mod dropped_fields;
+mod lost_fields;
 mod mixed;
 mod switch;
 mod version_1;
