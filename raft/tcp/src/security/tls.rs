@@ -16,7 +16,10 @@ use rustls::{
     CertificateError, ClientConfig, Connection, RootCertStore, ServerConfig,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName, UnixTime,
+        pem::{self, PemObject},
+    },
     server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
 };
@@ -86,7 +89,7 @@ pub enum TlsError {
     NotPem {
         /// The expected contents.
         what: &'static str,
-        /// A description of the problem.
+        /// A description of the problem, which never quotes the data.
         reason: String,
     },
     /// The certificates and the key do not match, or have an unsupported type.
@@ -199,8 +202,7 @@ impl Certificates {
         }
         let roots = Arc::new(roots);
         let chain = parse(certificates, "node's certificate")?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|error| TlsError::NotPem { what: "node's key", reason: error.to_string() })?;
+        let key = parse_key(key)?;
 
         #[allow(deprecated, reason = "ring has no post-quantum key exchange, but the others need cmake")]
         let provider = Arc::new(ring::default_provider());
@@ -323,16 +325,62 @@ fn unusable(reason: impl fmt::Display) -> TlsError {
 
 fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = parsed.map_err(|error| TlsError::NotPem { what, reason: error.to_string() })?;
+    let certificates = parsed.map_err(|error| not_pem(what, &error))?;
     if certificates.is_empty() {
         return Err(TlsError::NotPem { what, reason: "no certificate found".to_owned() });
     }
     Ok(certificates)
 }
 
+fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|error| not_pem("node's key", &error))
+}
+
+/// Describes a PEM error without the parser's message, which quotes the input. Any of the files may hold a key.
+fn not_pem(what: &'static str, error: &pem::Error) -> TlsError {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+    let reason = match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "a section lacks a `-----BEGIN` or `-----END` line of its own; copy the file again, with its line breaks"
+        }
+        pem::Error::Base64Decode(_) => "a section is not valid base64; copy the file again",
+        pem::Error::NoItemsFound => "no unencrypted private key found",
+        _ => "a section cannot be read",
+    };
+    TlsError::NotPem { what, reason: reason.to_owned() }
+}
+
 /// Never shows keys.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn pem_error_does_not_depend_on_the_contents() {
+        let layouts = [
+            "-----BEGIN PRIVATE KEY----- KEY -----END PRIVATE KEY-----\n",
+            "-----BEGIN PRIVATE KEY-----\\nKEY\\n-----END PRIVATE KEY-----\\n",
+            "-----BEGIN PRIVATE KEY-----KEY\n-----END PRIVATE KEY-----\n",
+            "-----BEGIN PRIVATE KEY-----\nKEY\n-----END PRIVATE KEY-----\n",
+            "-----BEGIN PRIVATE KEY-----\nKEY\n",
+            "KEY\n",
+        ];
+        for layout in layouts {
+            let errors = |key: &str| {
+                let pem = layout.replace("KEY-----", "\0").replace("KEY", key).replace('\0', "KEY-----");
+                // The key may also be in a certificate file.
+                let as_certificate = parse([CERTIFICATE, &pem].concat().as_bytes(), "certificate").err();
+                format!("{:?} {as_certificate:?}", parse_key(pem.as_bytes()).unwrap_err())
+            };
+            assert_eq!(errors("c2Vj!mV0"), errors("b3Ro?XI1"));
+        }
     }
 }
