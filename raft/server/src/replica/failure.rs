@@ -279,7 +279,7 @@ impl ApplyGuard {
             self.applied = first - 1;
             self.failures.failed_batches.lock().insert(self.group, self.index);
         }
-        error!(self.failures.logger, "cannot apply the log: {failure}"; "command" => &failure.command);
+        error!(self.failures.logger, "cannot apply the log: {failure}");
         self.set_failure(Some(Arc::new(failure)));
         true
     }

@@ -132,7 +132,7 @@ fn truncated_overlong_or_unknown_format_bytes_are_an_error() {
     assert_eq!(decode::<Command>(&[1, 0]), Err(EncodingError::UnknownFormat(1)));
     assert!(restore(&[&[1], &state[1..]].concat()).is_err());
     let error = decode::<Command>(b"\x02\x63Get").unwrap_err().to_string();
-    assert!(error.contains("unknown variant `Get`"), "{error}");
+    assert!(error.contains("unknown variant, expected `"), "{error}");
 }
 
 /// An output that always fails, like a full or broken disk.

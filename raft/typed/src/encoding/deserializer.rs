@@ -10,7 +10,7 @@ use cbor4ii::core::{
     major, marker,
     types::{Array, Bytes, Map, Negative, Tag, UncheckedStr},
 };
-use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, Visitor, value::SeqDeserializer};
+use serde::de::{self, DeserializeSeed, IgnoredAny, Visitor, value::SeqDeserializer};
 
 use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,
@@ -307,7 +307,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         }
         let number: f64 = self.take()?;
         if f64::from(number as f32).to_bits() != number.to_bits() {
-            return Err(Error::custom(format_args!("{number:e} does not fit into an f32")));
+            return Err(Error::custom("a number does not fit into an f32"));
         }
         visitor.visit_f64(number)
     }

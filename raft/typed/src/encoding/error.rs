@@ -1,11 +1,15 @@
-//! Encoding and decoding errors.
+//! Encoding and decoding errors. Servers log decoding errors, so these name fields and types, but never values.
 
-use std::{fmt::Display, io, sync::Arc};
+use std::{any::type_name, fmt::Display, io, sync::Arc};
 
 use cbor4ii::core::error::{DecodeError, EncodeError};
+use serde::de::{Expected, Unexpected};
 
-/// Serde's messages may quote a whole value, so they are truncated to this many characters.
+/// Field names come from the input and may be of any length, so messages are truncated to this many characters.
 const REASON_CHARS_MAX: usize = 300;
+
+/// The start of serde's message for an `untagged` enum. The rest is the name of the type.
+const NO_UNTAGGED_VARIANT: &str = "data did not match any variant of untagged enum ";
 
 /// Why a value cannot be encoded or decoded.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,7 +19,7 @@ pub enum EncodingError {
     #[error("unknown encoding format {0:#04x}, possibly from another version")]
     UnknownFormat(u8),
     /// The bytes are not a valid value of the type: either the type has changed since they were encoded, or
-    /// they are corrupt. The string describes the mismatch.
+    /// they are corrupt. The string describes the mismatch, without any value from the data.
     #[error("the data does not match the expected type ({0}) and may be from another version")]
     TypeMismatch(Arc<str>),
     /// There are trailing bytes after the value.
@@ -87,6 +91,15 @@ pub(super) fn reason(message: impl Display) -> Arc<str> {
     message.to_string().chars().take(REASON_CHARS_MAX).collect::<String>().into()
 }
 
+impl Error {
+    /// Returns a decoding error with a message of this crate, which must not contain a value. `Error::custom` resolves
+    /// to this method, whereas generic code reaches serde's, which drops the message.
+    #[cold]
+    pub(super) fn custom(message: impl Display) -> Self {
+        EncodingError::TypeMismatch(reason(message)).into()
+    }
+}
+
 impl From<EncodingError> for Error {
     #[cold]
     fn from(error: EncodingError) -> Self {
@@ -121,8 +134,8 @@ impl From<DecodeError<Self>> for Error {
     fn from(error: DecodeError<Self>) -> Self {
         match error {
             DecodeError::Read(error) => error,
-            DecodeError::Eof { .. } => serde::de::Error::custom("unexpected end of input"),
-            error => serde::de::Error::custom(format_args!("invalid CBOR: {error}")),
+            DecodeError::Eof { .. } => Self::custom("unexpected end of input"),
+            error => Self::custom(format_args!("invalid CBOR: {error}")),
         }
     }
 }
@@ -133,8 +146,137 @@ impl serde::ser::Error for Error {
     }
 }
 
+/// Overrides each of serde's messages that quotes the input. The others are overridden because they would call `custom`.
 impl serde::de::Error for Error {
+    /// Drops the message, because a `Deserialize` implementation may have put the value into it.
     fn custom<T: Display>(message: T) -> Self {
-        EncodingError::TypeMismatch(reason(message)).into()
+        let message = message.to_string();
+        if message.starts_with(NO_UNTAGGED_VARIANT) {
+            return Self::custom(message);
+        }
+        Self::custom(format_args!(
+            "a `Deserialize` implementation rejected a value with a `{}`",
+            type_name::<T>()
+        ))
+    }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(format_args!("invalid type: {}, expected {expected}", without_value(found)))
+    }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(format_args!("invalid value: {}, expected {expected}", without_value(found)))
+    }
+
+    fn invalid_length(length: usize, expected: &dyn Expected) -> Self {
+        Self::custom(format_args!("invalid length {length}, expected {expected}"))
+    }
+
+    fn unknown_variant(_found: &str, expected: &'static [&'static str]) -> Self {
+        Self::custom(format_args!("unknown variant, expected {}", one_of(expected)))
+    }
+
+    fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
+        Self::custom(format_args!("unknown field `{field}`, expected {}", one_of(expected)))
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Self::custom(format_args!("missing field `{field}`"))
+    }
+
+    fn duplicate_field(field: &'static str) -> Self {
+        Self::custom(format_args!("duplicate field `{field}`"))
+    }
+}
+
+/// Returns a description of the type of `found`.
+fn without_value(found: Unexpected<'_>) -> Unexpected<'_> {
+    match found {
+        Unexpected::Bool(_) => Unexpected::Other("boolean"),
+        Unexpected::Unsigned(_) | Unexpected::Signed(_) => Unexpected::Other("integer"),
+        Unexpected::Float(_) => Unexpected::Other("floating point number"),
+        Unexpected::Char(_) | Unexpected::Str(_) => Unexpected::Other("string"),
+        Unexpected::Bytes(_) => Unexpected::Other("byte array"),
+        // Serde puts the digits of a 128-bit integer here.
+        Unexpected::Other(_) => Unexpected::Other("other data"),
+        Unexpected::Unit
+        | Unexpected::Option
+        | Unexpected::NewtypeStruct
+        | Unexpected::Seq
+        | Unexpected::Map
+        | Unexpected::Enum
+        | Unexpected::UnitVariant
+        | Unexpected::NewtypeVariant
+        | Unexpected::TupleVariant
+        | Unexpected::StructVariant => found,
+    }
+}
+
+fn one_of(names: &[&str]) -> String {
+    if names.is_empty() { "none".to_owned() } else { format!("`{}`", names.join("` or `")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+    use crate::encoding::{decode, encode};
+
+    #[derive(Deserialize)]
+    enum Color {
+        Red,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(tag = "type")]
+    enum Tagged {
+        Unit,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Unit,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(try_from = "String")]
+    struct Validated;
+
+    impl TryFrom<String> for Validated {
+        type Error = String;
+
+        fn try_from(text: String) -> Result<Self, String> {
+            Err(format!("{text} is not valid"))
+        }
+    }
+
+    /// Returns the error from decoding `value` as a `T`.
+    fn error<T: DeserializeOwned>(value: &(impl Serialize + DeserializeOwned)) -> String {
+        decode::<T>(&encode(value).unwrap()).map(drop).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn decoding_error_names_types_but_no_values() {
+        let text = "pin 4711".to_owned();
+        let errors = [
+            (error::<u64>(&text), "invalid type: string, expected u64"),
+            (error::<String>(&4711), "invalid type: integer, expected a string"),
+            (error::<String>(&4711.5), "invalid type: floating point number, expected a string"),
+            (error::<String>(&(4711 * 10_u128.pow(30))), "expected a string"),
+            (error::<u8>(&-4711), "invalid value: integer, expected u8"),
+            (error::<char>(&text), "invalid value: string, expected a character"),
+            (error::<f32>(&4.711e300), "does not fit into an f32"),
+            (error::<Color>(&text), "unknown variant, expected `Red`"),
+            (error::<Tagged>(&serde_json::json!({ "type": text })), "unknown variant, expected `Unit`"),
+            (error::<Untagged>(&text), "any variant of untagged enum Untagged"),
+            (error::<Validated>(&text), "`Deserialize` implementation rejected"),
+            (error::<IpAddr>(&text), "AddrParseError"),
+        ];
+        for (error, expected) in errors {
+            assert!(error.contains(expected) && !error.contains("711"), "{error}");
+        }
     }
 }

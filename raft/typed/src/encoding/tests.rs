@@ -304,14 +304,20 @@ fn declared_length_does_not_drive_allocation() {
         }
 
         fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<usize, A::Error> {
-            Err(de::Error::custom(Vec::<u64>::with_capacity(list.size_hint().unwrap()).capacity()))
+            Err(de::Error::invalid_length(
+                Vec::<u64>::with_capacity(list.size_hint().unwrap()).capacity(),
+                &self,
+            ))
         }
     }
     let huge = |head: &[u8]| [&[FORMAT], head, &(1_u64 << 60).to_be_bytes()].concat();
     let list = huge(b"\x9b");
     let reserved =
         de::Deserializer::deserialize_seq(&mut Deserializer::new(Input::Slice(&list)).unwrap(), Trusting);
-    assert_eq!(EncodingError::from(reserved.unwrap_err()), EncodingError::TypeMismatch("256".into()));
+    assert_eq!(
+        EncodingError::from(reserved.unwrap_err()),
+        EncodingError::TypeMismatch("invalid length 256, expected a list".into())
+    );
     // A byte string, a text string, an array, a map, a byte list and a bignum.
     for head in [&b"\x5b"[..], b"\x7b", b"\x9b", b"\xbb", b"\xd8\x40\x5b", b"\xc2\x5b"] {
         assert!(decode::<Value>(&huge(head)).is_err() && read::<Value>(&mut &huge(head)[..]).is_err());

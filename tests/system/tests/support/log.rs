@@ -43,9 +43,12 @@ impl Drain for ToTrace {
     }
 }
 
-/// Keeps log messages, from level info on. The mutex is one of the standard library because a logger must be unwind safe.
+/// Keeps log messages, from level info on. The mutexes are those of the standard library because a logger must be unwind safe.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<(Level, String)>>>);
+pub(crate) struct Log {
+    messages: Arc<Mutex<Vec<(Level, String)>>>,
+    text: Arc<Mutex<String>>,
+}
 
 impl Drain for Log {
     type Ok = ();
@@ -53,8 +56,9 @@ impl Drain for Log {
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
         ToTrace.log(record, values)?;
+        self.text.lock().unwrap().push_str(&format!("{} {}\n", record.msg(), Pairs::of(record, values)));
         if record.level().is_at_least(Level::Info) {
-            self.0.lock().unwrap().push((record.level(), record.msg().to_string()));
+            self.messages.lock().unwrap().push((record.level(), record.msg().to_string()));
         }
         Ok(())
     }
@@ -67,7 +71,13 @@ impl Log {
 
     pub(crate) fn lines(&self) -> Vec<(Level, String)> {
         quorate::logging::flush();
-        self.0.lock().unwrap().clone()
+        self.messages.lock().unwrap().clone()
+    }
+
+    /// Returns the messages of all levels, with their key-value pairs.
+    pub(crate) fn text(&self) -> String {
+        quorate::logging::flush();
+        self.text.lock().unwrap().clone()
     }
 
     /// How many messages contain `what`.

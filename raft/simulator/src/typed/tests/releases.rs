@@ -147,7 +147,8 @@ fn watches_of_both_releases_ignore_a_new_field() {
 #[test]
 fn new_variant_for_an_old_client_is_detected() {
     let found = upgrade_to::<WithVariant>();
-    let expected = "the previous release cannot decode the answer to the query null (unknown variant `Total`";
+    let expected =
+        "the previous release cannot decode the answer to the query null (unknown variant, expected";
     assert!(found.contains(expected), "{found}");
 }
 

@@ -2,6 +2,7 @@
 
 mod backups;
 mod commands;
+mod logs;
 mod methods;
 mod on_disk;
 

@@ -199,7 +199,7 @@ fn unknown_variant_is_reported_as_version_skew() {
         assert!(!of_reads.iter().any(CallError::may_have_taken_effect));
         for error in of_reads.iter().chain([&of_call]) {
             let text = error.to_string();
-            assert!(text.contains("unknown variant `High`") && text.contains("version skew"), "{text}");
+            assert!(text.contains("unknown variant, expected") && text.contains("version skew"), "{text}");
         }
     });
 }
