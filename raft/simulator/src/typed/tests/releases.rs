@@ -169,9 +169,10 @@ fn removed_query_is_detected() {
     );
 }
 
-/// Declares a release whose command has a tag, and a field with these attributes. Its clients leave that field empty.
+/// Declares a release whose command has a tag, and a field with these attributes. Its clients leave that field empty,
+/// or only query if `calls` is false.
 macro_rules! tagged_release {
-    ($name:ident, $command:ident, $(#[$attribute:meta])* $field:ident) => {
+    ($name:ident, $command:ident, calls: $calls:literal, $(#[$attribute:meta])* $field:ident) => {
         #[derive(Clone, Serialize, Deserialize)]
         struct $name;
 
@@ -203,7 +204,7 @@ macro_rules! tagged_release {
             }
 
             fn run_client(&self, client: &SimulatedClient<Self>, _random: &mut Random) -> TaskResult {
-                Ok(client.call($command::Label { $field: Vec::new() })?)
+                if $calls { Ok(client.call($command::Label { $field: Vec::new() })?) } else { Ok(client.query(())?) }
             }
         }
     };
@@ -212,18 +213,28 @@ macro_rules! tagged_release {
 tagged_release!(
     Original,
     OriginalCommand,
+    calls: true,
     #[serde(default)]
     tags
 );
 tagged_release!(
     Omitting,
     OmittingCommand,
+    calls: true,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tags
 );
 tagged_release!(
     Aliased,
     AliasedCommand,
+    calls: true,
+    #[serde(alias = "tags")]
+    names
+);
+tagged_release!(
+    AliasedWithoutCalls,
+    AliasedWithoutCallsCommand,
+    calls: false,
     #[serde(alias = "tags")]
     names
 );
@@ -235,7 +246,10 @@ fn new_alias_or_omission_in_a_tagged_command_is_detected() {
         run(plan, workload, false).violation.map(|violation| violation.to_string()).unwrap_or_default()
     };
     assert_eq!(upgrade(typed(Original).upgraded_from(typed(Original))), "");
-    for workload in [typed(Omitting), typed(Aliased)] {
+    // A renamed field breaks both directions, and the first client to call determines which one is reported.
+    let found = upgrade(typed(Aliased).upgraded_from(typed(Original)));
+    assert!(found.contains("compatibility of programs is violated"), "{found}");
+    for workload in [typed(Omitting), typed(AliasedWithoutCalls)] {
         let found = upgrade(workload.upgraded_from(typed(Original)));
         assert!(found.contains("do not add `alias` or `skip_serializing_if`"), "{found}");
     }
