@@ -159,7 +159,7 @@ impl Skipper {
     /// Collects what this server knows about its replica of the group. May block.
     fn facts(&self, group: GroupId) -> Facts {
         let replica = self.replicas.running(group);
-        let applied_before_stop = self.failures.applied_before_stop(group);
+        let ever_applied = self.failures.applying().applied(group);
         let log = self.runtime.log().and_then(|log| log.summary(group).ok()?);
         let last_index = log.filter(|log| !log.has_lost_entries).map(|log| log.last);
         let replica = match (replica, self.failures.of(group)) {
@@ -170,7 +170,19 @@ impl Skipper {
                 ReplicaState::Halted { failure, members }
             }
         };
-        Facts { applied_before_stop, last_index, replica }
+        Facts { ever_applied, last_index, replica }
+    }
+
+    /// Keeps writing the replicas' applied indexes, so that a veto survives the death of the process.
+    pub(crate) async fn record_applied(&self, ticker: &Ticker) {
+        loop {
+            ticker.tick().await;
+            let applying = Arc::clone(self.failures.applying());
+            if applying.is_dirty() {
+                // Write on another thread, because a hung disk must not block the other controllers.
+                let _written = self.replicas.spawn(move |_| applying.flush()).await;
+            }
+        }
     }
 
     /// Restarts halted replicas whose command was skipped, whose promise has expired, or that must retry a
@@ -236,8 +248,8 @@ impl Skipper {
 
 /// The input to a server's [decision](Facts::decide) about a skip.
 struct Facts {
-    /// The last index that the replica had applied when it was last stopped, or 0.
-    applied_before_stop: u64,
+    /// The last index that the replica has applied in any run, or 0.
+    ever_applied: u64,
     /// The last index in the log. `None` if the log cannot be read or has lost entries.
     last_index: Option<u64>,
     replica: ReplicaState,
@@ -299,10 +311,16 @@ impl Facts {
     /// Decides whether this server can promise that it has not applied the command at `index`. It can only if
     /// its log ends before that command, or if its replica failed on it.
     fn decide(self, index: u64) -> Decision {
-        use Decision::{Promise, Veto, Wait};
-        if self.applied_before_stop >= index {
-            return Veto(VetoReason::AppliedInPreviousRun(index));
+        let was_applied = self.ever_applied >= index;
+        match self.decide_for_this_run(index) {
+            veto @ Decision::Veto(_) => veto,
+            _ if was_applied => Decision::Veto(VetoReason::AppliedInPreviousRun(index)),
+            decision @ (Decision::Promise(_) | Decision::Wait(_)) => decision,
         }
+    }
+
+    fn decide_for_this_run(self, index: u64) -> Decision {
+        use Decision::{Promise, Veto, Wait};
         if self.last_index.is_some_and(|last| last < index) {
             return Promise(Vec::new());
         }
@@ -336,7 +354,7 @@ mod tests {
     const INDEX: u64 = 7;
 
     fn decide(replica: ReplicaState) -> Decision {
-        Facts { applied_before_stop: INDEX - 1, last_index: Some(INDEX), replica }.decide(INDEX)
+        Facts { ever_applied: INDEX - 1, last_index: Some(INDEX), replica }.decide(INDEX)
     }
 
     fn halted(index: u64, method: Method, cause: FailureCause) -> ReplicaState {
@@ -358,9 +376,8 @@ mod tests {
 
     #[test]
     fn short_log_allows_a_promise_only_if_it_is_complete() {
-        let decide = |last_index| {
-            Facts { applied_before_stop: 0, last_index, replica: ReplicaState::Stopped }.decide(INDEX)
-        };
+        let decide =
+            |last_index| Facts { ever_applied: 0, last_index, replica: ReplicaState::Stopped }.decide(INDEX);
         assert_eq!(decide(Some(INDEX - 1)), Promise(Vec::new()));
         assert_eq!(decide(Some(INDEX)), Wait(WaitReason::Stopped));
         assert_eq!(decide(None), Wait(WaitReason::Stopped));
@@ -378,7 +395,7 @@ mod tests {
     #[test]
     fn command_applied_in_a_previous_run_is_vetoed_despite_a_failure() {
         let replica = halted(INDEX, Method::Apply, FailureCause::Panic);
-        let facts = Facts { applied_before_stop: INDEX, last_index: Some(INDEX - 1), replica };
+        let facts = Facts { ever_applied: INDEX, last_index: Some(INDEX - 1), replica };
         assert_eq!(facts.decide(INDEX), Veto(VetoReason::AppliedInPreviousRun(INDEX)));
     }
 

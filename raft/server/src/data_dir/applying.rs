@@ -1,8 +1,8 @@
 //! The `applying` file, which records the replicas' apply progress across restarts.
 //!
-//! A stopping replica records its applied index, which an in-memory state machine would otherwise lose. If
-//! the next build of the application fails on a command that was already applied, that command must not be
-//! skipped.
+//! The file has each replica's applied index, which an in-memory state machine would otherwise lose. If the next
+//! build of the application fails on a command that was already applied, that command must not be skipped. A replica
+//! must not wait for the disk after each batch, so the index is written in the background, and when the replica stops.
 //!
 //! The file also lets a server identify a state machine call that keeps crashing the process, for example
 //! with a stack overflow or a panic under `panic = "abort"`.
@@ -19,7 +19,7 @@
 //! The file is best-effort, so errors and corrupt records are ignored.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io, mem,
     path::PathBuf,
     sync::{
@@ -34,7 +34,7 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     group::GroupId,
-    log::{FileSystem, OpenMode},
+    log::{File, FileSystem, OpenMode},
     node::Method,
     util::{atomic_file, codec, resource_errors::is_corruption},
 };
@@ -67,7 +67,7 @@ enum Marker {
 struct Record {
     /// The record's slot number in the file.
     position: u64,
-    /// The last entry that the replica had applied when it was stopped.
+    /// The last entry that the replica has applied, in this run or an earlier one.
     applied: u64,
     marker: Option<Marker>,
     /// Suspect calls, each listed once per crash.
@@ -79,6 +79,10 @@ pub(crate) struct ApplyingFile {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
     records: Mutex<BTreeMap<GroupId, Record>>,
+    /// The groups whose applied index is newer than the one in the file.
+    dirty: Mutex<BTreeSet<GroupId>>,
+    /// Serializes writes, so that an older record cannot overwrite a newer one.
+    writing: Mutex<()>,
     /// Record slots of removed groups, which are reused before the file grows.
     free: Mutex<Vec<u64>>,
     /// The position after the last record.
@@ -134,8 +138,16 @@ impl ApplyingFile {
         let was_aborted = records.values().any(|record| record.marker.is_some());
         let marked = records.iter().filter(|(_, it)| it.marker.is_some() || !it.suspects.is_empty());
         let marked: Vec<_> = marked.map(|(group, _)| *group).collect();
-        let applying =
-            Self { records: Mutex::new(records), free: Mutex::default(), end, files, path, was_aborted };
+        let applying = Self {
+            records: Mutex::new(records),
+            dirty: Mutex::default(),
+            writing: Mutex::default(),
+            free: Mutex::default(),
+            end,
+            files,
+            path,
+            was_aborted,
+        };
         for group in marked {
             let _written = applying.write(group, false, |record| record.on_start(was_aborted));
         }
@@ -148,16 +160,44 @@ impl ApplyingFile {
         CrashLoopDetector { applying: Arc::clone(self), group, until, suspects, written: None }
     }
 
-    /// Returns the last entry that the group's replica had applied when it was stopped, or 0.
-    pub(crate) fn applied_before(&self, group: GroupId) -> u64 {
+    /// Returns the last entry that the group's replica has applied in any run, or 0.
+    pub(crate) fn applied(&self, group: GroupId) -> u64 {
         self.records.lock().get(&group).map_or(0, |record| record.applied)
     }
 
-    /// Records the applied index of a stopping replica.
-    pub(crate) fn on_stopped(&self, group: GroupId, applied: u64) {
-        if applied > self.applied_before(group) {
-            let _written = self.write(group, false, |record| record.applied = applied);
+    /// Notes a replica's applied index for the next [`flush`](Self::flush). Does no I/O.
+    pub(crate) fn on_applied(&self, group: GroupId, applied: u64) {
+        if applied > self.applied(group) {
+            self.update(group, |record| record.applied = applied);
+            self.dirty.lock().insert(group);
         }
+    }
+
+    /// Writes the applied index of a stopping replica.
+    pub(crate) fn on_stopped(&self, group: GroupId, applied: u64) {
+        self.on_applied(group, applied);
+        let is_dirty = self.dirty.lock().contains(&group);
+        if is_dirty {
+            let _written = self.flush();
+        }
+    }
+
+    pub(crate) fn is_dirty(&self) -> bool {
+        !self.dirty.lock().is_empty()
+    }
+
+    /// Writes the applied indexes that have changed, without an fsync. After an error, the next call tries again.
+    pub(crate) fn flush(&self) -> io::Result<()> {
+        let file = self.open_for_writing()?;
+        let dirty = self.dirty.lock().clone();
+        for group in dirty {
+            self.dirty.lock().remove(&group);
+            if let Err(error) = self.write_record(&*file, group) {
+                self.dirty.lock().insert(group);
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Frees the records of removed groups. Their bytes can stay in the file until overwritten, because group
@@ -168,28 +208,38 @@ impl ApplyingFile {
         self.free.lock().extend(removed.iter().filter_map(|group| Some(records.remove(group)?.position)));
     }
 
-    /// Updates a group's record. Only the group's replica calls this, so writes to a record cannot be
-    /// reordered.
+    /// Changes a group's record in memory and in the file.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
-        let Record { position, applied, marker, suspects } = {
-            let position =
-                || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
-            let new = || Record { position: position(), ..Record::default() };
-            let mut records = self.records.lock();
-            let record = records.entry(group).or_insert_with(new);
-            change(record);
-            record.clone()
-        };
+        self.update(group, change);
+        let file = self.open_for_writing()?;
+        self.write_record(&*file, group)?;
+        if syncs { file.sync_data() } else { Ok(()) }
+    }
+
+    /// Changes a group's record in memory.
+    fn update(&self, group: GroupId, change: impl FnOnce(&mut Record)) {
+        let position = || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
+        let new = || Record { position: position(), ..Record::default() };
+        change(self.records.lock().entry(group).or_insert_with(new));
+    }
+
+    fn open_for_writing(&self) -> io::Result<Box<dyn File>> {
+        // Another thread may create the file concurrently.
+        let open = |mode| self.files.open(&self.path, mode);
+        open(OpenMode::ReadWrite)
+            .or_else(|_| open(OpenMode::CreateNew))
+            .or_else(|_| open(OpenMode::ReadWrite))
+    }
+
+    /// Writes a group's current record, unless the group was removed.
+    fn write_record(&self, file: &dyn File, group: GroupId) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let record = self.records.lock().get(&group).cloned();
+        let Some(Record { position, applied, marker, suspects }) = record else { return Ok(()) };
         let mut value = codec::encode(&(group, applied, marker, suspects)).to_vec();
         value.insert(0, u8::try_from(value.len()).unwrap_or_default());
         value.resize(RECORD_BYTES - size_of::<u32>(), 0);
-        // Another replica may create the file concurrently.
-        let open = |mode| self.files.open(&self.path, mode);
-        let file = open(OpenMode::ReadWrite)
-            .or_else(|_| open(OpenMode::CreateNew))
-            .or_else(|_| open(OpenMode::ReadWrite))?;
-        file.write_all_at(&atomic_file::with_checksum(&value), position * RECORD_BYTES as u64)?;
-        if syncs { file.sync_data() } else { Ok(()) }
+        file.write_all_at(&atomic_file::with_checksum(&value), position * RECORD_BYTES as u64)
     }
 }
 
@@ -326,7 +376,21 @@ mod tests {
         let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();
         [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
         run(directory.path(), None);
-        assert_eq!(open().applied_before(GroupId::MAIN), 9);
+        assert_eq!(open().applied(GroupId::MAIN), 9);
+    }
+
+    #[test]
+    fn failed_flush_is_retried() {
+        let directory = tempfile::tempdir().unwrap();
+        let parent = directory.path().join("missing");
+        let open = || ApplyingFile::open(env::file_system(), parent.join("applying")).unwrap();
+        let applying = open();
+        applying.on_applied(GroupId::MAIN, 7);
+        applying.flush().unwrap_err();
+        std::fs::create_dir(&parent).unwrap();
+        applying.flush().unwrap();
+        assert!(!applying.is_dirty());
+        assert_eq!(open().applied(GroupId::MAIN), 7);
     }
 
     #[test]
@@ -347,7 +411,7 @@ mod tests {
             applying.forget(|other| other != GroupId::MAIN);
             applying.on_stopped(GroupId(group), 5);
         }
-        assert_eq!([1, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
+        assert_eq!([1, 18, 19].map(|group| open().applied(GroupId(group))), [7, 0, 5]);
         assert_eq!(std::fs::read(directory.path().join("applying")).unwrap().len(), 2 * RECORD_BYTES);
     }
 }

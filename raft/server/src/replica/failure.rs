@@ -43,10 +43,10 @@
 //!
 //! # What is not covered
 //! A new build of the application may fail on a command that an earlier build applied and acknowledged. A
-//! replica that knows it applied the command withholds its promise, but an in-memory state machine only knows
-//! its applied index as of its last clean shutdown. The command can therefore be skipped if all replicas that
-//! applied it were killed or removed. A removed replica may also expose the command to local reads until its
-//! server learns of the removal.
+//! replica that knows it applied the command withholds its promise. It knows this from the `applying` file, which
+//! lags by a tick of the reconciler and is not fsynced. The command can therefore be skipped if each replica that
+//! applied it was removed, was killed within that tick, or lost power before the file reached the disk. A removed
+//! replica may also expose the command to local reads until its server learns of the removal.
 //!
 //! A database must fully roll back a commit that returns an error. Otherwise, its replica promises even
 //! though it has applied the command, and only a digest comparison detects the divergence. A replica also
@@ -129,9 +129,8 @@ impl Failures {
         })
     }
 
-    /// Returns the last index that the group's replica had applied when it was last stopped, or 0.
-    pub(crate) fn applied_before_stop(&self, group: GroupId) -> u64 {
-        self.applying.applied_before(group)
+    pub(crate) fn applying(&self) -> &Arc<ApplyingFile> {
+        &self.applying
     }
 
     /// Frees the `applying` records of removed groups.
@@ -280,6 +279,7 @@ impl ApplyGuard {
             self.failures.failed_batches.lock().insert(self.group, self.index);
         }
         error!(self.failures.logger, "cannot apply the log: {failure}");
+        self.report_applied();
         self.set_failure(Some(Arc::new(failure)));
         true
     }
@@ -302,6 +302,13 @@ impl ApplyGuard {
             detector.end_batch();
         }
         self.detector.take_if(|detector| detector.until <= self.applied);
+    }
+
+    /// Reports the applied index. The entries up to it must be committed to the state machine.
+    pub(super) fn report_applied(&self) {
+        if self.group != GroupId::METADATA {
+            self.failures.applying.on_applied(self.group, self.applied);
+        }
     }
 
     fn set_failure(&mut self, failure: Option<Arc<Failure>>) {

@@ -498,6 +498,7 @@ impl StateMachine for ReplicaMachine {
         // Reads of an on-disk state machine see only committed data, so commit before responding to any
         // client.
         self.commit_rest()?;
+        self.state.guard.report_applied();
         if mem::take(&mut self.state.is_changed) {
             self.state.digests.on_changed(self.state.group);
         }

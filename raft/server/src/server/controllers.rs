@@ -125,6 +125,7 @@ impl Controllers {
             Box::pin(self.placement.run(ticker)),
             Box::pin(registrar.run(ticker, &self.address, self.dir_id)),
             Box::pin(reconciler::once(reporter.log_readiness(ticker))),
+            Box::pin(skipper.record_applied(ticker)),
             Box::pin(skipper.restart_unblocked(ticker)),
             Box::pin(skipper.unblock_halted(ticker)),
             Box::pin(self.membership.watch_joins(ticker, self.join_timeout)),

@@ -1,5 +1,6 @@
 //! Tests state machines that panic or return errors.
 
+mod acknowledged;
 mod backups;
 mod commands;
 mod logs;
@@ -44,6 +45,7 @@ impl Replicated for List {
     fn apply(&mut self, Push(number): Command) -> usize {
         // The state is half changed at the panic.
         self.numbers.push(number);
+        Hold::wait(&number.to_string());
         assert!(number != POISON || is_fixed(), "an unlucky number");
         self.numbers.len()
     }
