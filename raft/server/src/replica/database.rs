@@ -10,9 +10,10 @@ use slog::{Logger, warn};
 use super::ReplicaSlot;
 use crate::{
     consensus::{LogIndex, Storage as _, StorageError},
+    group::describe_group,
     log::{DiskReader, internals::ReaderRepair as _},
     node::{StartError, StateError, internals::checkpoint_index},
-    state::{StateDir, UserState},
+    state::{InitialState, StateDir, UserState},
 };
 
 /// The stored data of a replica that is about to start.
@@ -27,7 +28,16 @@ pub(super) struct StoredState<'a> {
 impl StoredState<'_> {
     /// Opens the state machine. The log must not be corrupt. If the database is lost, this fails and the log
     /// counts as corrupt.
-    pub(super) fn open(&self) -> Result<Box<dyn UserState>, StartError> {
+    pub(super) fn open(&self, initial: Option<&InitialState>) -> Result<Box<dyn UserState>, StartError> {
+        if !self.slot.state_type.is_on_disk && self.was_on_disk(initial)? {
+            let group = describe_group(&self.slot.name);
+            return Err(StateError::new(format!(
+                "{group} has an on-disk state machine, with its database in {}, but the application started it \
+                 with an in-memory one; run a build that starts it with `OnDisk`",
+                self.dir.path.display()
+            ))
+            .into());
+        }
         if self.slot.is_database_lost.load(Ordering::Relaxed) {
             // The log now has a peer's snapshot.
             self.dir.discard().map_err(StateError::new)?;
@@ -65,6 +75,13 @@ impl StoredState<'_> {
             log.reject_snapshot(reason.clone());
         }
         StateError::new(reason).into()
+    }
+
+    /// Returns whether the replica's data belongs to an on-disk state machine.
+    fn was_on_disk(&self, initial: Option<&InitialState>) -> Result<bool, StartError> {
+        let was_created_on_disk = matches!(initial, Some(InitialState::OnDisk(_)));
+        let has_database = was_created_on_disk && self.dir.is_complete().map_err(StateError::new)?;
+        Ok(has_database || self.log_needs_database()?)
     }
 
     /// Returns whether the log has dropped commands because the database had synced them.

@@ -156,7 +156,7 @@ impl ReplicaFactory {
         let ReplicaSlot { group, ref name, state_type, .. } = *slot;
         self.stores.versions.require(group, spec.system.version)?;
         self.stores.versions.activate(group, spec.system.version);
-        let user = stored.open()?;
+        let user = stored.open(spec.initial_state.as_ref())?;
         remove_earlier_replica(log, group, spec.node).map_err(StartError::from)?;
         let storage = log.group(group, spec.node, spec.initial_members.clone())?;
         let last = storage.reader().last_index().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Tests servers and groups with on-disk state machines.
 
 mod background_sync;
+mod changed_kind;
 mod lost;
 mod misuse;
 mod reads;
