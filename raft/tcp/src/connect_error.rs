@@ -19,6 +19,18 @@ pub enum ConnectError {
         /// The server's cluster.
         found: u64,
     },
+    /// A client without a cluster ID reached a single-server cluster, and another cluster at another address.
+    #[error(
+        "the client's addresses belong to different clusters ({found:016x} and {other:016x}), probably because \
+         a server was started without `cluster` or `join`; make the servers join one cluster (see \
+         \"Accidental split brain\" in docs/guide/recovery.md), or choose one with `cluster_id`"
+    )]
+    AmbiguousCluster {
+        /// The server's cluster.
+        found: u64,
+        /// The cluster at the other address.
+        other: u64,
+    },
     /// The caller meant to connect to a different node.
     #[error("the peer expected {0} at this address, but reached a different node")]
     Misdirected(NodeId),
@@ -27,7 +39,7 @@ pub enum ConnectError {
     Other(ConnectionRefusal, String),
 }
 
-quorate_consensus::debug_with_message!(ConnectError: OtherCluster, Misdirected, Other);
+quorate_consensus::debug_with_message!(ConnectError: OtherCluster, AmbiguousCluster, Misdirected, Other);
 
 impl ConnectionRefusal {
     /// Returns an error for this reason.
@@ -58,7 +70,7 @@ impl ConnectError {
     /// Returns the refusal reason, which is counted in the metrics and sent to the caller.
     pub(super) const fn refusal(&self) -> ConnectionRefusal {
         match self {
-            Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
+            Self::OtherCluster { .. } | Self::AmbiguousCluster { .. } => ConnectionRefusal::Cluster,
             Self::Misdirected(_) => ConnectionRefusal::OtherNode,
             Self::Other(reason, _) => *reason,
         }

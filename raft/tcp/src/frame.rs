@@ -146,6 +146,12 @@ impl FrameReader {
             self.reading.fill(&mut self.buffer)?;
         }
     }
+
+    /// Returns the read half, with the data that follows the last frame.
+    pub fn into_inner(mut self) -> ReadHalf {
+        self.reading.discard(self.taken);
+        self.reading
+    }
 }
 
 /// A frame's kind, body and total size.

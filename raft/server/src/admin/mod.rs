@@ -128,7 +128,7 @@ impl ClientBuilder<Admin> {
     #[must_use]
     pub fn build(self) -> Admin {
         let timeout = self.timeout;
-        Admin::remote(&self.into_pool(), timeout)
+        Admin::remote(&self.into_admin_pool(), timeout)
     }
 }
 

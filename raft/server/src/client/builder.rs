@@ -35,10 +35,18 @@ impl<T> ClientBuilder<T> {
         Self { addresses, tcp: TcpOptions::default(), timeout, cluster_id: None, connects: PhantomData }
     }
 
-    pub(crate) fn into_pool(self) -> Arc<ConnectionPool> {
-        ConnectionPool::new(self.tcp, Weak::new(), ClusterPin::of_client(self.cluster_id), move || {
-            self.addresses.clone()
-        })
+    pub(crate) fn into_client_pool(self) -> Arc<ConnectionPool> {
+        let pin = ClusterPin::of_client(self.cluster_id, self.addresses.clone());
+        self.into_pool(pin)
+    }
+
+    pub(crate) fn into_admin_pool(self) -> Arc<ConnectionPool> {
+        let pin = ClusterPin::of_admin(self.cluster_id);
+        self.into_pool(pin)
+    }
+
+    fn into_pool(self, pin: ClusterPin) -> Arc<ConnectionPool> {
+        ConnectionPool::new(self.tcp, Weak::new(), pin, move || self.addresses.clone())
     }
 
     /// Reads a client, admin or cluster secret from a file. The secret determines which requests are allowed
@@ -66,7 +74,8 @@ impl<T> ClientBuilder<T> {
 
     /// Sets the expected cluster ID. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
     /// `quorate status` shows it in hexadecimal. By default, the client adopts the cluster ID of the first
-    /// server that responds.
+    /// server that responds. A [`Client`](super::Client) rejects a single-server cluster if another of its addresses
+    /// responds as a different cluster.
     ///
     /// Requests are sent only to this cluster. Set the ID in production, so that clients cannot end up in
     /// different clusters: see the guide (`docs/guide/clients.md`).

@@ -65,6 +65,15 @@ pub enum CallError {
         /// The servers' cluster ID.
         found: u64,
     },
+    /// The client has no [cluster ID](crate::client::ClientBuilder::cluster_id), and its addresses belong to several
+    /// single-server clusters. The request was not executed.
+    #[error("{}", ConnectError::AmbiguousCluster { found: *found, other: *other })]
+    AmbiguousCluster {
+        /// The ID of one cluster.
+        found: u64,
+        /// The ID of another.
+        other: u64,
+    },
     /// The [role](crate::tcp::Role) granted by the client's secret or certificate does not permit the
     /// request. The request was not executed.
     #[error("this request needs the role `{}`; connect with {}", needs.name(), needs.credential())]
@@ -128,8 +137,9 @@ pub enum CallError {
 
 quorate_consensus::debug_with_message! {
     CallError: Rejected, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
-    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyNotDecoded, AnswerNotDecoded,
-    ReplyDiscarded, NoLocalReplica, ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
+    NoGroup, GroupRemoved, OtherCluster, AmbiguousCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyNotDecoded,
+    AnswerNotDecoded, ReplyDiscarded, NoLocalReplica, ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock,
+    AlreadyReturned
 }
 
 /// Returns the end of the message for a reply or an answer that cannot be decoded.
@@ -189,6 +199,7 @@ impl CallError {
             | Self::NoGroup(_)
             | Self::GroupRemoved
             | Self::OtherCluster { .. }
+            | Self::AmbiguousCluster { .. }
             | Self::Forbidden { .. }
             | Self::Encoding(_)
             | Self::AnswerNotDecoded(_)

@@ -64,7 +64,7 @@ impl<S: State> ClientBuilder<Client<S>> {
     #[must_use]
     pub fn build(self) -> Client<S> {
         let timeout = self.timeout;
-        let pool = self.into_pool();
+        let pool = self.into_client_pool();
 
         let route = GroupRoute::new(GroupRef::main(), pool, None);
         Client { main: Group::new(route, timeout, Some(Arc::new(CloseBarrier::new()))) }

@@ -7,6 +7,7 @@
 
 use std::{sync::OnceLock, time::Duration};
 
+use super::ambiguity::{AmbiguityCheck, count_members};
 use crate::tcp::{
     TcpOptions, TcpTransport,
     internals::{ConnectError, ServerConnection, connect_to_server},
@@ -17,19 +18,27 @@ pub(crate) struct ClusterPin {
     id: OnceLock<u64>,
     /// Whether the pin belongs to an application that does not run a server.
     is_client: bool,
+    /// The check that a cluster must pass before its ID is adopted.
+    ambiguity: Option<AmbiguityCheck>,
 }
 
 impl ClusterPin {
-    /// Creates the pin for an application that does not run a server. Without an `id`, the first member of a
-    /// cluster to respond sets it.
-    pub(crate) fn of_client(id: Option<u64>) -> Self {
-        Self { id: id.map_or_else(OnceLock::new, OnceLock::from), is_client: true }
+    /// Creates the pin for a client with these configured addresses. Without an `id`, the first member of a cluster to
+    /// respond sets it, unless the choice is [ambiguous](super::ambiguity).
+    pub(crate) fn of_client(id: Option<u64>, seeds: Vec<String>) -> Self {
+        Self { ambiguity: Some(AmbiguityCheck::new(seeds)), ..Self::of_admin(id) }
+    }
+
+    /// Creates the pin for an admin. It adopts any cluster, because its status must be able to report that the
+    /// addresses belong to several.
+    pub(crate) fn of_admin(id: Option<u64>) -> Self {
+        Self { id: id.map_or_else(OnceLock::new, OnceLock::from), is_client: true, ambiguity: None }
     }
 
     /// Creates the pin for a server's requests to other servers. A server that has not joined a cluster yet
     /// may talk to any server.
     pub(crate) fn of_server(id: Option<u64>) -> Self {
-        Self { is_client: false, ..Self::of_client(id) }
+        Self { is_client: false, ..Self::of_admin(id) }
     }
 
     pub(crate) fn id(&self) -> Option<u64> {
@@ -49,9 +58,19 @@ impl ClusterPin {
             // Unlike a server, a client has no thread that watches its credential files.
             tcp.reload_credentials();
         }
-        let connection = connect_to_server(address, tcp, timeout, self.id(), transport)?;
+        let mut connection = connect_to_server(address, tcp, timeout, self.id(), transport)?;
         // A server that has not joined a cluster holds no data, so any client may talk to it.
         let Some(found) = connection.cluster else { return Ok(connection) };
+        if let Some(ambiguity) = &self.ambiguity
+            && self.id().is_none()
+            && ambiguity.has_other_address(address)
+        {
+            let members;
+            (connection, members) = count_members(connection, tcp.timeout, timeout)?;
+            if members == 1 {
+                ambiguity.check(found, address, tcp)?;
+            }
+        }
         if self.is_client {
             self.id.get_or_init(|| found);
         }

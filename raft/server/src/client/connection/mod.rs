@@ -1,6 +1,7 @@
 //! Routes requests to other servers. A per-group [`Router`] chooses the server, and all routers share one
 //! [`ConnectionPool`].
 
+mod ambiguity;
 mod cluster_pin;
 mod download;
 mod failover;

@@ -138,6 +138,9 @@ impl ConnectionState {
             Some(&ConnectError::OtherCluster { expected, found }) => {
                 CallError::OtherCluster { expected, found }
             }
+            Some(&ConnectError::AmbiguousCluster { found, other }) => {
+                CallError::AmbiguousCluster { found, other }
+            }
             _ => CallError::unreachable(),
         }
     }

@@ -689,7 +689,11 @@ fn error_of(skipped: &Skipped) -> CallError {
 /// immediately.
 fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
-        Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
+        Err(
+            error @ (CallError::Unreachable(_)
+            | CallError::OtherCluster { .. }
+            | CallError::AmbiguousCluster { .. }),
+        ) => Some(error.clone()),
         Ok(
             Response::Rejected { reason: RejectionReason::Stopped, .. }
             | Response::NoReplica

@@ -1,5 +1,6 @@
 //! Tests the [`Group`](quorate::Group) handle and remote clients.
 
+mod ambiguous_cluster;
 mod api;
 mod calls;
 mod cluster_ids;

@@ -281,6 +281,8 @@ fn local_reads_fail_over_from_always_busy_server() {
         let listener = TcpListener::bind(BUSY_ADDRESS).unwrap();
         let _busy_server = spawn(move || {
             let mut client = accept(&listener);
+            // The client dials again to compare cluster IDs. A busy server still completes handshakes.
+            let _second_handshake = spawn(move || drop(accept(&listener)));
             let mut header = [0; 9];
             while client.read_exact(&mut header).is_ok() {
                 let mut body = vec![0; u32::from_be_bytes(header[4..8].try_into().unwrap()) as usize];
