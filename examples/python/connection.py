@@ -29,6 +29,7 @@ PERMANENT_REJECTIONS = {
     6: "the server uses a different protocol version",
     13: "the server uses a different secret",
     14: "the server does not use a secret",
+    19: "the server has no secret, and serves only its own user and root; use a secret, or start it with `insecure`",
 }
 
 

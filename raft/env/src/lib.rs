@@ -36,6 +36,8 @@ mod platform;
 mod poller;
 #[cfg(feature = "signals")]
 pub mod signals;
+#[cfg(feature = "socket-owner")]
+pub mod socket_owner;
 pub mod sync;
 pub mod thread;
 mod time;

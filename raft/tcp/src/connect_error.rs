@@ -85,7 +85,10 @@ impl ConnectError {
     pub const fn is_credentials_error(&self) -> bool {
         matches!(
             self.refusal(),
-            ConnectionRefusal::Secret | ConnectionRefusal::SecurityMode | ConnectionRefusal::Certificate
+            ConnectionRefusal::Secret
+                | ConnectionRefusal::SecurityMode
+                | ConnectionRefusal::Certificate
+                | ConnectionRefusal::User
         )
     }
 }

@@ -10,6 +10,7 @@ use super::{
     connect_error::ConnectError,
     connection::Connection,
     hello::{ACCEPTED, CLIENT, Caller, Hello, Identity, Purpose, wrong_protocol},
+    inbound::exposure::check_user,
     pacer::Pacer,
     role::Role,
     state::Shared,
@@ -55,7 +56,9 @@ pub(super) fn respond(
             let _told = send_hello(shared, connection, reason.code(), None);
         }
     })?;
-    let checked = if call.code == CLIENT {
+    let checked = if let Err(error) = check_user(shared, connection.reading.socket()) {
+        Err(error)
+    } else if call.code == CLIENT {
         if let Some(node) = call.own.assigned_node()
             && connection.reading.codec.role() == Role::Server
         {

@@ -40,9 +40,9 @@
 //!   node. This is the simplest option.
 //! - With TLS (`TcpOptions::tls`, which requires the `tls` feature), a process needs a certificate from the
 //!   cluster's certificate authority, and can act only as the node named in it.
-//! - With neither, **anyone who can reach the address can impersonate any node**, and then read all messages,
-//!   vote and append entries. In this case, the transport listens only on loopback addresses, unless
-//!   [`TcpOptions::insecure`] is set. Checksums detect accidental corruption, but not tampering.
+//! - With neither, **any accepted caller can impersonate any node**, and then read all messages, vote and append
+//!   entries. In this case, the transport listens only on loopback addresses, and on Linux accepts only its own user
+//!   and root, unless [`TcpOptions::insecure`] is set. Checksums detect accidental corruption, but not tampering.
 //!
 //! The security guide (`docs/guide/security.md`) explains what each option protects against.
 //!

@@ -87,7 +87,8 @@ pub struct TcpOptions {
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
 
-    /// Whether the transport may listen on non-loopback addresses without a secret or TLS. Default: false.
+    /// Whether a transport without a secret or TLS may listen on non-loopback addresses, and accept other users of
+    /// the machine. Default: false.
     ///
     /// **Anyone who can reach the address can then impersonate any node**, read all messages, vote and append
     /// entries. Use this only on networks that only the cluster's nodes can reach.

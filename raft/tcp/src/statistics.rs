@@ -73,6 +73,8 @@ reasons! {
         Predecessor = 17 "predecessor",
         /// The caller tried to connect as a node using admin or client credentials.
         Role = 18 "role",
+        /// The listener has neither a secret nor TLS, and the caller is not known to run as its user or as root.
+        User = 19 "user",
     }
 }
 
@@ -131,6 +133,10 @@ impl ConnectionRefusal {
             }
             Self::SecurityMode => {
                 "the security modes do not match; use the same mode (shared secret or TLS) on all nodes"
+            }
+            Self::User => {
+                "without a secret or TLS, it serves only its own user and root; give both sides a secret, or \
+                 start it with `insecure`"
             }
             Self::Removed => "this node was removed from the cluster; stop it",
             Self::Predecessor => {

@@ -189,6 +189,7 @@ impl<R: State> ServerBuilder<R> {
     /// they cannot reach this server.
     ///
     /// Without a [secret](Self::secret_file), only loopback addresses are allowed, such as `127.0.0.1:7000`.
+    /// On Linux, such a server serves only its own user and root.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.settings.listen = Some(address.into());
         self
@@ -226,7 +227,7 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Allows listening without a secret on an address that other machines can reach. **Anyone who can reach
+    /// Allows a server without a secret to serve other machines, and other users of this one. **Anyone who can reach
     /// the address can then read and modify all data.** Use this only on an isolated network.
     pub fn insecure(mut self) -> Self {
         self.settings.config.tcp.insecure = true;

@@ -1,10 +1,18 @@
-//! Checks whether a transport is unsafely exposed.
+//! Checks whether a transport is unsafely exposed, to other machines or to other users of this one.
 
 use std::net::SocketAddr;
 
 use slog::{Logger, warn};
 
-use crate::{error::TcpError, options::TcpOptions};
+use crate::{
+    connect_error::ConnectError,
+    env::socket_owner::{self, SocketOwner},
+    error::TcpError,
+    options::TcpOptions,
+    sockets::Socket,
+    state::Shared,
+    statistics::ConnectionRefusal,
+};
 
 /// Returns an error if unauthorized callers could reach the transport and impersonate nodes, unless the
 /// options allow it. Warns about settings that are allowed but dangerous.
@@ -30,6 +38,22 @@ pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger
          configured; restrict access to this cluster's servers and clients"
     );
     Ok(())
+}
+
+/// Refuses a caller that runs as another user, unless callers authenticate or the options allow anyone.
+pub(crate) fn check_user(shared: &Shared, socket: &Socket) -> Result<(), ConnectError> {
+    if shared.options.insecure || shared.options.credential_status().is_some() {
+        return Ok(());
+    }
+    let caller = match socket_owner::of_peer(socket, shared.local_address)? {
+        SocketOwner::Trusted | SocketOwner::Unsupported => return Ok(()),
+        SocketOwner::OtherUser(user) => format!("user {user}"),
+        SocketOwner::NotFound => "an unknown user".to_owned(),
+    };
+    Err(ConnectionRefusal::User.error(format!(
+        "the peer runs as {caller}, but without a secret or TLS, this node serves only its own user and root; to \
+         admit the peer, give both sides a secret, or start this node with `insecure`"
+    )))
 }
 
 #[cfg(test)]

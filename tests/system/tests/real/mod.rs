@@ -15,6 +15,8 @@ mod guest;
 #[cfg(target_os = "linux")]
 mod idle_connections;
 mod no_limit;
+#[cfg(target_os = "linux")]
+mod other_users;
 mod raw_node;
 #[cfg(feature = "tls")]
 mod roles;
