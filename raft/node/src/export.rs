@@ -1,6 +1,6 @@
 //! Exports a node's state, and bootstraps a new cluster from the export.
 
-use std::fmt;
+use std::{fmt, io::Write};
 
 use crate::{
     Options,
@@ -8,6 +8,7 @@ use crate::{
         EntryId, HardState, LogIndex, Membership, NodeId, Ready, Storage as _, StorageError, StorageWriter,
         Term, WriteSnapshotFn,
     },
+    util::checked_write::checked_write,
 };
 
 /// A copy of a node's state as of one log entry, returned by [`Handle::export`](crate::Handle::export).
@@ -81,6 +82,7 @@ impl Export {
         if options.epoch <= epoch {
             return Err(ImportError::OldEpoch(epoch));
         }
+        let write = Box::new(move |output: &mut dyn Write| checked_write(output, &write));
         let snapshot = storage.snapshot_saver().save(last, Membership::of_voters(voters.to_vec()), write)?;
         Ok(storage.write(&Ready {
             snapshot: Some(Box::new(snapshot)),

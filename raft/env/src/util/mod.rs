@@ -3,6 +3,7 @@
 pub mod atomic_file;
 pub mod backoff;
 pub mod blocking_pool;
+pub mod checked_write;
 pub mod codec;
 pub mod hexadecimal;
 pub mod latch;

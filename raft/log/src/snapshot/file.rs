@@ -55,7 +55,7 @@ fn chunk_checksum(file_seed: u32, number: u64, bytes: &[u8]) -> [u8; 4] {
     checksum(seed(file_seed, [number]), bytes).to_le_bytes()
 }
 
-/// Writes a snapshot to a new file.
+/// Writes a snapshot to a new file. Must not be used again after an error.
 pub(crate) struct SnapshotFileWriter<'a> {
     file: &'a dyn File,
     seed: u32,

@@ -7,6 +7,7 @@ pub(crate) mod file;
 
 use std::{
     io::{self, Read, Write},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::atomic::Ordering,
 };
 
@@ -25,11 +26,13 @@ use crate::{
     },
     env::OpenMode,
     group::GroupId,
+    util::checked_write::checked_write,
 };
 use file::{CHUNK_BYTES, Owner, SnapshotFile, SnapshotFileWriter};
 
 impl DiskReader {
-    /// Creates a snapshot file with the contents produced by `write`, and makes it durable.
+    /// Creates a snapshot file with the contents produced by `write`, and makes it durable. Leaves no file if
+    /// a write fails, or if `write` fails or panics.
     pub(super) fn save_snapshot(
         &self,
         last: EntryId,
@@ -42,14 +45,19 @@ impl DiskReader {
         let temporary = unfinished_copy(&path, number);
         let files = &*shared.files;
         let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
-        let output =
-            SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
-        let written = output
-            .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
-            .context("write", &temporary);
-        let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-        // Best-effort cleanup: a leftover file only wastes space, and is removed when the log is reopened.
-        named.inspect_err(|_| drop(files.remove(&temporary)))?;
+        let owner = Owner { log: shared.log, group: group.id };
+        let saved = catch_unwind(AssertUnwindSafe(|| {
+            let output = SnapshotFileWriter::new(&*file, owner, last, membership);
+            let mut output = output.context("write", &temporary)?;
+            checked_write(&mut output, write).context("write", &temporary)?;
+            output.finish().context("write", &temporary)?;
+            files.rename(&temporary, &path).context("rename", &temporary)
+        }));
+        if !matches!(saved, Ok(Ok(()))) {
+            // Best-effort cleanup: a leftover file only wastes space, and is removed when the log is reopened.
+            let _removed = files.remove(&temporary);
+        }
+        saved.unwrap_or_else(|panic| resume_unwind(panic))?;
         shared.sync_directory()?;
         group.add_snapshot(last);
         Ok(())

@@ -1,6 +1,11 @@
 //! Tests multi-chunk snapshots, whose chunks are written, read and verified separately.
 
-use std::{cell::RefCell, fs, io::Read as _};
+use std::{
+    cell::RefCell,
+    fs,
+    io::{self, BufWriter, Read as _, Write},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
 
 use super::*;
 
@@ -23,7 +28,7 @@ fn multi_chunk_snapshot_round_trips_when_saved_or_installed() {
     // A state machine writes this snapshot in small pieces.
     let made = large(5);
     let bytes = data_of(&made);
-    let write = Box::new(move |output: &mut dyn std::io::Write| {
+    let write = Box::new(move |output: &mut dyn Write| {
         bytes.chunks(999).try_for_each(|bytes| output.write_all(bytes))
     });
     let saved = storage.snapshot_saver().save(made.last, made.membership.clone(), write).unwrap();
@@ -76,7 +81,7 @@ fn leaders_snapshot_is_installed_while_a_local_one_is_being_written() {
     let (saver, own) = (storage.snapshot_saver(), snapshot_at(1, 4));
     let install = Ready { snapshot: Some(Box::new(large(20))), must_sync: true, ..Ready::default() };
     let storage = RefCell::new(storage);
-    let write = Box::new(move |output: &mut dyn std::io::Write| {
+    let write = Box::new(move |output: &mut dyn Write| {
         output.write_all(b"begun")?;
         storage.borrow_mut().write(&install).unwrap();
         assert_eq!(snapshot_in(&storage.borrow()).last, EntryId::new(1, 20));
@@ -105,4 +110,54 @@ fn missing_or_reordered_chunks_are_rejected() {
         assert!(matches!(try_open(directory.path()), Err(OpenError::Corrupt(_))), "{order:?}");
         assert!(reader.snapshot().unwrap().unwrap().data.to_bytes().is_err(), "{order:?}");
     }
+}
+
+fn snapshot_files(directory: &Path) -> Vec<String> {
+    files::names(directory).into_iter().filter(|name| name.starts_with("snapshot")).collect()
+}
+
+/// A `BufWriter` writes its last bytes when it is dropped, and ignores the error.
+#[test]
+fn failed_write_fails_the_snapshot_whatever_the_closure_returns() {
+    type Ending = fn(BufWriter<&mut dyn Write>) -> io::Result<()>;
+    let endings: [Ending; 3] = [
+        |_dropped| Ok(()),
+        |mut output| output.flush(),
+        |mut output| output.flush().or_else(|_| output.flush()),
+    ];
+    for end in endings {
+        let directory = directory();
+        let files = Observed::default();
+        let mut storage = open_in(&files, directory.path()).unwrap();
+        storage.write(&ready_of(run(1, 1, 9))).unwrap();
+        let write = Box::new(move |output: &mut dyn Write| {
+            let mut output = BufWriter::new(output);
+            output.write_all(&vec![7; (1 << 20) - 10])?;
+            // These bytes stay in the buffer, and complete the first chunk.
+            output.write_all(&[8; 20])?;
+            files.fail_once("write snapshot", io::ErrorKind::StorageFull);
+            end(output)
+        });
+        let saved = storage.snapshot_saver().save(EntryId::new(1, 5), initial_members(), write);
+        assert!(matches!(saved, Err(StorageError::Full(_))), "{saved:?}");
+        assert_eq!(snapshot_files(directory.path()), [""; 0]);
+
+        storage.compact(save(&storage, &large(5)).unwrap(), 0).unwrap();
+        drop(storage);
+        assert_eq!(snapshot_in(&open(directory.path())), large(5));
+    }
+}
+
+#[test]
+fn panicking_closure_leaves_no_file() {
+    let directory = directory();
+    let storage = open(directory.path());
+    let write = |output: &mut dyn Write| {
+        output.write_all(&vec![7; 2 << 20])?;
+        // Unlike `panic!`, this prints nothing.
+        resume_unwind(Box::new("told to panic"))
+    };
+    let save = || storage.save_snapshot(EntryId::new(1, 5), &initial_members(), write);
+    assert!(catch_unwind(AssertUnwindSafe(save)).is_err());
+    assert_eq!(snapshot_files(directory.path()), [""; 0]);
 }

@@ -43,7 +43,7 @@ use crate::{
     state_machine::extension::Report,
     status::failure::Failure,
     util::oneshot::WakeUp,
-    util::{panics::panic_message, resource_errors::wait_for_descriptor},
+    util::{checked_write::checked_write, panics::panic_message, resource_errors::wait_for_descriptor},
 };
 
 /// A job for the state machine.
@@ -391,10 +391,9 @@ impl<S: StateMachine> Applier<S> {
         }
         self.wait_for_sync()?;
         self.sync()?;
-        if is_export && let Some(write) = self.state_machine.extension().and_then(|it| it.export()) {
-            return Ok(write);
-        }
-        Ok(self.state_machine.snapshot())
+        let export = if is_export { self.state_machine.extension().and_then(|it| it.export()) } else { None };
+        let write = export.unwrap_or_else(|| self.state_machine.snapshot());
+        Ok(Box::new(move |output| checked_write(output, &write)))
     }
 
     /// Applies entries from the backlog until the time slice expires.

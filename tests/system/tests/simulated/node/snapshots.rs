@@ -1,10 +1,16 @@
 //! Tests log compaction and catching up from a snapshot.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    io::{self, BufWriter, Read, Write},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use quorate::{
-    consensus::{Envelope, Message, SnapshotStatus, Storage as _, StorageWriter as _},
-    node::Handle,
+    Consistency,
+    consensus::{
+        Bytes, EntryId, Envelope, Message, SnapshotStatus, Storage as _, StorageWriter as _, WriteSnapshotFn,
+    },
+    node::{BoxError, Handle, StateMachine},
     transport::Inbox,
 };
 
@@ -152,10 +158,51 @@ fn snapshot_on_demand_is_rejected_if_it_fails() {
     for method in [Method::Save, Method::Compact] {
         simulate(|| {
             let nodes = Nodes::start(1);
-            let full = || quorate::consensus::StorageError::Full(std::io::ErrorKind::StorageFull.into());
+            let full = || quorate::consensus::StorageError::Full(io::ErrorKind::StorageFull.into());
             nodes.disk(N1).fail_in(method, full);
             let rejected = outcome(nodes.handle(N1).snapshot());
             assert_eq!(rejection_reason(&rejected), Some(RejectionReason::SnapshotFailed), "{method:?}");
         });
     }
+}
+
+/// Leaves its snapshot to the drop of a `BufWriter`, which ignores errors. The snapshot passes the gate first.
+struct Unflushed(Gate);
+
+impl StateMachine for Unflushed {
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot(&self) -> WriteSnapshotFn {
+        let gate = self.0.clone();
+        Box::new(move |output| {
+            gate.pass();
+            BufWriter::new(output).write_all(b"the state")
+        })
+    }
+
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        assert_eq!(io::read_to_string(snapshot)?, "the state");
+        Ok(())
+    }
+}
+
+#[test]
+fn export_fails_if_its_closure_ignores_a_failed_write() {
+    simulate(|| {
+        let node = Nodes::new(1).launch(N1, Unflushed(Gate::default()));
+        let export = outcome(node.handle().export(Consistency::Linearizable)).into_result().unwrap();
+        let mut too_small = &mut [0; 4][..];
+        assert_eq!((export.write)(&mut too_small).unwrap_err().kind(), io::ErrorKind::WriteZero);
+        let mut bytes = Vec::new();
+        (export.write)(&mut bytes).unwrap();
+        assert_eq!(bytes, b"the state");
+    });
 }
