@@ -58,6 +58,7 @@ pub struct DiskUsage {
 impl DiskLog {
     /// Returns the log's ID, a random number chosen when the log was created. A changed ID means that the
     /// server lost its disk. The ID is durable once the log is open, so it can serve as the node's ID.
+    /// A new log's ID is nonzero and below 2<sup>53</sup>, so JavaScript reads it exactly.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.open.shared.log

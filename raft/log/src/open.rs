@@ -209,7 +209,7 @@ fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     let sequence = FIRST_SEQUENCE;
     let size = options.segment_bytes;
     let header = Header {
-        log: options.overrides.log_seed.unwrap_or_else(random_u64),
+        log: options.overrides.log_seed.unwrap_or_else(random_log_id),
         sequence,
         size,
         previous_end: Offsets::default(),
@@ -219,6 +219,12 @@ fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     prepared.sync()?;
     prepared.rename(files, directory, sequence)?;
     files.sync_directory(directory).context("fsync directory", directory)
+}
+
+/// Returns an ID for a new log. Applications use it as a node ID, so it is nonzero, and has only the 53 bits that
+/// JavaScript reads exactly from a JSON number.
+fn random_log_id() -> u64 {
+    (random_u64() >> 11).max(1)
 }
 
 /// Renames a file away and back to mark its directory entry dirty. If an earlier process failed to persist

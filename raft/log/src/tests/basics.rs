@@ -184,6 +184,21 @@ fn incarnation_is_stable_per_log_and_differs_between_logs() {
     assert_ne!(incarnation(one.path()), incarnation(other.path()));
 }
 
+/// The incarnation serves as a node ID, which JavaScript must be able to read from a JSON status.
+#[test]
+fn new_incarnation_fits_in_53_bits_and_an_existing_one_is_kept() {
+    let incarnation = |path: &Path, log_seed| {
+        let options = DiskOptions { overrides: Overrides { log_seed }, ..options(&Observed::default()) };
+        open_with(options, path, logger()).unwrap().incarnation()
+    };
+    for _ in 0..8 {
+        assert!((1..1 << 53).contains(&incarnation(directory().path(), None)));
+    }
+    let existing = directory();
+    assert_eq!(incarnation(existing.path(), Some(u64::MAX)), u64::MAX);
+    assert_eq!(incarnation(existing.path(), None), u64::MAX);
+}
+
 #[test]
 fn background_thread_preallocates_segments() {
     let directory = directory();
