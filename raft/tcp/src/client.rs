@@ -57,7 +57,7 @@ pub fn connect_to_server(
     let socket = connect_tcp(address, options.setup_timeout(), || false)?;
     let mut connection = Connection::initiate(options, socket.clone(), None)?;
     let shared = transport.map(|transport| &transport.running.0);
-    let identity = shared.map(|shared| shared.identity).unwrap_or_default();
+    let identity = shared.map_or(Identity::UNASSIGNED, |shared| shared.identity);
     let hello = Hello {
         code: CLIENT,
         own: Identity { cluster: expected.unwrap_or(0), incarnation: 0, ..identity },

@@ -35,7 +35,13 @@ const MAGIC: [u8; 8] = *b"quorate\n";
 pub(super) const SECRET_MAGIC: [u8; 8] = *b"quorate+";
 
 /// The identity that a node presents in the handshake, on both incoming and outgoing connections.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+///
+/// There is no default identity, because the incarnation must differ for each storage:
+///
+/// ```compile_fail,E0599
+/// let identity = quorate_tcp::Identity::default();
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The cluster ID. It can be any number, but must be the same on all nodes. It prevents connections
     /// between different clusters when addresses are mixed up.
@@ -53,6 +59,9 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// The identity of a client, or of a server that does not belong to a cluster yet.
+    pub(super) const UNASSIGNED: Self = Self { cluster: 0, node: NodeId(0), incarnation: 0 };
+
     /// Returns the node ID, or `None` for a client or a server that does not belong to a cluster yet.
     pub(super) fn assigned_node(&self) -> Option<NodeId> {
         optional_node(self.node.0)

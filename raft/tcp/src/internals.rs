@@ -48,7 +48,7 @@ impl TransportExt for TcpTransport {
         options: TcpOptions,
         conditions: &Conditions,
     ) -> Result<Self, TcpError> {
-        Self::start(listen, identity.unwrap_or_default(), options, conditions)
+        Self::start(listen, identity.unwrap_or(Identity::UNASSIGNED), options, conditions)
     }
 
     fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
