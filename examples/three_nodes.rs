@@ -108,7 +108,8 @@ fn main() -> Result<()> {
     Ok(fs::remove_dir_all(data)?)
 }
 
-/// Starts a node from its data directory. If the directory is empty, the node starts as a new voter.
+/// Starts a node from its data directory. If the directory is empty, the node waits until both other voters
+/// have accepted it, which they refuse if it has lost its data.
 fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let logger = logging::to_stderr(logging::Level::Error);
     let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };

@@ -100,6 +100,7 @@ impl<C: Clock> MainLoop<C> {
             // 2. Step.
             Event::Message(envelope) => nodes.try_update(key, |node, _| {
                 node.on_message(&envelope);
+                node.update_awaited_voters()?;
                 node.driver.step(envelope, &self.clock)
             }),
             Event::Commands(commands) => nodes.queue_commands(key, &commands),
@@ -120,6 +121,7 @@ impl<C: Clock> MainLoop<C> {
         node.driver.propose();
 
         // 4. Tick, and request one read index for all queries that have arrived.
+        node.update_awaited_voters()?;
         let is_tick = node.take_due_tick(now);
         if is_tick {
             node.renew_leadership_guard(now);

@@ -151,6 +151,9 @@ pub struct Overrides {
     /// enables this only in its main group, because thousands of groups would otherwise report the same
     /// unresponsive server.
     pub monitor_members: bool,
+    /// Whether an initial voter with empty storage waits until the others have stored its incarnation. A `Server`
+    /// disables this, because it gets a new ID when it loses its disk.
+    pub await_voters: bool,
 }
 
 impl Default for Overrides {
@@ -163,6 +166,7 @@ impl Default for Overrides {
             clients_retry: false,
             monitor_stalls: true,
             monitor_members: true,
+            await_voters: true,
         }
     }
 }

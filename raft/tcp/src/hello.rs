@@ -50,8 +50,7 @@ pub struct Identity {
     pub node: NodeId,
     /// A random number generated when the node's storage is created, and persisted with it. A node that comes
     /// back with a different incarnation has lost its data, including its votes and acknowledged entries, so
-    /// its peers refuse its connections. **Only peers that were connected to it before can do so**, so always
-    /// give such a node a new ID.
+    /// its peers refuse its connections. Remove such a node from the cluster, and add it under a new ID.
     ///
     /// Use `DiskStorage::incarnation`. For in-memory storage, generate a new random number each time you
     /// create the storage. **With a constant, data loss goes undetected.**

@@ -9,9 +9,9 @@
 //!   direction carries only the handshake response and pongs.
 //! - Both sides check the protocol version, cluster ID, node ID and storage incarnation ([`Identity`]). If a
 //!   node comes back with an empty disk under its old ID, every peer that has seen it before refuses its
-//!   connections. Peers persist known incarnations in the [`TcpOptions::incarnations`] file. A peer that has
-//!   never connected to the node cannot detect the data loss, so always give a node with an empty disk a new
-//!   ID.
+//!   connections. Peers persist known incarnations in the [`TcpOptions::incarnations`] file. A
+//!   [`Node`](quorate_node::Node) that is an initial voter and has empty storage takes no part until all other
+//!   initial voters have done so. A node that joins does not wait, so always add it under a new ID.
 //! - Each process picks a random number at startup and sends it in its handshakes. If two processes
 //!   alternately connect with the same node ID and incarnation, someone has started a copy of the node's data
 //!   directory. This is dangerous, because together they could vote twice. All peers then log an error and

@@ -330,6 +330,7 @@ impl Direction {
                 deliver(shared, caller, std::mem::take(fragments).into())?;
             }
         } else if kind == Kind::Ping && body.len() <= PONG_BYTES {
+            caller.record_ping(shared);
             pong(writing, body)?;
         } else if kind == Kind::ServerHeartbeat {
             let heartbeat = codec::decode(body).map_err(|_| FrameError::Misplaced(kind))?;

@@ -74,6 +74,10 @@ impl Transport for TcpSender {
     fn group(&self) -> GroupId {
         self.group
     }
+
+    fn is_known_to(&self, voter: NodeId) -> bool {
+        self.shared.incarnations.is_stored_by(self.group.server_of(voter))
+    }
 }
 
 /// Drops a message whose receiver has no known address.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slog::Logger;
 
-use super::{contacts::Contacts, writes::Writes};
+use super::{awaited_voters::AwaitedVoters, contacts::Contacts, writes::Writes};
 use crate::{
     consensus::{Config, RawNode, StepError},
     health::{Conditions, Kind, event, raise},
@@ -29,6 +29,7 @@ pub(crate) struct Context {
     pub(super) max_shared_bytes: usize,
     pub(crate) counters: Counters,
     pub(crate) conditions: Conditions,
+    pub(crate) awaited_voters: AwaitedVoters,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
     rejected_count: u64,
     /// The value of `counters.entries_applied` when a leader was last found to lack entries that this node
@@ -48,6 +49,7 @@ impl Context {
             heartbeat_ticks,
             counters: Counters::default(),
             conditions,
+            awaited_voters: AwaitedVoters::default(),
             rejected_count: 0,
             diverged_at: None,
         }
@@ -167,7 +169,9 @@ impl Context {
             return;
         }
         let ticks = u32::try_from(ELECTION_TIMEOUTS * self.election_ticks).unwrap_or(u32::MAX);
-        let message = if !raw.membership().contains(raw.id()) {
+        let message = if self.awaited_voters.is_waiting() {
+            &self.awaited_voters.message()
+        } else if !raw.membership().contains(raw.id()) {
             "this node has no leader and does not consider itself a member; if it is being added, check \
              that a majority of the voters is running and can reach its address"
         } else if self.counters.messages == 0 {

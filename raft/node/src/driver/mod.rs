@@ -3,6 +3,7 @@
 //! Each submodule has one type that owns part of this state. [`main_loop`](crate::main_loop) shows the order
 //! in which the driver's methods are called.
 
+pub(crate) mod awaited_voters;
 pub(crate) mod contacts;
 pub(crate) mod context;
 pub(crate) mod dispatch;
@@ -18,6 +19,8 @@ pub(crate) mod transfers;
 pub(crate) mod writes;
 
 use std::{mem, sync::Arc, time::Duration};
+
+use slog::debug;
 
 use self::{
     contacts::Contacts,
@@ -162,6 +165,9 @@ impl Driver {
 
     /// Steps a message from a peer. An invalid message is counted and otherwise ignored.
     pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+        if self.context.awaited_voters.is_waiting() {
+            return Ok(());
+        }
         self.context.counters.messages += 1;
         self.contacts.on_message(&envelope, &self.raw, self.context.now());
         if let Message::AppendRejected { hint, .. } = envelope.message {
@@ -203,8 +209,19 @@ impl Driver {
     /// Ticks the core, and then checks the driver's own timeouts.
     pub(crate) fn tick(&mut self) {
         self.context.counters.ticks += 1;
-        self.raw.tick();
+        if !self.context.awaited_voters.is_waiting() {
+            self.raw.tick();
+        }
         self.check_timeouts();
+    }
+
+    /// Starts an election at the application's request, as soon as the node may take part in one.
+    pub(crate) fn campaign(&mut self) {
+        if self.context.awaited_voters.is_waiting() {
+            self.context.awaited_voters.is_campaign_deferred = true;
+        } else if let Err(error) = self.raw.campaign() {
+            debug!(self.context.logger(), "not starting an election: {error}");
+        }
     }
 
     /// Creates the jobs that restore a snapshot or apply committed entries. The waiting clients travel with

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use slog::{debug, error, info};
+use slog::{error, info};
 
 use crate::{
     applier::{ApplyJob, pool::ApplyTask},
@@ -72,6 +72,19 @@ impl RunningNode {
         self.notices.on_message(envelope, self.driver.raw.hard_state().commit);
     }
 
+    /// Asks the transport about the voters that this node is [waiting for](crate::driver::awaited_voters).
+    pub(super) fn update_awaited_voters(&mut self) -> Result<(), StopReason> {
+        let awaited = &mut self.driver.context.awaited_voters;
+        if !awaited.is_waiting() {
+            return Ok(());
+        }
+        call_transport(|| awaited.update(&*self.transport))?;
+        if awaited.is_campaign_deferred {
+            self.driver.campaign();
+        }
+        Ok(())
+    }
+
     pub(super) fn on_transport_report(&mut self, report: TransportReport) {
         self.shared.messages.release(1);
         match report {
@@ -120,11 +133,7 @@ impl RunningNode {
     pub(super) fn on_control(&mut self, control: Control) {
         let driver = &mut self.driver;
         match control {
-            Control::Campaign => {
-                if let Err(error) = driver.raw.campaign() {
-                    debug!(driver.context.logger(), "not starting an election: {error}");
-                }
-            }
+            Control::Campaign => driver.campaign(),
             Control::SnapshotMade(made) => driver.on_snapshot_made(*made),
             Control::Fetched(report) => driver.on_fetched(report),
             Control::Synced => driver.dispatch.on_synced(),

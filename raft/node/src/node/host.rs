@@ -18,7 +18,7 @@ use crate::{
     },
     clock::{Clock as _, SystemClock, Ticker},
     consensus::{Config, Storage as _, StorageWriter, Term},
-    driver::{Driver, memory_budget::MemoryBudget},
+    driver::{Driver, awaited_voters::AwaitedVoters, memory_budget::MemoryBudget},
     env::{
         channel::{Sender, unbounded},
         thread,
@@ -296,6 +296,9 @@ impl HostExt for Host {
         let (mut driver, mut applier) =
             Driver::open(config, options, state_machine, &storage, conditions, seed)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
+        if driver.context.options.overrides.await_voters {
+            driver.context.awaited_voters = AwaitedVoters::new(&driver.raw);
+        }
         let inner = &self.inner;
         let to_loop = self.next_sender();
         driver.proposals.budget = inner.budget.share();

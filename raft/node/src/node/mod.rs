@@ -83,7 +83,8 @@ impl<S: StateMachine> Node<S> {
     /// [`builder`](Self::builder).
     ///
     /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives
-    /// nothing.
+    /// nothing. An initial voter with empty storage also [waits](Transport::is_known_to) until the other initial
+    /// voters know it.
     ///
     /// **`state_machine` must hold the same initial state on all nodes and at every start.** Until there is a
     /// snapshot, the node replays its log onto that state, so a different one silently changes or loses

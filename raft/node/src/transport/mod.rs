@@ -54,11 +54,20 @@ pub trait Transport: Send {
     /// Such a node cannot start with empty storage, because it would forget its votes and acknowledgments.
     /// Defaults to `false`.
     ///
-    /// A transport between processes cannot know a node's history, and neither can a peer that never met the
-    /// node. Instead, choose each node's ID at random and keep it in the same storage as its log, so that a
-    /// node that has lost its storage is a new node.
+    /// A transport between processes cannot know a node's history. Instead, choose each node's ID at random and
+    /// keep it in the same storage as its log, so that a node that has lost its storage is a new node. Or
+    /// implement [`is_known_to`](Self::is_known_to).
     fn has_participated(&self) -> bool {
         false
+    }
+
+    /// Returns whether `voter` has durably stored the identity of this node's storage, so that it would reject
+    /// this node after a disk loss. An initial voter with empty storage takes no part in the cluster until this
+    /// holds for all other initial voters. Must not block.
+    ///
+    /// The default is `true`, so a node never waits, which is safe only if no node ID is used with two storages.
+    fn is_known_to(&self, _voter: NodeId) -> bool {
+        true
     }
 }
 

@@ -226,6 +226,7 @@ impl ReplicaFactory {
         // The main group's status doubles as the server's.
         options.overrides.monitor_members = slot.group == GroupId::MAIN;
         options.overrides.clients_retry = true;
+        options.overrides.await_voters = false;
         GroupConfig { raft, node: options }
     }
 }

@@ -98,6 +98,7 @@ macro_rules! settings {
                     clients_retry: false,
                     monitor_stalls: true,
                     monitor_members: true,
+                    await_voters: true,
                     $($runtime: self.$runtime.into(),)*
                 };
                 Options {

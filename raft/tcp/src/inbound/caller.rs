@@ -161,6 +161,16 @@ impl AcceptedCaller {
         if is_honest { Ok(envelope) } else { Err(ReceiveError::Forged { from, to }) }
     }
 
+    /// Records that the caller has stored this node's incarnation. A caller does so before it sends any frame,
+    /// and then pings at once. A peer's acceptance of an outgoing connection proves less: a node also accepts
+    /// callers that it does not know yet, without storing their incarnations.
+    pub(crate) fn record_ping(&self, shared: &Shared) {
+        // Do not record unknown callers, because they could claim any number of IDs.
+        if self.peer(shared).is_some() {
+            shared.incarnations.record_stored_by(self.node);
+        }
+    }
+
     pub(crate) fn count_bytes(&self, shared: &Shared, body: usize) {
         if let Some(peer) = self.peer(shared) {
             add(&peer.counters.bytes_received, frame::HEADER_LENGTH + body);

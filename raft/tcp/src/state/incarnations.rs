@@ -6,7 +6,7 @@
 //! old file or the new one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
     io,
     path::{Path, PathBuf},
@@ -27,6 +27,9 @@ const FORMAT: &str = "quorate incarnations 1";
 pub(crate) struct Incarnations {
     known: Mutex<BTreeMap<NodeId, u64>>,
     file: Option<PathBuf>,
+    /// The peers that have shown since startup that they have stored this node's incarnation. Has its own lock,
+    /// because main loops read it, and `known` is locked during an fsync.
+    stored_by: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Incarnations {
@@ -36,7 +39,16 @@ impl Incarnations {
             Some(path) => read(path).map_err(|cause| TcpError::Incarnations { path: path.clone(), cause })?,
             None => BTreeMap::new(),
         };
-        Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute) })
+        Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute), stored_by: Mutex::default() })
+    }
+
+    /// Records that `peer` has stored this node's incarnation.
+    pub(crate) fn record_stored_by(&self, peer: NodeId) {
+        self.stored_by.lock().insert(peer);
+    }
+
+    pub(crate) fn is_stored_by(&self, peer: NodeId) -> bool {
+        self.stored_by.lock().contains(&peer)
     }
 
     /// Checks `incarnation` against the one recorded for `node`. If none is recorded and the node is a known

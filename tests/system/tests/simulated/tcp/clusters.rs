@@ -113,9 +113,9 @@ fn wiped_node_is_refused_by_a_follower_that_it_was_connected_to() {
     });
 }
 
-/// This is a limit that the guide states.
+/// No command is acknowledged until all voters have met, so none can be lost.
 #[test]
-fn wiped_node_is_accepted_by_a_follower_that_it_was_never_connected_to() {
+fn wiped_node_is_refused_by_a_follower_that_was_cut_off_at_first() {
     simulate(|| {
         let mut nodes = Nodes::new(3);
         let machines = [1, 2, 3].map(machine);
@@ -124,7 +124,11 @@ fn wiped_node_is_accepted_by_a_follower_that_it_was_never_connected_to() {
             nodes.sites.insert(NodeId(id), Site::start(machine, id, &defaults(), None));
         }
         nodes.start_all();
-        assert!(wiped_node_elects_a_stale_one(nodes));
+        sleep(TIMEOUT);
+        assert!(nodes.ids().all(|id| nodes.status(id).core.leader.is_none()));
+        set_cut_off(N3, false);
+        nodes.leader();
+        assert!(!wiped_node_elects_a_stale_one(nodes));
     });
 }
 

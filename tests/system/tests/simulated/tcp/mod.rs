@@ -6,6 +6,7 @@ mod forwards;
 mod groups;
 mod handshakes;
 mod inboxes;
+mod lost_disks;
 mod pacing;
 mod peers;
 mod quiesce;

@@ -1,0 +1,55 @@
+//! Keeps an initial voter with empty storage out of the cluster until all other initial voters know its storage.
+//!
+//! Such a node cannot tell whether it is new or has lost its disk. If it has lost its disk, it has forgotten its votes
+//! and entries, and could help to elect a leader that lacks acknowledged commands. So a node first votes or stores
+//! entries only after each other voter has stored its incarnation. All of them then reject a later incarnation,
+//! and a single one that still has its disk keeps the node waiting.
+//!
+//! A waiting node steps no message and does not tick the core, so its storage stays empty, and it waits again
+//! after a restart.
+
+use crate::{
+    consensus::{NodeId, RawNode, Term},
+    transport::Transport,
+    util::list,
+};
+
+/// The voters that have not yet stored this node's incarnation.
+#[derive(Default)]
+pub(crate) struct AwaitedVoters {
+    voters: Vec<NodeId>,
+    /// Whether the application asked for an election during the wait.
+    pub(crate) is_campaign_deferred: bool,
+}
+
+impl AwaitedVoters {
+    /// Returns the voters that a starting node must wait for. A node that has stored a term has finished waiting,
+    /// and one that is not an initial voter takes part only once a leader has added it.
+    pub(crate) fn new(raw: &RawNode) -> Self {
+        let id = raw.id();
+        let voters = &raw.membership().voters;
+        if raw.hard_state().term > Term::ZERO || !voters.contains(id) {
+            return Self::default();
+        }
+        Self { voters: voters.nodes().filter(|voter| *voter != id).collect(), is_campaign_deferred: false }
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        !self.voters.is_empty()
+    }
+
+    /// Stops waiting for the voters that have stored this node's incarnation.
+    pub(crate) fn update(&mut self, transport: &dyn Transport) {
+        self.voters.retain(|voter| !transport.is_known_to(*voter));
+    }
+
+    /// Returns the message of the node's condition.
+    pub(crate) fn message(&self) -> String {
+        format!(
+            "this node has empty storage, and is waiting for {} to connect and store its incarnation; start all \
+             voters if the cluster is new. If this node has lost its data, remove it and add it under a new ID; \
+             if a majority has, use `Export::import`",
+            list(&self.voters)
+        )
+    }
+}
