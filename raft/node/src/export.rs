@@ -8,6 +8,7 @@ use crate::{
         EntryId, HardState, LogIndex, Membership, NodeId, Ready, Storage as _, StorageError, StorageWriter,
         Term, WriteSnapshotFn,
     },
+    epoch_header,
     util::checked_write::checked_write,
 };
 
@@ -43,7 +44,7 @@ pub enum ImportError {
     #[error("{0} cannot be a new voter; choose nonzero IDs that the old cluster never used")]
     OldId(NodeId),
     /// The new epoch does not exceed the old cluster's epoch, which this variant holds.
-    #[error("the old cluster has epoch {0}; set a higher `Options::epoch` on all new nodes")]
+    #[error("the old cluster has epoch {0}; import with a higher `Options::epoch`")]
     OldEpoch(u64),
     /// The state could not be written.
     #[error(transparent)]
@@ -58,8 +59,9 @@ impl Export {
     /// [`last`](Self::last) are lost.
     ///
     /// Import the same export with the same voter list on every voter, or start with one voter and add the
-    /// others. Always start them with these `options`. The voters need IDs that the old cluster never used,
-    /// so that they reject messages from an old node that comes back.
+    /// others. The voters need IDs that the old cluster never used, so that they reject messages from an old
+    /// node that comes back. The [epoch](Options::epoch) in `options` must exceed the export's. It is stored
+    /// with the state, so the nodes can start with any options.
     ///
     /// # Errors
     /// Returns an [`ImportError`]. The storage is left unchanged unless the error is a storage failure.
@@ -83,6 +85,7 @@ impl Export {
             return Err(ImportError::OldEpoch(epoch));
         }
         let write = Box::new(move |output: &mut dyn Write| checked_write(output, &write));
+        let write = epoch_header::prepend(options.epoch, write);
         let snapshot = storage.snapshot_saver().save(last, Membership::of_voters(voters.to_vec()), write)?;
         Ok(storage.write(&Ready {
             snapshot: Some(Box::new(snapshot)),

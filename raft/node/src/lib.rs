@@ -47,6 +47,7 @@
 mod applier;
 mod clock;
 mod driver;
+mod epoch_header;
 mod error;
 mod export;
 mod fetcher;

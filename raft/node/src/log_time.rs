@@ -63,7 +63,7 @@ impl Timestamp {
 
 /// A node's clock for log time. Paused while the node knows no leader.
 pub struct LogClock {
-    stamp: Box<dyn Fn(Bytes, Timestamp) -> Bytes + Send>,
+    stamp: Box<dyn Fn(Bytes, Timestamp, u64) -> Bytes + Send>,
     time_command: fn() -> Bytes,
     is_request: fn(&Bytes) -> bool,
     /// The last reading of the machine's monotonic clock.
@@ -84,14 +84,16 @@ pub struct LogClock {
     /// See `Replicated::time_until_deadline`. Relative to the last
     /// applied command.
     time_until_deadline: Option<Duration>,
+    /// The highest [epoch](crate::Options::epoch) that this node knows.
+    epoch: u64,
 }
 
 impl LogClock {
-    /// Creates a log clock. `stamp` writes a timestamp into a command, and `time_command` returns a command
-    /// that carries only a timestamp. `is_request` returns `false` for server-generated commands, which do
-    /// not reset the group's idle time.
+    /// Creates a log clock. `stamp` gets a command, its timestamp and the node's epoch, and returns the command
+    /// to append. `time_command` returns a command that carries only a timestamp. `is_request` returns `false` for
+    /// server-generated commands, which do not reset the group's idle time.
     pub fn new(
-        stamp: impl Fn(Bytes, Timestamp) -> Bytes + Send + 'static,
+        stamp: impl Fn(Bytes, Timestamp, u64) -> Bytes + Send + 'static,
         time_command: fn() -> Bytes,
         is_request: fn(&Bytes) -> bool,
     ) -> Self {
@@ -108,6 +110,7 @@ impl LogClock {
             term_begin: Duration::ZERO,
             last_request: Duration::ZERO,
             time_until_deadline: None,
+            epoch: 0,
         }
     }
 
@@ -139,6 +142,10 @@ impl LogClock {
         self.time_until_deadline = time_until_deadline;
     }
 
+    pub(crate) fn learn_epoch(&mut self, epoch: u64) {
+        self.epoch = self.epoch.max(epoch);
+    }
+
     /// Writes the current time into a command that this node adds to the log as the leader of `term`.
     fn stamped(&mut self, term: Term, command: Bytes) -> Bytes {
         if self.term != term {
@@ -146,7 +153,7 @@ impl LogClock {
             self.term_begin = self.last_command;
         }
         let elapsed_ms = u64::try_from((self.now - self.term_begin).as_millis()).unwrap_or(u64::MAX);
-        (self.stamp)(command, Timestamp { term, elapsed_ms })
+        (self.stamp)(command, Timestamp { term, elapsed_ms }, self.epoch)
     }
 
     /// Returns the time until a timestamp-only entry is due.
@@ -213,7 +220,7 @@ mod tests {
 
     #[test]
     fn new_leader_counts_only_the_time_since_the_last_command() {
-        let stamp = |_, timestamp: Timestamp| Bytes::from(timestamp.elapsed_ms.to_string());
+        let stamp = |_, timestamp: Timestamp, _| Bytes::from(timestamp.elapsed_ms.to_string());
         let mut clock = LogClock::new(stamp, Bytes::new, |_| true);
         clock.has_leader = true;
         // The previous leader has written the first ten seconds to the log.

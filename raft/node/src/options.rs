@@ -113,10 +113,10 @@ pub struct Options {
 
     /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
-    /// A recreated cluster, for example one imported from an [export](crate::Export::import), reuses the old
-    /// cluster's term numbers. Give all its nodes the same higher epoch, such as the date (20270131).
-    /// Otherwise its tokens would be lower than those that resources have already seen. A `Server` does this
-    /// automatically.
+    /// A recreated cluster reuses the old cluster's term numbers, so it needs a higher epoch, such as the date
+    /// (20270131). Otherwise its tokens would be lower than those that resources have already seen. An
+    /// [import](crate::Export::import) stores its epoch, and a `Server` chooses one automatically. If you
+    /// recreate a cluster in another way, give all its nodes the same epoch at every start.
     pub epoch: u64,
 
     /// Whether each new commit index is fsynced immediately instead of with a later write. After a crash, the
@@ -154,6 +154,9 @@ pub struct Overrides {
     /// Whether an initial voter with empty storage waits until the others have stored its incarnation. A `Server`
     /// disables this, because it gets a new ID when it loses its disk.
     pub await_voters: bool,
+    /// Whether the node keeps an imported epoch at the start of each snapshot. A `Server` disables this,
+    /// because its epoch is part of its state.
+    pub use_epoch_header: bool,
 }
 
 impl Default for Overrides {
@@ -167,6 +170,7 @@ impl Default for Overrides {
             monitor_stalls: true,
             monitor_members: true,
             await_voters: true,
+            use_epoch_header: true,
         }
     }
 }

@@ -331,7 +331,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// epoch to at least the current Unix time in milliseconds, so epochs keep increasing as long as the
     /// restoring machine's clock is ahead of the previous epoch.
     ///
-    /// On a bare [`Node`](quorate_node::Node), the epoch is [`Options::epoch`](quorate_node::Options::epoch).
+    /// On a bare [`Node`](quorate_node::Node), the epoch is [`Options::epoch`](quorate_node::Options::epoch), or
+    /// the one that was stored with an import if that is higher.
     fn begin_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the state machine version that introduced this command. Until that version is active, servers

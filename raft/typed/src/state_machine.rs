@@ -193,14 +193,13 @@ impl<R: Replicated> StateMachine for Typed<R> {
 }
 
 impl<R: Replicated> Extension for Typed<R> {
-    fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError> {
+    fn setup(&mut self, _options: &Options, logger: &Logger) -> Result<Setup, StartError> {
         if R::VERSION != 1 {
             return Err(StartError::Versioned(R::VERSION));
         }
         self.has_clock = true;
         self.clone_check = CloneCheck::new(logger);
-        let epoch = options.epoch;
-        let stamp = move |command: Bytes, time| Header { time, epoch }.before(&command);
+        let stamp = |command: Bytes, time, epoch| Header { time, epoch }.before(&command);
         Ok(Setup { checks: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
     }
 

@@ -13,7 +13,7 @@ const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_di
 
 /// The modules in `raft/node/src`, from lowest to highest. Each line is a layer in `docs/ARCHITECTURE.md`.
 const NODE_LAYERS: &str = "\
-    clock log_time options error request metrics leadership status state_machine export transport \
+    clock log_time options error request metrics leadership status state_machine epoch_header export transport \
     report job_queue snapshotter writer fetcher applier \
     driver quiesce \
     main_loop \

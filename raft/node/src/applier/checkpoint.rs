@@ -71,9 +71,12 @@ impl<S: StateMachine> Applier<S> {
     pub(crate) fn recover(
         &mut self,
         log: &dyn Storage,
-        snapshot: Option<Snapshot>,
+        mut snapshot: Option<Snapshot>,
         applied: &mut LogIndex,
     ) -> Result<(), StartError> {
+        if let Some(snapshot) = &mut snapshot {
+            self.take_epoch_header(&mut snapshot.data)?;
+        }
         let stored = self.state_machine.recover().map_err(StateError::new)?;
         self.is_durable = stored.is_some();
         self.applied_id = stored.unwrap_or_default();

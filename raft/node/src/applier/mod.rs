@@ -27,11 +27,12 @@ use self::{
     time_slice::TimeSlice,
 };
 use crate::{
-    BoxError, RestoreError, StartError, StateError, StateMachine,
+    BoxError, Options, RestoreError, StartError, StateError, StateMachine,
     consensus::{
         Entries, Entry, EntryId, EntryKind, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn,
     },
     env::{Instant, sync::Mutex},
+    epoch_header,
     error::{Component, StopReason},
     export::Export,
     job_queue::JobQueue,
@@ -144,6 +145,10 @@ pub(crate) struct Applier<S: StateMachine> {
     pub(crate) is_durable: bool,
     /// See [`Options::epoch`](crate::Options::epoch).
     epoch: u64,
+    /// The epoch in the [header](epoch_header) of the last snapshot, which later snapshots carry forward.
+    imported_epoch: u64,
+    /// See [`Overrides::use_epoch_header`](crate::options::Overrides::use_epoch_header).
+    uses_epoch_header: bool,
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
@@ -187,7 +192,7 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
 }
 
 impl<S: StateMachine> Applier<S> {
-    pub(crate) fn new(state_machine: S, epoch: u64) -> Self {
+    pub(crate) fn new(state_machine: S, options: &Options) -> Self {
         Self {
             syncer: None,
             state_machine,
@@ -199,7 +204,9 @@ impl<S: StateMachine> Applier<S> {
             applied_id: EntryId::ZERO,
             last_seen: LogIndex::ZERO,
             is_durable: false,
-            epoch,
+            epoch: options.epoch,
+            imported_epoch: 0,
+            uses_epoch_header: options.overrides.use_epoch_header,
             activity: Arc::default(),
             is_in_batch: false,
             has_failed: false,
@@ -211,8 +218,20 @@ impl<S: StateMachine> Applier<S> {
         &self.state_machine
     }
 
+    /// Returns the state machine's report, with the highest epoch that this node knows.
     pub(crate) fn report(&mut self) -> Report {
-        self.state_machine.extension().map(|extension| extension.report()).unwrap_or_default()
+        let report = self.state_machine.extension().map(|extension| extension.report()).unwrap_or_default();
+        let epoch = report.epoch.max(self.epoch).max(self.imported_epoch);
+        Report { epoch, ..report }
+    }
+
+    /// Removes the header from a snapshot's data, if there is one, and adopts its epoch.
+    fn take_epoch_header(&mut self, data: &mut SnapshotData) -> Result<(), StorageError> {
+        if self.uses_epoch_header {
+            let epoch = Component::Storage.call(|| wait_for_descriptor(|| epoch_header::take(data)))?;
+            self.imported_epoch = self.imported_epoch.max(epoch.unwrap_or_default());
+        }
+        Ok(())
     }
 
     fn failure(&mut self) -> Option<&Arc<Failure>> {
@@ -312,16 +331,17 @@ impl<S: StateMachine> Applier<S> {
                     None => Outcome::Applied(Export {
                         last,
                         membership: *membership,
-                        epoch: self.epoch.max(self.report().epoch),
+                        epoch: self.report().epoch,
                         write: self.copy(last, true)?,
                     }),
                 };
                 report.answers += 1;
                 drop(self.complete_current([outcome]));
             }
-            ApplyJob::Restore { last, data } => {
+            ApplyJob::Restore { last, mut data } => {
                 self.begin(Call::Restore, report)?;
                 self.wait_for_sync()?;
+                self.take_epoch_header(&mut data)?;
                 // If the log lost entries, the state may be newer than the snapshot and must not be rolled
                 // back.
                 if last >= self.applied_id {
@@ -334,7 +354,10 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::BeginSnapshot(plan) => {
                 self.begin(Call::Snapshot, report)?;
                 let begin = Instant::now();
-                let write = self.begin_snapshot(&plan)?;
+                let mut write = self.begin_snapshot(&plan)?;
+                if self.uses_epoch_header {
+                    write = epoch_header::prepend(self.imported_epoch, write);
+                }
                 report.copy_time = begin.elapsed();
                 report.snapshot_task = Some(SnapshotTask { plan: *plan, write });
             }

@@ -65,7 +65,7 @@ fn client() -> (Waiter, Ticket<usize>) {
 }
 
 fn applier() -> Applier<Counter> {
-    Applier::new(Counter::default(), 0)
+    Applier::new(Counter::default(), &Options::default())
 }
 
 /// Returns a job that applies `commands`, starting at index `first`.
@@ -135,7 +135,7 @@ fn consecutive_apply_jobs_form_one_batch_that_ends_before_responses() {
         waiter
     };
     let jobs = [apply(1, &["a"], vec![(1, tell(1))]), apply(2, &["b"], vec![(2, tell(2))])];
-    let report = Applier::new(counter, 0).run_all(jobs).unwrap();
+    let report = Applier::new(counter, &Options::default()).run_all(jobs).unwrap();
     assert_eq!((report.batches, ended.try_iter().collect::<Vec<_>>()), (1, vec![1, 1]));
 }
 

@@ -40,12 +40,12 @@ struct Leading {
 }
 
 impl GuardIssuer {
-    /// `epoch` is the state machine's epoch at startup.
+    /// `epoch` is the node's epoch at startup.
     pub(crate) fn new(context: &Context, epoch: u64) -> Self {
         let options = &context.options;
         let election_ticks = u32::try_from(context.election_ticks).unwrap_or(u32::MAX);
         Self {
-            epoch: options.epoch.max(epoch),
+            epoch,
             lasts: options.tick.saturating_mul(election_ticks) / 4 * 3,
             timeout: context.election_ticks,
             leading: None,

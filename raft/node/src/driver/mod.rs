@@ -113,11 +113,11 @@ impl Driver {
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
-        let setup = match state_machine.extension() {
+        let mut setup = match state_machine.extension() {
             Some(extension) => extension.setup(&context.options, context.logger())?,
             None => Setup::default(),
         };
-        let mut applier = Applier::new(state_machine, context.options.epoch);
+        let mut applier = Applier::new(state_machine, &context.options);
         applier.recover(&log, snapshot, &mut config.applied)?;
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
@@ -130,7 +130,11 @@ impl Driver {
         let raw = RawNode::with_seed(config, streaming, context.logger().clone(), seed)?;
         let index = raw.applied();
         let applied = EntryId { term: log.term(index)?, index };
-        let guards = GuardIssuer::new(&context, applier.report().epoch);
+        let epoch = applier.report().epoch;
+        let guards = GuardIssuer::new(&context, epoch);
+        if let Some(clock) = &mut setup.clock {
+            clock.learn_epoch(epoch);
+        }
         let commit = raw.hard_state().commit;
         let mut dispatch = Dispatch::new(&applier, applied);
         let mut compaction = Compaction::new(&context.options, seed, snapshot_index);
@@ -483,6 +487,7 @@ impl Driver {
             && let Some(clock) = &mut self.log_clock
         {
             clock.on_applied(report.status.time_until_deadline);
+            clock.learn_epoch(report.status.epoch);
         }
         self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);
         self.dispatch.on_applied(report);

@@ -227,6 +227,7 @@ impl ReplicaFactory {
         options.overrides.monitor_members = slot.group == GroupId::MAIN;
         options.overrides.clients_retry = true;
         options.overrides.await_voters = false;
+        options.overrides.use_epoch_header = false;
         GroupConfig { raft, node: options }
     }
 }

@@ -547,6 +547,7 @@ impl Extension for ReplicaMachine {
         self.state.user.setup(logger);
         // The metadata group has neither sessions nor deadlines.
         let clock = (self.state.group != GroupId::METADATA).then(|| {
+            let stamp = |command, time, _epoch| stamp(command, time);
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         });
         Ok(Setup { checks: Some(self.state.state_type.checks), clock })

@@ -99,6 +99,7 @@ macro_rules! settings {
                     monitor_stalls: true,
                     monitor_members: true,
                     await_voters: true,
+                    use_epoch_header: true,
                     $($runtime: self.$runtime.into(),)*
                 };
                 Options {

@@ -20,7 +20,7 @@ pub struct FencingToken {
     /// The epoch, which is compared first. Terms restart at 1 when a cluster is recreated, so the new cluster
     /// needs a higher epoch. A `Server` derives the epoch from the clock when a cluster is created, and
     /// stores it in the replicated state (`Group::begin_epoch`). Other nodes use
-    /// [`Options::epoch`](crate::Options::epoch).
+    /// [`Options::epoch`](crate::Options::epoch), or the epoch of their [import](crate::Export::import).
     pub epoch: u64,
     /// The term of the leader.
     pub term: Term,

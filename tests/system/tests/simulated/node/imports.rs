@@ -1,14 +1,14 @@
 //! Tests creating a cluster from another cluster's export.
 
 use quorate::{
-    Consistency,
+    Consistency, LeadershipChange,
     consensus::{Storage as _, StorageError, StorageWriter as _},
-    node::{Export, ImportError},
+    node::{Export, Handle, ImportError, leadership::FencingToken},
 };
 
 use super::*;
 
-const NEW: [NodeId; 3] = [NodeId(11), NodeId(12), NodeId(13)];
+pub(super) const NEW: [NodeId; 3] = [NodeId(11), NodeId(12), NodeId(13)];
 
 /// Exports the state of node 3 without a quorum.
 fn export(nodes: &Nodes) -> Export {
@@ -117,20 +117,76 @@ fn import_needs_empty_storage_new_ids_and_a_greater_epoch() {
     });
 }
 
-/// This is a limit that the guide lists.
+/// Waits until the node holds a leadership guard, and returns its token.
+fn token_of<S>(handle: &Handle<S>) -> FencingToken {
+    let mut changes = handle.leadership();
+    eventually("a guard is held", || match changes.try_next()? {
+        LeadershipChange::Started(guard) => Some(guard.token()),
+        LeadershipChange::Ended(_) => None,
+    })
+}
+
+/// Returns nodes with the default options, whose only voter is imported with `epoch`.
+pub(super) fn import_with_epoch(export: Export, epoch: u64) -> Nodes {
+    let mut storage = MemStorage::new();
+    export.import(&mut storage, &NEW[..1], &Options { epoch, ..Options::default() }).unwrap();
+    let mut new = Nodes::new(0);
+    new.add_storage(NEW[0], storage);
+    new
+}
+
 #[test]
-fn imported_nodes_also_start_without_their_epoch() {
+fn imported_epoch_survives_compaction_restarts_and_new_members() {
+    simulate(|| {
+        let [first, second, third] = NEW;
+        let old = Nodes::start_with(3, |nodes| nodes.options.epoch = 5);
+        old.apply_everywhere("old");
+        let mut new = import_with_epoch(export(&old), u64::MAX);
+        new.start_all();
+        assert_eq!(token_of(&new.handle(first)).epoch, u64::MAX);
+
+        // Each node gets a snapshot that its predecessor has written.
+        for (leaving, joining) in [(first, second), (second, third)] {
+            new.apply(leaving, "new");
+            outcome(new.handle(leaving).snapshot()).into_result().unwrap();
+            drop(new.take(leaving));
+            new.start_node(leaving);
+            assert_eq!(token_of(&new.handle(leaving)).epoch, u64::MAX);
+            new.start_node(joining);
+            new.handle(leaving).add_voter(joining, TIMEOUT).into_result().unwrap();
+            new.handle(leaving).remove(leaving, TIMEOUT).into_result().unwrap();
+            drop(new.take(leaving));
+            assert_eq!(token_of(&new.handle(joining)).epoch, u64::MAX);
+        }
+        assert_eq!(new.agree(), ["old", "new", "new"]);
+
+        let export = outcome(new.handle(third).export(Consistency::Linearizable)).into_result().unwrap();
+        let mut bytes = Vec::new();
+        (export.write)(&mut bytes).unwrap();
+        assert_eq!((export.epoch, &bytes[..]), (u64::MAX, &b"old\nnew\nnew\n"[..]));
+    });
+}
+
+#[test]
+fn option_raises_an_imported_epoch() {
     simulate(|| {
         let old = Nodes::start(3);
         old.apply_everywhere("old");
-        let mut new = Nodes::new(0);
-        for id in NEW {
-            let mut storage = MemStorage::new();
-            export(&old).import(&mut storage, &NEW, &Options { epoch: 1, ..Options::default() }).unwrap();
-            new.add_storage(id, storage);
-        }
+        let mut new = import_with_epoch(export(&old), 1);
+        new.options.epoch = 2;
         new.start_all();
-        new.apply_everywhere("new");
-        assert_eq!(new.agree(), ["old", "new"]);
+        assert_eq!(token_of(&new.handle(NEW[0])).epoch, 2);
+    });
+}
+
+/// Older releases must be able to restore these snapshots.
+#[test]
+fn snapshot_of_a_cluster_that_was_not_imported_holds_only_the_state() {
+    simulate(|| {
+        let nodes = Nodes::start_with(1, |nodes| nodes.options.epoch = 5);
+        nodes.apply(N1, "a");
+        outcome(nodes.handle(N1).snapshot()).into_result().unwrap();
+        let snapshot = nodes.disk(N1).reader().snapshot().unwrap().unwrap();
+        assert_eq!(snapshot.data.to_bytes().unwrap(), "a\n");
     });
 }

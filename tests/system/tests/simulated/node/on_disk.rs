@@ -4,7 +4,7 @@
 use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
 use quorate::{
-    GroupId,
+    Consistency, GroupId,
     consensus::{Bytes, EntryId, Membership, WriteSnapshotFn},
     internals::env::sync::Mutex,
     log::{DiskLog, DiskOptions},
@@ -112,6 +112,29 @@ fn state_machine_must_cover_last_compacted_command() {
         let empty = Counter::default();
         let transport = nodes.network.transport(N1);
         let started = Node::builder(N1).logger(logging::discard()).start(empty, nodes.disk(N1), transport);
+        assert!(matches!(started, Err(StartError::StateLost { .. })));
+    });
+}
+
+#[test]
+fn checkpoint_marker_keeps_the_imported_epoch() {
+    simulate(|| {
+        let export = |node: &Node<Counter>| {
+            outcome(node.handle().export(Consistency::Linearizable)).into_result().unwrap()
+        };
+        let old = start(&Nodes::new(1), &Counter::default());
+        outcome(old.handle().propose("x")).into_result().unwrap();
+        let nodes = imports::import_with_epoch(export(&old), 7);
+        let counter = Counter::default();
+        for count in 2..=4 {
+            let node = nodes.launch(imports::NEW[0], counter.clone());
+            assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(count));
+            assert_eq!(export(&node).epoch, 7);
+            outcome(node.handle().snapshot()).into_result().unwrap();
+        }
+        let id = imports::NEW[0];
+        let builder = Node::builder(id).logger(logging::discard());
+        let started = builder.start(Counter::default(), nodes.disk(id), nodes.network.transport(id));
         assert!(matches!(started, Err(StartError::StateLost { .. })));
     });
 }

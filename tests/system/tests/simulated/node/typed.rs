@@ -308,6 +308,31 @@ fn time_and_epoch_are_replicated_and_survive_snapshot() {
 }
 
 #[test]
+fn imported_epoch_begins_with_the_first_command_of_any_leader() {
+    for is_led_by_joiner in [false, true] {
+        simulate(|| {
+            let [first, second, _] = imports::NEW;
+            let old = launch::<Lease>(&Nodes::new(1), N1);
+            call(&old, &()).into_result().unwrap();
+            // Without a pending deadline, a new leader writes no timestamp at first.
+            sleep(11 * SECOND);
+            let export = outcome(old.handle().export(Consistency::Linearizable)).into_result().unwrap();
+            let mut nodes = imports::import_with_epoch(export, 7);
+            nodes.add_storage(second, MemStorage::new());
+            let [first, second] = [first, second].map(|id| launch::<Lease>(&nodes, id));
+            if is_led_by_joiner {
+                let id = second.handle().status().core.id;
+                elect(&first);
+                first.handle().add_voter(id, TIMEOUT).into_result().unwrap();
+                outcome(first.handle().transfer_leader(id)).into_result().unwrap();
+            }
+            call(&first, &()).into_result().unwrap();
+            assert_eq!(read(&first, Consistency::Linearizable).epochs, [0, 7]);
+        });
+    }
+}
+
+#[test]
 fn versioned_state_machine_is_rejected() {
     simulate(|| {
         let state = Typed::<Lease<2>>::default();
