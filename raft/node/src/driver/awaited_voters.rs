@@ -48,7 +48,7 @@ impl AwaitedVoters {
         format!(
             "this node has empty storage, and is waiting for {} to connect and store its incarnation; start all \
              voters if the cluster is new. If this node has lost its data, remove it and add it under a new ID; \
-             if a majority has, use `Export::import`",
+             if a majority has, use `Export::recover`",
             list(&self.voters)
         )
     }

@@ -129,7 +129,7 @@ impl<S> Handle<S> {
     /// Copies the whole state, for example for a backup. This works on followers too. With
     /// [`Consistency::Linearizable`], the copy includes the effect of every command that any client knew to be applied
     /// before this call. If the majority is lost, use [`Consistency::AtLeast`] with the commit index from the
-    /// [status](Self::status).
+    /// [status](Self::status), and then [`Export::recover`], which adds the later commands from the log.
     ///
     /// An export costs the node as much as starting a snapshot ([`StateMachine::snapshot`]). The node writes
     /// nothing to disk and does not change its log. The caller's thread [writes](Export::write) the copy.

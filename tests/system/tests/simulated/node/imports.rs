@@ -1,8 +1,12 @@
 //! Tests creating a cluster from another cluster's export.
 
 use quorate::{
-    Consistency, LeadershipChange,
-    consensus::{Storage as _, StorageError, StorageWriter as _},
+    Consistency, GroupId, LeadershipChange,
+    consensus::{
+        ChangeStep, ConfChange, Entry, EntryId, EntryKind, HardState, Membership, Proposal, Ready,
+        Storage as _, StorageError, StorageWriter as _, Term,
+    },
+    log::{DiskLog, DiskOptions},
     node::{Export, Handle, ImportError, leadership::FencingToken},
 };
 
@@ -66,9 +70,21 @@ fn export_without_a_majority_has_all_applied_commands_after_a_stop() {
     });
 }
 
-/// This is a limit that the guide lists.
+/// Recovers `export` and the log of node 3 into the first new node, and returns its journal.
+fn recover(old: &Nodes, export: Export) -> Vec<String> {
+    let mut storage = MemStorage::new();
+    let options = Options { epoch: 1, ..Options::default() };
+    export.recover(&old.disk(N3).reader(), &mut storage, &NEW[..1], &options).unwrap();
+    let mut new = Nodes::new(0);
+    new.add_storage(NEW[0], storage);
+    new.start_all();
+    let journal = outcome(new.handle(NEW[0]).query(())).into_result().unwrap();
+    assert_eq!(new.status(NEW[0]).core.membership, Membership::of_voters([NEW[0]]));
+    journal
+}
+
 #[test]
-fn export_without_a_majority_lacks_the_last_command_before_a_crash() {
+fn recovery_has_the_commands_that_an_export_lacks_after_a_crash() {
     simulate(|| {
         let mut nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
         nodes.apply_everywhere("a");
@@ -82,6 +98,115 @@ fn export_without_a_majority_lacks_the_last_command_before_a_crash() {
         nodes.start_node(N3);
         assert!(export(&nodes).last.index < before.index);
         assert_eq!(nodes.journal(N3).lines(), ["a"]);
+        let export = export(&nodes);
+        drop([N1, N2, N3].map(|id| nodes.take(id)));
+        assert_eq!(recover(&nodes, export), ["a", "b"]);
+    });
+}
+
+/// Returns stopped nodes, of which node 3 has stored `entries` and knows of no commit, and that node's export.
+fn survivor_with(entries: Vec<Entry>) -> (Nodes, Export) {
+    let mut nodes = Nodes::new(3);
+    let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
+    let entries = vec![entries.try_into().unwrap()];
+    nodes.disk(N3).write(&Ready { entries, hard_state, must_sync: true, ..Ready::default() }).unwrap();
+    nodes.start_node(N3);
+    let export = export(&nodes);
+    drop(nodes.take(N3));
+    (nodes, export)
+}
+
+#[test]
+fn recovery_drops_membership_changes_and_needs_no_applied_entry() {
+    simulate(|| {
+        let id = |index| EntryId::new(1, index);
+        let data = ConfChange::single(ChangeStep::AddVoter(NEW[1])).to_data();
+        let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(data) }.into_entry(id(3));
+        let entries =
+            vec![Entry::noop(id(1)), Entry::command(id(2), "a"), change, Entry::command(id(4), "b")];
+        let (old, export) = survivor_with(entries.clone());
+        assert_eq!(export.last, EntryId::ZERO);
+        assert_eq!(recover(&old, export), ["a", "b"]);
+
+        let (old, export) = survivor_with(entries);
+        let options = Options { epoch: 1, ..Options::default() };
+        let recovered = export.recover(&old.disk(N3).reader(), &mut MemStorage::new(), &NEW, &options);
+        assert!(matches!(recovered, Err(ImportError::OldId(id)) if id == NEW[1]));
+    });
+}
+
+#[test]
+fn recovery_rejects_an_export_that_is_not_in_the_log_and_accepts_a_new_one() {
+    simulate(|| {
+        let mut old = Nodes::start_with(3, |nodes| nodes.options.compact_after_bytes = 100);
+        old.apply_everywhere("a");
+        let compacted = export(&old);
+        for _ in 0..20 {
+            old.apply_everywhere("b");
+        }
+        old.network.isolate(N3);
+        old.apply(N1, "lost");
+        let ahead = outcome(old.handle(N1).export(Consistency::Linearizable)).into_result().unwrap();
+        let current = export(&old);
+        let foreign = Export { last: EntryId { term: Term(9), ..current.last }, ..export(&old) };
+        drop([N1, N2, N3].map(|id| old.take(id)));
+        for export in [compacted, ahead, foreign] {
+            let options = Options { epoch: 1, ..Options::default() };
+            let recovered = export.recover(&old.disk(N3).reader(), &mut MemStorage::new(), &NEW, &options);
+            assert_contains(&recovered.unwrap_err().to_string(), "take a new export on the survivor");
+        }
+        assert_eq!(recover(&old, current).len(), 21);
+    });
+}
+
+/// Follows "Recovery from quorum loss" in `docs/guide/nodes.md`. The commands are larger than a log segment.
+#[test]
+fn recovery_on_disk_has_all_that_a_crashed_leader_acknowledged() {
+    simulate(|| {
+        let network = MemNetwork::new();
+        let open = |id: NodeId, members: Membership| {
+            let options = DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() };
+            let log = DiskLog::open(format!("/{id}"), options, log::to_trace()).unwrap();
+            log.group(GroupId::DEFAULT, id, members).unwrap()
+        };
+        let start = |id: NodeId, members: Membership| {
+            let builder = Node::builder(id).logger(log::to_trace());
+            let node = builder.start(Journal::default(), open(id, members), network.transport(id)).unwrap();
+            network.attach(id, node.handle());
+            node
+        };
+        let old = [N1, N2, N3].map(|id| start(id, Membership::of_voters([N1, N2, N3])));
+        old[0].handle().campaign();
+        outcome(old[0].handle().query(())).into_result().unwrap();
+        network.isolate(N2);
+        let commands = ["a", "b", "c"].map(|text| text.repeat(100_000));
+        let tickets = commands.clone().map(|command| old[0].handle().propose(command));
+        assert_eq!(tickets.map(outcome), [1, 2, 3].map(Outcome::Applied));
+        // The followers never learn of the last commit.
+        network.isolate(N1);
+        drop(old);
+
+        let last_entry = |id: &NodeId| {
+            let log = open(*id, Membership::default()).reader();
+            let index = log.last_index().unwrap();
+            EntryId { term: log.term(index).unwrap(), index }
+        };
+        let survivor = [N2, N3].into_iter().max_by_key(last_entry).unwrap();
+        let node = start(survivor, Membership::default());
+        let commit = node.handle().status().core.hard_state.commit;
+        let export = outcome(node.handle().export(Consistency::AtLeast(commit))).into_result().unwrap();
+        node.stop().unwrap();
+        assert!(export.last < last_entry(&survivor));
+
+        let options = Options { epoch: 1, ..Options::default() };
+        let survivor = open(survivor, Membership::default());
+        export
+            .recover(&survivor.reader(), &mut open(NEW[0], Membership::default()), &NEW[..1], &options)
+            .unwrap();
+        let new = [NEW[0], NEW[1]].map(|id| start(id, Membership::default()));
+        outcome(new[0].handle().query(())).into_result().unwrap();
+        new[0].handle().add_voter(NEW[1], TIMEOUT).into_result().unwrap();
+        assert!(outcome(new[1].handle().query(())).into_result().unwrap() == commands);
     });
 }
 

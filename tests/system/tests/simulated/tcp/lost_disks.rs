@@ -1,7 +1,9 @@
 //! Tests that initial voters with fixed IDs cannot take part again after they have lost their disks.
 
 use quorate::{
+    Consistency,
     consensus::{MemStorage, Membership, Storage as _, StorageWriter as _, Term},
+    node::Options,
     tcp::Identity,
 };
 
@@ -59,6 +61,34 @@ fn wiped_majority_takes_no_part_and_says_why() {
             }
         });
     }
+}
+
+/// Follows the advice of the condition.
+#[test]
+fn cluster_with_a_wiped_majority_is_recovered_from_its_survivor() {
+    simulate(|| {
+        let (mut nodes, _) = over_tcp(&defaults(), |_| {});
+        nodes.apply_everywhere("acknowledged");
+        for id in [N2, N3] {
+            kill(&mut nodes, id);
+            restart_wiped(&mut nodes, id);
+        }
+        sleep(SECOND);
+        assert_contains(&conditions(&nodes, N2), "`Export::recover`");
+        let commit = nodes.status(N1).core.hard_state.commit;
+        let export = outcome(nodes.handle(N1).export(Consistency::AtLeast(commit))).into_result().unwrap();
+        for id in VOTERS {
+            kill(&mut nodes, id);
+        }
+
+        let new = NodeId(4);
+        let mut storage = MemStorage::new();
+        let options = Options { epoch: 1, ..Options::default() };
+        export.recover(&nodes.disk(N1).reader(), &mut storage, &[new], &options).unwrap();
+        nodes.add_storage(new, storage);
+        start_at(&mut nodes, N1, new, 1);
+        assert_eq!(outcome(nodes.handle(new).query(())).applied().unwrap(), ["acknowledged"]);
+    });
 }
 
 /// An initial voter that has not met another one could not reject it after it has lost its disk.
