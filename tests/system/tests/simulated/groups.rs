@@ -329,3 +329,16 @@ fn idle_group_quiesces_until_it_is_called() {
         assert!(servers.iter().all(|it| !it.status().unwrap().is_quiesced), "the main group stays awake");
     });
 }
+
+/// Unlike standalone nodes, new replicas do not wait until the other voters have stored their incarnations.
+#[test]
+fn group_is_created_after_a_restart_while_a_server_is_dead() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        drop(cluster(&addresses));
+        let servers = start([0, 1].map(|at| server(&addresses[at]).cluster(&addresses))).map(Result::unwrap);
+        let groups = start_group(&servers, "orders");
+        assert_eq!(groups[0].call(add("a")), Ok(1));
+        assert_eq!(groups[0].status().unwrap().core.membership.voters.nodes().count(), 3);
+    });
+}
