@@ -3,7 +3,12 @@
 
 use std::{fs, net::TcpListener, path::Path};
 
-use quorate::{Consistency, Server, node::typed::QueryTyped as _, recovery::Backup, state::State};
+use quorate::{
+    Consistency, NodeId, Server,
+    node::{Node, typed::QueryTyped as _},
+    recovery::Backup,
+    state::{State, Typed},
+};
 
 use crate::{
     files,
@@ -92,19 +97,26 @@ fn on_disk_state_of_every_release_starts() {
     });
 }
 
+fn check_node(node: &Node<Typed<Store>>, count: u64) {
+    samples::propose(node, &add(count + 1));
+    let query = node.handle().query_typed((), Consistency::Linearizable);
+    assert_eq!(query.wait(TIMEOUT).unwrap().into_result().unwrap(), Some(keys(count + 1)));
+}
+
 #[test]
 fn standalone_node_of_every_release_starts() {
     for_each_release("standalone-node", samples::write_standalone_node, |sample, count| {
-        let node = samples::start_node(sample);
-        samples::propose(&node, &add(count + 1));
-        let stored = node
-            .handle()
-            .query_typed((), Consistency::Linearizable)
-            .wait(TIMEOUT)
-            .unwrap()
-            .into_result()
-            .unwrap();
-        assert_eq!(stored, Some(keys(count + 1)));
+        check_node(&samples::start_node(sample, NodeId(1)), count);
+    });
+}
+
+#[test]
+fn imported_node_of_every_release_keeps_its_epoch() {
+    for_each_release("imported-node", samples::write_imported_node, |sample, count| {
+        let node = samples::start_node(sample, samples::IMPORTED);
+        check_node(&node, count);
+        let export = node.handle().export(Consistency::Linearizable).wait(TIMEOUT).unwrap();
+        assert_eq!(export.into_result().unwrap().epoch, samples::IMPORTED_EPOCH);
     });
 }
 

@@ -12,11 +12,11 @@ use std::{
 };
 
 use quorate::{
-    GroupId, NodeId, Replicated, Server, ServerBuilder,
+    Consistency, GroupId, NodeId, Replicated, Server, ServerBuilder,
     consensus::Membership,
-    log::{DiskLog, DiskOptions},
+    log::{DiskLog, DiskOptions, DiskStorage},
     logging,
-    node::{Node, transport::MemNetwork},
+    node::{Node, Options, transport::MemNetwork},
     recovery::Backup,
     state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State, Typed},
 };
@@ -155,14 +155,19 @@ pub(crate) fn start_cluster(directory: &Path, addresses: &[String]) -> Vec<Serve
     })
 }
 
-pub(crate) fn start_node(directory: &Path) -> Node<Typed<Store>> {
-    let id = NodeId(1);
+/// The node in `imported-node`, and the epoch that was stored with its import.
+pub(crate) const IMPORTED: NodeId = NodeId(2);
+pub(crate) const IMPORTED_EPOCH: u64 = 300;
+
+fn open_storage(directory: &Path, id: NodeId) -> DiskStorage {
     let options = DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, ..DiskOptions::default() };
     let log = DiskLog::open(directory, options, logging::discard()).unwrap();
-    let storage = log.group(GroupId::DEFAULT, id, Membership::of_voters([id])).unwrap();
-    let transport = MemNetwork::new().transport(id);
+    log.group(GroupId::DEFAULT, id, Membership::of_voters([id])).unwrap()
+}
+
+pub(crate) fn start_node(directory: &Path, id: NodeId) -> Node<Typed<Store>> {
     let builder = Node::builder(id).configure(|config| config.node.compact_after_bytes = 1_000);
-    builder.start(Typed::default(), storage, transport).unwrap()
+    builder.start(Typed::default(), open_storage(directory, id), MemNetwork::new().transport(id)).unwrap()
 }
 
 pub(crate) fn propose(node: &Node<Typed<Store>>, command: &Command) {
@@ -279,7 +284,7 @@ pub(crate) fn write_on_disk_state(to: &Path) {
 
 pub(crate) fn write_standalone_node(to: &Path) {
     write_with(to, |directory| {
-        let node = start_node(directory);
+        let node = start_node(directory, NodeId(1));
         for number in 1..=6 {
             propose(&node, &add(number));
         }
@@ -289,5 +294,17 @@ pub(crate) fn write_standalone_node(to: &Path) {
         for number in 7..=12 {
             propose(&node, &add(number));
         }
+    });
+}
+
+pub(crate) fn write_imported_node(to: &Path) {
+    let old = tempfile::tempdir().unwrap();
+    write_standalone_node(old.path());
+    let node = start_node(old.path(), NodeId(1));
+    let export =
+        node.handle().export(Consistency::Linearizable).wait(TIMEOUT).unwrap().into_result().unwrap();
+    let options = Options { epoch: IMPORTED_EPOCH, ..Options::default() };
+    write_with(to, |directory| {
+        export.import(&mut open_storage(directory, IMPORTED), &[IMPORTED], &options).unwrap()
     });
 }
