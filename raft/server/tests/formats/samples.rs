@@ -209,7 +209,7 @@ fn write_with<T>(to: &Path, write: impl FnOnce(&Path) -> T) {
 
 pub(crate) fn write_lone_server(to: &Path) {
     write_with(to, |directory| {
-        fill(&builder(&directory.join("1")).start(Store::default()).unwrap(), directory)
+        fill(&builder(&directory.join("1")).start(Store::default()).unwrap(), directory);
     });
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn write_backup(to: &Path) {
 
 pub(crate) fn write_on_disk_state(to: &Path) {
     write_with(to, |directory| {
-        fill(&builder(&directory.join("1")).start(Database::on_disk()).unwrap(), directory)
+        fill(&builder(&directory.join("1")).start(Database::on_disk()).unwrap(), directory);
     });
 }
 
@@ -305,6 +305,6 @@ pub(crate) fn write_imported_node(to: &Path) {
         node.handle().export(Consistency::Linearizable).wait(TIMEOUT).unwrap().into_result().unwrap();
     let options = Options { epoch: IMPORTED_EPOCH, ..Options::default() };
     write_with(to, |directory| {
-        export.import(&mut open_storage(directory, IMPORTED), &[IMPORTED], &options).unwrap()
+        export.import(&mut open_storage(directory, IMPORTED), &[IMPORTED], &options).unwrap();
     });
 }

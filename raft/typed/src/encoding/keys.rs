@@ -109,7 +109,7 @@ impl KeyCounts {
     pub(super) fn new(original: &[u8], reencoded: &[u8]) -> Result<Self, Error> {
         let mut paths = BTreeMap::<u64, PathCounts>::new();
         for_each_key(reencoded, |key| {
-            paths.entry(key.path.hash).or_default().reencoded[key.content as usize] += 1
+            paths.entry(key.path.hash).or_default().reencoded[key.content as usize] += 1;
         })?;
         for_each_key(original, |key| {
             if let Some(counts) = paths.get_mut(&key.path.hash) {

@@ -73,7 +73,7 @@ fn for_each_key_with_data(
 fn data_hash(encoded: &[u8], removed_fields: &[&str]) -> Result<u64, Error> {
     let mut sum = 0_u64;
     for_each_key_with_data(encoded, removed_fields, |key| {
-        sum = sum.wrapping_add(hash((key.path.hash, key.data)))
+        sum = sum.wrapping_add(hash((key.path.hash, key.data)));
     })?;
     Ok(sum)
 }

@@ -17,6 +17,7 @@ use super::*;
 struct Seconds(Duration);
 
 impl From<f64> for Seconds {
+    #[expect(clippy::cast_possible_truncation, reason = "the rounding is what is tested")]
     fn from(seconds: f64) -> Self {
         Self(Duration::new(seconds as u64, (seconds.fract() * 1e9) as u32))
     }

@@ -306,16 +306,27 @@ summing_release!(Renamed, 2, total);
 summing_release!(WithEarlyField, 2, sum, flag = 1);
 summing_release!(WithEmptyField, 2, sum, flag = 0);
 
+/// Like [`upgrade_to`], for two workloads that are their own states.
+fn upgrade<O, N>() -> String
+where
+    O: TypedWorkload<State: Replicated> + Default,
+    N: TypedWorkload<State: Replicated> + Default,
+{
+    let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
+    let workload = typed(N::default()).upgraded_from(typed(O::default()));
+    run(plan, workload, false).violation.map(|violation| violation.to_string()).unwrap_or_default()
+}
+
 #[test]
 fn state_field_that_a_release_would_lose_is_detected() {
-    let upgrade = |old: Workload, new: Workload| {
-        let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 8).to_plan();
-        run(plan, new.upgraded_from(old), false).violation.map(|it| it.to_string()).unwrap_or_default()
-    };
-    let found = upgrade(typed(Summing::default()), typed(Renamed::default()));
+    let found = upgrade::<Summing, Renamed>();
     assert!(found.contains("add \"sum\" to `Replicated::REMOVED_FIELDS`"), "{found}");
-    let found = upgrade(typed(Summing::default()), typed(WithEarlyField::default()));
+    let found = upgrade::<Summing, WithEarlyField>();
     assert!(found.contains("`flag`; keep a new field empty"), "{found}");
-    assert_eq!(upgrade(typed(Summing::default()), typed(WithEmptyField::default())), "");
-    assert_eq!(upgrade(typed(Flagged::default()), typed(Unflagged::default())), "");
+    assert_eq!(upgrade::<Summing, WithEmptyField>(), "");
+}
+
+#[test]
+fn removed_field_that_is_listed_passes() {
+    assert_eq!(upgrade::<Flagged, Unflagged>(), "");
 }
