@@ -173,9 +173,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let (command, reencoded) = decode_and_reencode::<T>(bytes, Limits::VALUE)?;
     if let Some(reencoded) = reencoded {
-        let original = fingerprint(&command)?;
         require_none_ignored(bytes, &reencoded, |probe| {
-            decode::<T>(probe).is_ok_and(|decoded| fingerprint(&decoded).is_ok_and(|it| it == original))
+            decode::<T>(probe).is_ok_and(|decoded| fingerprint(&decoded).ok() == fingerprint(&command).ok())
         })?;
     }
     Ok(command)

@@ -9,6 +9,7 @@
 //! after a restart.
 
 use crate::{
+    Options,
     consensus::{NodeId, RawNode, Term},
     transport::Transport,
     util::list,
@@ -25,10 +26,10 @@ pub(crate) struct AwaitedVoters {
 impl AwaitedVoters {
     /// Returns the voters that a starting node must wait for. A node that has stored a term has finished waiting,
     /// and one that is not an initial voter takes part only once a leader has added it.
-    pub(crate) fn new(raw: &RawNode) -> Self {
+    pub(crate) fn new(raw: &RawNode, options: &Options) -> Self {
         let id = raw.id();
         let voters = &raw.membership().voters;
-        if raw.hard_state().term > Term::ZERO || !voters.contains(id) {
+        if !options.overrides.await_voters || raw.hard_state().term > Term::ZERO || !voters.contains(id) {
             return Self::default();
         }
         Self { voters: voters.nodes().filter(|voter| *voter != id).collect(), is_campaign_deferred: false }

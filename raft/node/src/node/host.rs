@@ -296,9 +296,7 @@ impl HostExt for Host {
         let (mut driver, mut applier) =
             Driver::open(config, options, state_machine, &storage, conditions, seed)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
-        if driver.context.options.overrides.await_voters {
-            driver.context.awaited_voters = AwaitedVoters::new(&driver.raw);
-        }
+        driver.context.awaited_voters = AwaitedVoters::new(&driver.raw, &driver.context.options);
         let inner = &self.inner;
         let to_loop = self.next_sender();
         driver.proposals.budget = inner.budget.share();

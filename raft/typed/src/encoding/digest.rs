@@ -91,16 +91,21 @@ impl AddAssign for Digest {
 /// variants with equal fields.
 pub(crate) type Fingerprint<T> = (u64, Discriminant<T>);
 
-/// Returns the fingerprint of a value.
+/// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
+/// depth.
 pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher = Hasher::<true>::new(Limits::FINGERPRINT);
+    fingerprint_within(value, Limits::NONE)
+}
+
+pub(super) fn fingerprint_within<T: Serialize>(value: &T, limits: Limits) -> Result<Fingerprint<T>, Error> {
+    let mut hasher = Hasher::<true>::new(limits);
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
 
 /// Like [`fingerprint`], but ignores the content of floats and strings, except in map keys. The encoding carries that
 /// content exactly, so only the type itself can change it, for example by rounding.
 pub(super) fn shape<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher = Hasher::<true> { ignores_content: true, ..Hasher::new(Limits::FINGERPRINT) };
+    let mut hasher = Hasher::<true> { ignores_content: true, ..Hasher::new(Limits::NONE) };
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
 

@@ -135,10 +135,8 @@ impl KeyCounts {
     /// Returns whether `key` has data, and may be missing although its path has enough keys. The type may have ignored
     /// it in one array element, and added an empty default with the same name to another.
     pub(super) fn is_hidden(&self, key: &Key<'_>) -> bool {
-        let counts_of = |path: &Path<'_>| self.0.get(&path.hash);
-        let (Some(counts), Some(parent)) = (counts_of(key.path), key.path.parent.and_then(counts_of)) else {
-            return false;
-        };
+        let Some(counts) = self.0.get(&key.path.hash) else { return false };
+        let Some(parent) = key.path.parent.and_then(|parent| self.0.get(&parent.hash)) else { return false };
         let has_room_for_default = counts.original.iter().sum::<u32>() < parent.maps;
         key.content == Content::Data && has_room_for_default && self.shortfall(key).is_some()
     }

@@ -44,8 +44,8 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// A fingerprint sees the compact form of a type, which can be a few levels deeper than its encoding.
-    pub(super) const FINGERPRINT: Self = Self { levels: [160, 320], ..Self::VALUE };
+    /// No effective limit, for values whose depth was already checked. No stack can hold this many levels.
+    pub(super) const NONE: Self = Self { levels: [u16::MAX; 2], ..Self::VALUE };
 
     /// The limits for any value. The container limit matches `serde_json`'s. The wrapper limit allows one `Option` and
     /// one newtype per container.

@@ -10,6 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     BUFFER_BYTES, OTHER_VALUE,
     deserializer::Deserializer,
+    digest::fingerprint_within,
     error::{EncodingError, Error, reason},
     fingerprint,
     input::{Input, Lent},
@@ -49,7 +50,15 @@ pub(crate) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
     value: &T,
     output: &mut dyn Write,
 ) -> Result<(), WriteError> {
-    let original = fingerprint(value)?;
+    // This comes first, so that a later change of the value is not blamed on its type.
+    let original = match fingerprint_within(value, Limits::VALUE) {
+        Ok(original) => original,
+        Err(_) => {
+            // A fingerprint sees the compact form of a type, which may be deeper than its encoding.
+            write(value, &mut io::sink())?;
+            fingerprint(value)?
+        }
+    };
     // Returns the encoding of the decoded value, if that differs.
     let verify = move |source: &mut dyn Read| {
         let decoded = read::<T>(source, None)?;

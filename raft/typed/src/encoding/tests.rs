@@ -289,7 +289,14 @@ fn value_is_rejected_before_encoding_overflows_the_stack() {
             [Self].serialize(serializer)
         }
     }
+    impl<'de> Deserialize<'de> for Endless {
+        fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            IgnoredAny::deserialize(deserializer).map(|_| Self)
+        }
+    }
     assert!(write(&Endless, &mut io::sink()).unwrap_err().to_string().contains("nested"));
+    let Err(WriteError::Io(error)) = write_verified(&Endless, &mut io::sink()) else { panic!() };
+    assert!(error.to_string().contains("nested") && sample(&Endless).is_err());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that each layout of version 1 is told from the other. `server/format_tests.rs` checks the golden records.
+//! Tests that the two layouts of version 1 are distinguished. `server/format_tests.rs` checks the golden records.
 
 use std::{fs, net::TcpListener, thread, time::Duration};
 
