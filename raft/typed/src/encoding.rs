@@ -168,6 +168,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 /// Decodes a command from the log. Unlike [`decode`], this fails if the type [ignores a field](super#unknown-fields): a
 /// server that went on would apply the command differently from what its sender and the other servers expect.
 ///
+/// Proving that can take a decoding for each key, so check untrusted input with [`decode_new_command`] instead.
+///
 /// # Errors
 /// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {

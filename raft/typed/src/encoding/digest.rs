@@ -274,9 +274,9 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
         self
     }
 
-    /// Adds the content of a float or a string.
+    /// Adds the content of a float, a string or a byte string.
     fn content(&mut self, kind: Kind, bytes: &[u8]) -> &mut Self {
-        if self.ignores_content {
+        if self.ignores_content && !matches!(kind, Kind::Bytes) {
             self.word(kind, 0)
         } else if self.sample_left.is_some() {
             self.word(kind, bytes.len() as u64).bytes(kind, &bytes[..bytes.len().min(SAMPLE_PREFIX as usize)])
@@ -445,7 +445,7 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         serialize_f64(value: f64) => |it| it.float(value, &value.to_le_bytes());
         serialize_char(value: char) => |it| it.detail(Kind::Char, []).bytes(Kind::Text, value.encode_utf8(&mut [0; 4]));
         serialize_str(value: &str) => |it| it.content(Kind::Text, value.as_bytes());
-        serialize_bytes(value: &[u8]) => |it| if it.ignores_content { it.bytes(Kind::Bytes, value) } else { it.content(Kind::Bytes, value) };
+        serialize_bytes(value: &[u8]) => |it| it.content(Kind::Bytes, value);
         serialize_none() => |it| it.word(Kind::None, 0);
         serialize_unit() => |it| it.word(Kind::Unit, 0);
         serialize_unit_struct(name: &str) => |it| it.detail(Kind::Struct, name).word(Kind::Unit, 0);

@@ -141,7 +141,7 @@ impl KeyCounts {
         key.content == Content::Data && has_room_for_default && self.shortfall(key).is_some()
     }
 
-    /// Returns the outermost field that `path` in a [residue](super::residue) went missing with.
+    /// Returns the outermost missing field on a `path` in a [residue](super::residue).
     pub(super) fn outermost_missing<'a>(&self, path: &'a Path<'a>) -> &'a Path<'a> {
         match path.parent {
             Some(parent) if path.is_untyped && !self.0.contains_key(&parent.hash) => {
