@@ -220,6 +220,10 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Zero, `false`, `None`, an empty string, and a collection or struct of such values count as no data. Data that
     /// reappears under another name, as with `alias`, is not lost.
+    ///
+    /// Two kinds of fields can be reported although nothing is lost, and must then be listed too: one with
+    /// `skip_deserializing` that only some elements of a list or tuple have, and one inside `tag`, `untagged` or
+    /// `flatten` whose stored value a new `skip_serializing_if` omits.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// Whether [`apply`](Self::apply), or a method that handles time or epochs, may block or take more than a few

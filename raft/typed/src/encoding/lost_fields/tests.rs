@@ -131,6 +131,11 @@ fn field_that_the_type_writes_but_ignores_is_not_lost() {
         cached: u8,
     }
     assert_eq!(lost::<Vec<Named>>(&json!([{ "type": "Named", "cached": 1 }])), None);
+    // Next to a map without that key, the counts are those of a field that one element has lost.
+    assert_eq!(
+        lost::<(Named, Account)>(&json!([{ "type": "Named", "cached": 1 }, { "owner": 0 }])).unwrap(),
+        "cached"
+    );
     let named = json!({ "type": "Named", "cached": 0 });
     assert_eq!(lost::<(Named, Account)>(&json!([named, { "owner": 2 }])).unwrap(), "owner");
 }
