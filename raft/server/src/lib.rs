@@ -106,6 +106,7 @@ mod rpc;
 pub mod server;
 mod sessions;
 pub mod state;
+mod status;
 mod task;
 
 use quorate_env::{self as env, group, health, util};

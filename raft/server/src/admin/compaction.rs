@@ -2,15 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Admin, AdminError, ServerStatus,
-    rpc::{self, Rpc as _},
-};
+use super::{Admin, AdminError, ServerStatus};
 use crate::{
     NodeId,
-    client::value_in,
     env::{self, Instant, thread},
-    protocol::{AdminCommand, AdminRequest, Response},
+    protocol::{AdminCommand, ErrorResponse, RpcError, rpc},
     task::block_on,
     util::backoff::BackoffRange,
 };
@@ -52,24 +48,24 @@ impl Admin {
                 };
             };
             let error = self.compact_server(server, address).err();
-            let after = block_on(self.call(server, address, &rpc::GetServerStatus.into()));
-            let bytes_after = after.and_then(rpc::GetServerStatus::decode).ok().as_ref().map(bytes);
+            let after = block_on(self.call(server, address, rpc::GetServerStatus));
+            let bytes_after = after.ok().as_ref().map(bytes);
             Compaction { server, bytes_before: Some(bytes(before)), bytes_after, error }
         };
         Ok(status.addresses.iter().map(compact).collect())
     }
 
     fn compact_server(&self, server: NodeId, address: Option<&str>) -> Result<(), String> {
-        let request = AdminRequest::Execute { id: env::random_u64(), command: AdminCommand::Compact }.into();
+        let request = rpc::Execute(env::random_u64(), AdminCommand::Compact);
         let mut backoff = BackoffRange::REQUEST.start();
         let mut progressed = Instant::now();
         loop {
-            match block_on(self.call(server, address, &request)) {
-                Ok(Response::Done) => return Ok(()),
-                Ok(Response::OperationRejected(_, message)) => return Err(message),
-                Ok(Response::InProgress(_)) => progressed = Instant::now(),
-                _ if progressed.elapsed() < self.timeout => {}
-                other => return other.and_then(value_in).map_err(|error| error.to_string()),
+            match block_on(self.call(server, address, request.clone())) {
+                Ok(()) => return Ok(()),
+                Err(RpcError::Server(ErrorResponse::OperationRejected(_, message))) => return Err(message),
+                Err(RpcError::Server(ErrorResponse::InProgress(_))) => progressed = Instant::now(),
+                Err(_) if progressed.elapsed() < self.timeout => {}
+                Err(error) => return Err(error.to_string()),
             }
             thread::sleep(backoff.next());
         }

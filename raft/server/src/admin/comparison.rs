@@ -6,19 +6,14 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
-use serde::{Deserialize, Serialize};
-
-use super::{
-    Admin, ClusterStatus, ReplicaStatus,
-    rpc::{self, Rpc as _},
-};
+use super::{Admin, ClusterStatus, Comparison, ReplicaStatus};
 use crate::{
     NodeId,
-    client::RpcError,
     consensus::LogIndex,
     env::Instant,
     group::{GroupId, describe_group},
-    protocol::StateHash,
+    protocol::{RpcError, rpc},
+    status::StateHash,
     task::sleep,
     util::backoff::BackoffRange,
 };
@@ -31,25 +26,6 @@ const COMPUTE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const OTHER_PROGRAM: &str = "it runs a different binary, which may represent the same state differently";
 const ALONE: &str = "there is no other replica to compare it with";
-
-/// The result of comparing the states of a group's replicas at one log index. Returned by
-/// [`GroupAdmin::verify`](super::GroupAdmin::verify).
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Comparison {
-    /// The name of the group.
-    pub group: String,
-    /// The log index at which the states were compared, or 0 if none were compared.
-    pub index: LogIndex,
-    /// The last earlier index at which the states are known to have been equal, or 0. If they have diverged,
-    /// the cause is an entry after this index, up to and including [`index`](Self::index).
-    pub equal_at: LogIndex,
-    /// The compared servers, grouped by identical state, largest group first.
-    pub states: Vec<Vec<NodeId>>,
-    /// The servers whose replicas were not compared, each with the reason.
-    pub unchecked: BTreeMap<NodeId, String>,
-}
 
 /// Each replica's status, or the error from requesting it.
 type Replicas = BTreeMap<NodeId, Result<ReplicaStatus, RpcError>>;
@@ -136,10 +112,8 @@ impl Admin {
             // Each `Digest` entry makes every replica copy its state, so append another only if the previous
             // one was lost.
             if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
-                let request = rpc::AddDigest(group).into();
-                let response =
-                    self.call(best.server, status.addresses[&best.server].as_deref(), &request).await;
-                if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
+                let address = status.addresses[&best.server].as_deref();
+                if let Ok(index) = self.call(best.server, address, rpc::AddDigest(group)).await {
                     return self.compare(group, name, index, replicas, &status.answering()).await;
                 }
                 after = None;
@@ -273,7 +247,7 @@ impl fmt::Display for Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ReplicaDigest;
+    use crate::status::ReplicaDigest;
 
     const HASH: StateHash = StateHash { value: 1, program: 1, version: 1, layout: 1 };
     const WRONG: StateHash = StateHash { value: 2, ..HASH };

@@ -31,14 +31,11 @@
 //! A **server** is identified by its address or its ID, either as a [`NodeId`](crate::NodeId) or as a string
 //! such as `n3`. A **group** is identified by its name. The main group's name is [`MAIN_GROUP`].
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
-
 mod compaction;
 mod comparison;
 mod health;
 mod operation;
 mod requests;
-pub(crate) mod rpc;
 mod status;
 
 use std::{
@@ -53,17 +50,15 @@ use std::{
 use self::requests::Link;
 pub use self::{
     compaction::Compaction,
-    comparison::Comparison,
     health::Health,
     operation::{AdminError, Operation},
-    status::{ClusterStatus, Event, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
+    status::ClusterStatus,
 };
 pub(crate) use self::{
     health::{Unhealthy, VoterHealth},
     operation::{BlockedOn, rejected, spawn as spawn_operation},
     requests::LocalServer,
 };
-pub use crate::protocol::RejectionCause;
 use crate::{
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
@@ -71,13 +66,15 @@ use crate::{
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
     metadata::ServerId,
-    protocol::AdminCommand,
+    protocol::{AdminCommand, rpc},
     state::State,
     task::{block_on, join_all},
 };
 pub use crate::{
     group::MAIN_NAME as MAIN_GROUP,
     node::{Condition, ConditionKind, Failure, FailureCause, MemberStatus, Method, ReplicaRole, Severity},
+    protocol::RejectionCause,
+    status::{Comparison, Event, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
 };
 
 /// The default timeout for server responses.
@@ -207,7 +204,7 @@ impl Admin {
         let mut groups = BTreeMap::<GroupId, GroupStatus>::new();
         loop {
             let request = rpc::ListGroups(groups.keys().next_back().copied().unwrap_or(GroupId::MAIN));
-            let page = self.ask_any(request.clone())?;
+            let page = self.ask_any(&request)?;
             if page.is_empty() {
                 return Ok(groups.into_values().collect());
             }

@@ -7,24 +7,20 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, rejected,
-    rpc::{self, Rpc},
-};
+use super::{Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, rejected};
 use crate::{
     NodeId,
     admin::RejectionCause,
     backup::{self, CopyError, Manifest, Output},
-    client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, expand_seeds, value_in},
+    client::{ConnectionPool, Diagnosis, GroupRef, Outage, Preference, Router, expand_seeds},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
     node::RejectionReason,
-    protocol::{AdminCommand, AdminRequest, Request, Response},
+    protocol::{AdminCommand, AdminRequest, ErrorResponse, Request, Response, Rpc, RpcError, rpc},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
-    util::oneshot,
-    util::{backoff::BackoffRange, tap::Tap},
+    util::{backoff::BackoffRange, oneshot, tap::Tap},
 };
 
 /// An accepted operation fails if no server with a known leader responds for this long. This exceeds the
@@ -40,6 +36,12 @@ pub(crate) trait LocalServer: Send + Sync {
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response>;
 
     fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError>;
+}
+
+impl dyn LocalServer {
+    pub(crate) async fn call<R: Rpc>(self: Arc<Self>, request: R) -> Result<R::Reply, RpcError> {
+        R::decode(self.serve(request.into()).await)
+    }
 }
 
 /// The server that executes the operations.
@@ -62,18 +64,16 @@ impl Admin {
     }
 
     /// Sends a request to `server` at `address`. The in-process server needs no address.
-    pub(super) async fn call(
+    pub(super) async fn call<R: Rpc>(
         &self,
         server: NodeId,
         address: Option<&str>,
-        request: &Request,
-    ) -> Result<Response, RpcError> {
+        request: R,
+    ) -> Result<R::Reply, RpcError> {
         let server = ServerId::of(server);
         match &self.link {
             Link::Local(local) if local.id() == server => {
-                timeout(self.timeout, Arc::clone(local).serve(request.clone()))
-                    .await
-                    .ok_or(RpcError::NoResponse)
+                timeout(self.timeout, Arc::clone(local).call(request)).await.ok_or(RpcError::NoResponse)?
             }
             Link::Local(_) => {
                 self.pool
@@ -93,23 +93,22 @@ impl Admin {
         servers: BTreeMap<NodeId, Option<String>>,
         request: R,
     ) -> BTreeMap<NodeId, Result<R::Reply, RpcError>> {
-        let request = &request.into();
+        let request = &request;
         let ask = |(server, address): (NodeId, Option<String>)| async move {
-            (server, self.call(server, address.as_deref(), request).await.and_then(R::decode))
+            (server, self.call(server, address.as_deref(), request.clone()).await)
         };
         join_all(servers.into_iter().map(ask)).await.into_iter().collect()
     }
 
     /// Collects statuses from the known servers, and then from any other servers that they list.
     pub(super) async fn collect_status(&self) -> Result<ClusterStatus, AdminError> {
-        let request = &rpc::GetServerStatus.into();
         let ask = |address: String| async move {
-            let response = self.pool.to(&address).call(request, self.timeout).await;
-            (Some(address), response.and_then(rpc::GetServerStatus::decode))
+            let status = self.pool.to(&address).call(rpc::GetServerStatus, self.timeout).await;
+            (Some(address), status)
         };
         let mut answers = BTreeMap::new();
         if let Link::Local(local) = &self.link {
-            let own = rpc::GetServerStatus::decode(Arc::clone(local).serve(request.clone()).await);
+            let own = Arc::clone(local).call(rpc::GetServerStatus).await;
             answers.insert(own.as_ref().ok().and_then(|own| own.address.clone()), own);
         }
         loop {
@@ -155,53 +154,60 @@ impl Admin {
     }
 
     /// Returns the reply from any server that can handle the request.
-    pub(super) fn ask_any<R: Rpc>(&self, request: R) -> Result<R::Reply, AdminError> {
-        R::decode(self.request(&request.into(), false)?)
-            .or_else(|error| rejected(RejectionCause::NotPossible, error.to_string()))
+    pub(super) fn ask_any<R: Rpc>(&self, request: &R) -> Result<R::Reply, AdminError> {
+        self.request(request, false)
     }
 
     /// Tries the servers in turn until one that knows a leader responds. Fails immediately if no server is
     /// reachable, unless `resumes` is set, which marks a poll for an operation that was already accepted.
-    fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
+    fn request<R: Rpc>(&self, request: &R, resumes: bool) -> Result<R::Reply, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
         let begin = Instant::now();
         let mut backoff = BackoffRange::REQUEST.start();
         let mut is_running = resumes;
         loop {
             let outcome = match &self.link {
-                Link::Local(local) => Ok(block_on(Arc::clone(local).serve(request.clone()))),
+                Link::Local(local) => block_on(Arc::clone(local).call(request.clone())),
                 Link::Remote(router) => {
                     let (sender, response) = oneshot::channel();
                     let rest = limit.saturating_sub(begin.elapsed());
-                    router.send(request, Box::new(|result| sender.send(result)));
-                    block_on_timeout(response, rest).flatten().unwrap_or(Err(CallError::UNANSWERED))
+                    router.send(request.clone().into(), Box::new(|result| sender.send(result)));
+                    let response = block_on_timeout(response, rest).flatten();
+                    response.unwrap_or(Err(RpcError::NoResponse)).and_then(R::decode)
                 }
             };
             match outcome {
-                Ok(Response::OperationRejected(cause, message)) => return rejected(cause, message),
-                Ok(Response::Failed(reason)) => return rejected(RejectionCause::NotPossible, reason),
-                Ok(Response::Forbidden(needs)) => {
-                    return rejected(RejectionCause::Forbidden, RpcError::Forbidden(needs).to_string());
-                }
+                Ok(reply) => return Ok(reply),
                 // Only the in-process server's `Stopped` response gets here, because a router fails over to
                 // another server instead.
-                Ok(Response::Rejected { reason: RejectionReason::Stopped, .. }) => {
+                Err(error) if error.rejection_reason() == Some(RejectionReason::Stopped) => {
                     return Err(AdminError::Aborted);
                 }
                 // Keep retrying. If the connection was lost, the server may have stopped because the
                 // operation removed it.
-                Ok(Response::Rejected { .. }) | Err(CallError::Unknown(_)) => is_running = true,
-                Ok(response) => return Ok(response),
+                Err(
+                    RpcError::Server(ErrorResponse::Rejected { .. })
+                    | RpcError::NoResponse
+                    | RpcError::Abandoned,
+                ) => {
+                    is_running = true;
+                }
+                Err(RpcError::Server(error)) => return Err(admin_error(error)),
+                Err(error @ RpcError::Undecodable(_)) => {
+                    return rejected(RejectionCause::NotPossible, error.to_string());
+                }
                 Err(_) => {}
             }
             // The in-process server keeps executing its operation until it stops.
             let is_endless = resumes && matches!(self.link, Link::Local(_));
             if !is_running || (begin.elapsed() >= limit && !is_endless) {
                 return Err(match &self.link {
-                    Link::Remote(router) if router.is_unauthenticated() => {
-                        AdminError::Unauthenticated(router.last_errors().to_string())
-                    }
-                    Link::Remote(router) => AdminError::Unreachable(router.last_errors().to_string()),
+                    Link::Remote(router) => match router.diagnose_timeout() {
+                        Diagnosis { outage: Some(Outage::Unauthenticated), servers } => {
+                            AdminError::Unauthenticated(servers.to_string())
+                        }
+                        Diagnosis { servers, .. } => AdminError::Unreachable(servers.to_string()),
+                    },
                     Link::Local(_) => AdminError::Unreachable("the local server knows no leader".to_owned()),
                 });
             }
@@ -211,18 +217,14 @@ impl Admin {
 
     /// Resolves an address or an ID string, such as `n3`, to a server ID.
     pub(super) fn find_server(&self, server: &str) -> Result<ServerId, AdminError> {
-        match self.ask_any(rpc::FindServer(server.to_owned())) {
+        match self.ask_any(&rpc::FindServer(server.to_owned())) {
             // This client may reach the server at an address that the cluster does not know, for example
             // through a proxy.
             Err(error @ AdminError::Rejected { .. })
                 if self.pool.seeds().iter().any(|seed| seed == server) =>
             {
-                let response =
-                    block_on(self.pool.to(server).call(&rpc::GetServerStatus.into(), self.timeout));
-                response
-                    .and_then(rpc::GetServerStatus::decode)
-                    .map(|status| ServerId::of(status.id))
-                    .or(Err(error))
+                let status = block_on(self.pool.to(server).call(rpc::GetServerStatus, self.timeout));
+                status.map(|status| ServerId::of(status.id)).or(Err(error))
             }
             found => found,
         }
@@ -234,28 +236,23 @@ impl Admin {
         if name == MAIN_GROUP {
             return Ok(GroupId::MAIN);
         }
-        match self.request(&Request::FindGroup { name: name.to_owned(), must_exist: current }, false) {
-            Ok(Response::Group(group)) => Ok(group),
-            _ if !current => self.find_group(name, true),
-            other => unexpected(other?),
+        match self.ask_any(&rpc::FindGroup(name.to_owned(), current)) {
+            Err(_) if !current => self.find_group(name, true),
+            result => result,
         }
     }
 
     /// Asks a server to execute an operation, and waits for it to complete.
     pub(super) fn execute(&self, command: AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        let request = AdminRequest::Execute { id: env::random_u64(), command }.into();
-        let mut response = self.request(&request, false)?;
+        let request = rpc::Execute(env::random_u64(), command);
+        let mut result = self.request(&request, false);
         let mut backoff = BackoffRange::REQUEST.start();
-        while let Response::InProgress(text) = response {
+        while let Err(AdminError::InProgress(text)) = result {
             blocked_on.set(text);
             thread::sleep(backoff.next());
-            response = self.request(&request, true)?;
+            result = self.request(&request, true);
         }
-        match response {
-            Response::Done => Ok(()),
-            Response::Unknown => Err(AdminError::Aborted),
-            other => unexpected(other),
-        }
+        result
     }
 
     /// Saves a backup, trying each server in turn. The output is not opened until a server has responded.
@@ -316,11 +313,17 @@ enum BackupSource<'a> {
     Remote(String),
 }
 
-fn unexpected<T>(response: Response) -> Result<T, AdminError> {
-    rejected(
-        RejectionCause::NotPossible,
-        value_in::<()>(response).err().unwrap_or(RpcError::NoResponse).to_string(),
-    )
+/// Converts a server's final error.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors have no cause of their own")]
+fn admin_error(error: ErrorResponse) -> AdminError {
+    let cause = match error {
+        ErrorResponse::InProgress(text) => return AdminError::InProgress(text),
+        ErrorResponse::Unknown => return AdminError::Aborted,
+        ErrorResponse::OperationRejected(cause, _) => cause,
+        ErrorResponse::Forbidden(_) => RejectionCause::Forbidden,
+        _ => RejectionCause::NotPossible,
+    };
+    AdminError::Rejected { cause, message: error.to_string() }
 }
 
 /// Builds the error to return when the request failed on every server.
@@ -331,7 +334,7 @@ fn error_of(answers: &BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) 
         })
     };
     let text = errors().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ");
-    match errors().find(|(_, error)| matches!(error, RpcError::Forbidden(_))) {
+    match errors().find(|(_, error)| matches!(error, RpcError::Server(ErrorResponse::Forbidden(_)))) {
         Some((_, forbidden)) => {
             AdminError::Rejected { cause: RejectionCause::Forbidden, message: forbidden.to_string() }
         }

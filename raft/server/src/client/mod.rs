@@ -25,8 +25,8 @@ pub use self::{
 };
 pub(crate) use self::{
     connection::{
-        ClusterPin, Connection, ConnectionPool, Download, Forwarder, GroupRef, Preference, Router, RpcError,
-        expand_seed, expand_seeds, value_in,
+        ClusterPin, Connection, ConnectionPool, Diagnosis, Download, Forwarder, GroupRef, Outage, Preference,
+        Router, expand_seed, expand_seeds,
     },
     pending::Waitable,
 };

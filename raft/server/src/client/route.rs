@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    connection::{Attempt, ConnectionPool, GroupRef, Preference, Router, RpcResult},
+    connection::{Attempt, ConnectionPool, GroupRef, Outage, Preference, Router},
     queue::{OnOutcomes, OnReplies, Route},
     read::Answer,
     read_table::{Mode, ReadBatch, ReadOutcome},
@@ -17,11 +17,11 @@ use super::{
 use crate::{
     client::CallError,
     node::{Rejection, RejectionReason, StopReason, Ticket, internals::HandleExt as _},
-    protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
+    protocol::{ErrorResponse, ReadReply, ReadResult, RpcError, rpc},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
     task::spawn_inline,
-    util::is_address,
-    util::oneshot,
+    tcp::internals::ConnectError,
+    util::{is_address, oneshot},
 };
 
 /// The route to one group. All clones of a handle share it.
@@ -91,12 +91,12 @@ impl GroupRoute {
     /// servers.
     fn unreachable(&self, preference: Preference) -> Option<CallError> {
         let Ok(Destination::Remote(router)) = self.destination(preference) else { return None };
-        if router.is_group_unknown() {
-            return Some(CallError::NoGroup(self.target.name.as_str().into()));
-        }
-        let error =
-            if router.is_unauthenticated() { CallError::Unauthenticated } else { CallError::Unreachable };
-        Some(error(router.last_errors()))
+        let diagnosis = router.diagnose();
+        Some(match diagnosis.outage {
+            Some(Outage::NoGroup(name)) => CallError::NoGroup(name),
+            Some(Outage::Unauthenticated) => CallError::Unauthenticated(diagnosis.servers),
+            Some(Outage::NoMajority) | None => CallError::Unreachable(diagnosis.servers),
+        })
     }
 
     /// Adds routing context to the error from a request's last attempt.
@@ -122,12 +122,12 @@ impl GroupRoute {
         };
         match (error, self.destination(preference)) {
             (Some(error @ CallError::Unreachable(_)), Ok(Destination::Remote(router)))
-                if router.lacks_majority() =>
+                if matches!(router.diagnose_timeout().outage, Some(Outage::NoMajority)) =>
             {
                 error
             }
             (None | Some(CallError::Unreachable(_)), Ok(Destination::Remote(router))) => {
-                CallError::ReadTimedOut(router.last_errors())
+                CallError::ReadTimedOut(router.diagnose_timeout().servers)
             }
             (
                 None
@@ -146,13 +146,13 @@ impl GroupRoute {
     /// Converts a remote server's response into the outcomes for a read batch.
     fn outcomes_in(
         &self,
-        response: RpcResult,
+        response: Result<ReadReply, CallError>,
         open: &OpenRead,
         count: usize,
         preference: Preference,
     ) -> Vec<ReadOutcome> {
         let error = match response {
-            Ok(Response::Read { results, index }) if !results.is_empty() => {
+            Ok(ReadReply { results, index }) if !results.is_empty() => {
                 self.watermark.end(open, index);
                 let outcome_of = |result| match result {
                     // The client may be newer than the servers, so retry until they are upgraded.
@@ -163,7 +163,7 @@ impl GroupRoute {
                 };
                 return results.into_iter().map(outcome_of).collect();
             }
-            Ok(response) => error_in(&response),
+            Ok(_) => CallError::UNDECIDED,
             Err(error) => error,
         };
         if let Some(RejectionReason::TooLarge { size, max, .. }) = error.rejection_reason() {
@@ -198,8 +198,11 @@ impl Route for GroupRoute {
                 ticket.on_done(|outcome| on_replies(CallError::check(outcome)));
             }
             Ok(Destination::Remote(router)) => {
-                let on_response = |result: RpcResult| on_replies(result.and_then(replies_in));
-                router.send_to_group(GroupRequest::Propose(Batch(commands)), attempt, Box::new(on_response));
+                router.send_to_group(
+                    |group| rpc::Propose(group, commands),
+                    attempt,
+                    |result| on_replies(result.map_err(call_error)),
+                );
             }
             Err(error) => on_replies(Err(error)),
         }
@@ -243,10 +246,11 @@ impl Route for GroupRoute {
             }
             Ok(Destination::Remote(router)) => {
                 let ReadOptions { consistency, in_background } = options;
-                let request = GroupRequest::Read { reads: Batch(batch.reads()), consistency, in_background };
-                let on_response =
-                    move |response| on_outcomes(route.outcomes_in(response, &open, count, preference));
-                router.send_to_group(request, batch.attempt, Box::new(on_response));
+                let reads = batch.reads();
+                let request = move |group| rpc::ReadState(group, reads, consistency, in_background);
+                router.send_to_group(request, batch.attempt, move |result| {
+                    on_outcomes(route.outcomes_in(result.map_err(call_error), &open, count, preference));
+                });
             }
             Err(error) => on_outcomes(self.outcomes_in(Err(error), &open, count, preference)),
         }
@@ -283,20 +287,27 @@ impl Route for GroupRoute {
     }
 }
 
-fn replies_in(response: Response) -> Result<Replies, CallError> {
-    if let Response::Applied(replies) = response { Ok(replies) } else { Err(error_in(&response)) }
-}
-
-/// Converts one server's failure response into a cluster-level error, since another server may still be able
-/// to serve the request.
-const fn error_in(response: &Response) -> CallError {
+/// Converts one server's error into a cluster-level error, since another server may still be able to serve the
+/// request.
+fn call_error(error: RpcError) -> CallError {
     use RejectionReason::{NoLeader, NotLeader, ReadTimeout, UnknownCommand};
-    match *response {
-        Response::Rejected { reason: NotLeader | ReadTimeout, .. } => CallError::rejected(NoLeader),
-        Response::Rejected { reason, .. } => CallError::rejected(reason),
-        Response::GroupRemoved => CallError::GroupRemoved,
-        Response::Forbidden(needs) => CallError::Forbidden { needs },
-        Response::NotUnderstood => CallError::rejected(UnknownCommand),
+    match error {
+        RpcError::Server(ErrorResponse::Rejected { reason: NotLeader | ReadTimeout, .. }) => {
+            CallError::rejected(NoLeader)
+        }
+        RpcError::Server(ErrorResponse::Rejected { reason, .. }) | RpcError::OverLimit(reason) => {
+            CallError::rejected(reason)
+        }
+        RpcError::Server(ErrorResponse::GroupRemoved) => CallError::GroupRemoved,
+        RpcError::Server(ErrorResponse::Forbidden(needs)) => CallError::Forbidden { needs },
+        RpcError::Server(ErrorResponse::NotUnderstood) => CallError::rejected(UnknownCommand),
+        RpcError::Unreachable(error) => match *error {
+            ConnectError::OtherCluster { expected, found } => CallError::OtherCluster { expected, found },
+            ConnectError::AmbiguousCluster { found, other } => CallError::AmbiguousCluster { found, other },
+            _ => CallError::unreachable(),
+        },
+        RpcError::Unavailable => CallError::unreachable(),
+        RpcError::NoResponse => CallError::UNANSWERED,
         _ => CallError::UNDECIDED,
     }
 }

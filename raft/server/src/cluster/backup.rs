@@ -25,7 +25,7 @@ use std::{
 
 use super::{COPY_TIMEOUT, MetadataStore, PAUSE_MAX, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services};
 use crate::{
-    admin::{ClusterStatus, rpc},
+    admin::ClusterStatus,
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
     client::Download,
     consensus::WriteSnapshotFn,
@@ -34,7 +34,7 @@ use crate::{
     health::Kind,
     metadata::ServerId,
     node::{Consistency, Export, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
-    protocol::PeerRequest,
+    protocol::{PeerRequest, rpc},
     replica::Replicas,
     task::{block_on, sleep, timeout, until},
     util::backoff::BackoffRange,

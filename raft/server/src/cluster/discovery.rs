@@ -12,10 +12,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
-    admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
     metadata::{OptionalAddress, ServerId},
-    protocol::{AnnounceReply, ErrorResponse, Response},
+    protocol::{AnnounceReply, ErrorResponse, RpcError, rpc},
     replica::MetadataCache,
     task::{any, sleep},
     util::backoff::BackoffRange,
@@ -83,13 +82,14 @@ pub(crate) async fn discover(
     // If a peer moved and then connected to this server, only the transport may know its new address.
     addresses.extend(pool.transport_addresses());
     addresses.retain(|address| !own.is(address));
-    let request = &rpc::Announce(metadata.server, own.clone()).into();
+    let request = &rpc::Announce(metadata.server, own.clone());
     let mut hints = BTreeSet::new();
-    let ask =
-        |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
+    let ask = |address: String| async move {
+        (pool.to(&address).call(request.clone(), PROBE_TIMEOUT).await, address)
+    };
     let was_removed = any(addresses.into_iter().map(ask), |(response, address)| {
-        let was_removed = matches!(response, Ok(Response::Removed));
-        if let Ok((server, addresses)) = response.and_then(rpc::Announce::decode)
+        let was_removed = matches!(response, Err(RpcError::Server(ErrorResponse::Removed)));
+        if let Ok((server, addresses)) = response
             && server != metadata.server
         {
             // The advertised address may differ from the probed one, which could be a load balancer's.

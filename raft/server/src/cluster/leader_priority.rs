@@ -20,11 +20,12 @@ use super::{
     reconciler::Ticker,
 };
 use crate::{
-    admin::{VoterHealth, rpc},
+    admin::VoterHealth,
     consensus::NodeId,
     env::Instant,
     group::{GroupId, server_of},
     metadata::ServerId,
+    protocol::rpc,
     replica::Replicas,
     task::{block_on_timeout, join_all, sleep},
     util::backoff::BackoffRange,

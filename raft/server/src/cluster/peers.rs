@@ -9,11 +9,11 @@ use std::{
 
 use super::PROBE_TIMEOUT;
 use crate::{
-    admin::{Admin, ClusterStatus, LocalServer, rpc::Rpc},
-    client::{ClusterPin, Connection, ConnectionPool, RpcError},
+    admin::{Admin, ClusterStatus, LocalServer},
+    client::{ClusterPin, Connection, ConnectionPool},
     group::GroupId,
     metadata::ServerId,
-    protocol::{GroupRequest, Request, Response},
+    protocol::{Rpc, RpcError, rpc},
     replica::MetadataCache,
     task::{join_all, timeout},
     tcp::{TcpOptions, TcpTransport},
@@ -64,42 +64,17 @@ impl Peers {
         self.pool.close();
     }
 
-    /// Sends a request to `server` and waits up to `limit` for the response.
-    pub(super) async fn send(
-        &self,
-        server: ServerId,
-        request: impl Into<Request>,
-        limit: Duration,
-    ) -> Result<Response, RpcError> {
-        match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server) {
-            Some(local) => timeout(limit, local.serve(request.into())).await.ok_or(RpcError::NoResponse),
-            None => {
-                self.connection_to(server)
-                    .map_err(|_| RpcError::NoAddress)?
-                    .call(&request.into(), limit)
-                    .await
-            }
-        }
-    }
-
-    /// Like [`send`](Self::send), to whichever server is at `address`.
-    pub(super) async fn send_to(
-        &self,
-        address: &str,
-        request: impl Into<Request>,
-        limit: Duration,
-    ) -> Result<Response, RpcError> {
-        self.pool.to(address).call(&request.into(), limit).await
-    }
-
-    /// Like [`send`](Self::send), for a request that returns a value.
+    /// Sends a request to `server` and waits up to `limit` for the reply.
     pub(super) async fn call<R: Rpc>(
         &self,
         server: ServerId,
         request: R,
         limit: Duration,
     ) -> Result<R::Reply, RpcError> {
-        R::decode(self.send(server, request, limit).await?)
+        match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server) {
+            Some(local) => timeout(limit, local.call(request)).await.ok_or(RpcError::NoResponse)?,
+            None => self.connection_to(server).map_err(|_| RpcError::NoAddress)?.call(request, limit).await,
+        }
     }
 
     /// Calls `servers` concurrently and returns the successful replies.
@@ -122,8 +97,8 @@ impl Peers {
 
     /// Returns whether `server` responds and is running a replica of the group.
     pub(super) async fn is_running(&self, group: GroupId, server: ServerId) -> bool {
-        let response = self.send(server, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
-        matches!(response, Ok(Response::Topology(topology)) if topology.has_replica)
+        let topology = self.call(server, rpc::GetTopology(group), PROBE_TIMEOUT).await;
+        topology.is_ok_and(|topology| topology.has_replica)
     }
 
     /// Returns the subset of `servers` that is running.

@@ -20,7 +20,7 @@ use crate::{
     client::{ConnectionPool, expand_seeds},
     group::GroupId,
     health::{Conditions, Kind},
-    protocol::GroupRequest,
+    protocol::rpc,
     task::{join_all, sleep},
     tcp::internals::TransportExt as _,
     util::backoff::BackoffRange,
@@ -133,7 +133,7 @@ pub(crate) async fn find_rival(
 ) -> Option<Rival> {
     let probe = async |address: String| {
         // The handshake identifies the cluster, so the response itself does not matter.
-        let response = pool.to(&address).call(&GroupRequest::Topology.to(GroupId::MAIN), PROBE_TIMEOUT).await;
+        let response = pool.to(&address).call(rpc::GetTopology(GroupId::MAIN), PROBE_TIMEOUT).await;
         let cluster = response.err()?.other_cluster()?;
         if predecessors.contains(&cluster) { None } else { Some(Rival { address, cluster }) }
     };

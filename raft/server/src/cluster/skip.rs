@@ -10,17 +10,14 @@ use super::{
     GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker,
 };
 use crate::{
-    admin::{
-        AdminError, BlockedOn, RejectionCause, rejected,
-        rpc::{self, Rpc as _},
-    },
+    admin::{AdminError, BlockedOn, RejectionCause, rejected},
     consensus::{LogIndex, NodeId},
     data_dir::Skips,
     group::GroupId,
     log::internals::LogRepair as _,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{Failure, FailureCause, Method},
-    protocol::{ErrorResponse, Response},
+    protocol::{ErrorResponse, RpcError, rpc},
     replica::{Failures, Replicas, Runtime},
     task::{TaskSet, block_on, join_all, sleep, timeout},
     util::backoff::BackoffRange,
@@ -93,21 +90,21 @@ impl Skipper {
     ) -> Result<Vec<NodeId>, AdminError> {
         let ask = async |node| {
             let request = rpc::PromiseSkip(group, index, round);
-            (node, self.peers.send(ServerId::of(node), request, PROBE_TIMEOUT).await)
+            (node, self.peers.call(ServerId::of(node), request, PROBE_TIMEOUT).await)
         };
         let mut members = Vec::new();
         let mut waiting = Vec::new();
         for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
             match response {
-                Ok(promise @ Response::Value(_)) => {
-                    members.extend(
-                        rpc::PromiseSkip::decode(promise)
-                            .or_else(|it| rejected(RejectionCause::NotPossible, it.to_string()))?,
-                    );
+                Ok(promised) => members.extend(promised),
+                Err(error @ RpcError::Undecodable(_)) => {
+                    return rejected(RejectionCause::NotPossible, error.to_string());
                 }
-                Ok(Response::Failed(reason)) => return rejected(RejectionCause::NotPossible, reason),
-                Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
-                _ => waiting.push((node, format!("{} is not responding", ServerId::of(node)))),
+                Err(RpcError::Server(ErrorResponse::Failed(reason))) => {
+                    return rejected(RejectionCause::NotPossible, reason);
+                }
+                Err(RpcError::Server(ErrorResponse::InProgress(reason))) => waiting.push((node, reason)),
+                Err(_) => waiting.push((node, format!("{} is not responding", ServerId::of(node)))),
             }
         }
         let has_left = |node: &NodeId| placement.leaving.contains(node) && !members.contains(node);

@@ -20,12 +20,11 @@ use super::{
     reconciler::Ticker,
 };
 use crate::{
-    admin::rpc,
     consensus::NodeId,
     group::GroupId,
     health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand, ServerId},
-    protocol::VersionSupport,
+    protocol::{VersionSupport, rpc},
     replica::{Replicas, Versions},
     sessions::SystemCommand,
     task::{sleep, timeout},

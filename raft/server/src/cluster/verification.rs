@@ -17,9 +17,10 @@ use crate::{
     group::{GroupId, server_of},
     metadata::{Placement, ServerId},
     metrics::Encoder,
-    protocol::{ErrorResponse, ReplicaDigest},
+    protocol::ErrorResponse,
     replica::{Digests, Replicas},
     sessions::SystemCommand,
+    status::ReplicaDigest,
     task::{TaskSet, timeout},
 };
 

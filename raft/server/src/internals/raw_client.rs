@@ -104,7 +104,7 @@ impl RawClient {
     pub fn receive_load(&mut self) -> io::Result<bool> {
         let (_, response) = self.next_response()?;
         Ok(matches!(&response, Response::Applied(replies) if replies.iter().all(Option::is_some))
-            || matches!(response, Response::Read { .. }))
+            || matches!(response, Response::Read(_)))
     }
 
     /// Sends raw bytes, which need not form a valid frame.

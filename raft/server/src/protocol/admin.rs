@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{group::GroupId, metadata::ServerId};
 
-/// A request that requires the admin role. The reply types are in `admin/rpc.rs`.
+/// A request that requires the admin role. The reply types are in [`rpc`](super::rpc).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     /// Returns the `ServerStatus`.
@@ -20,9 +20,8 @@ pub(crate) enum AdminRequest {
     Digest(GroupId),
     /// Starts a backup of the whole cluster. The response is a stream of [`Chunk`](super::Response::Chunk)s.
     Backup,
-    /// Starts an operation or polls its progress. The response is [`Done`](super::Response::Done) or
-    /// [`InProgress`](super::Response::InProgress). The caller picks a random `id` per operation, so that the
-    /// server can distinguish it from an earlier one of the same kind.
+    /// Starts an operation, or polls it while it is [`InProgress`](super::Response::InProgress). The caller picks a
+    /// random `id` per operation, so that the server can distinguish it from an earlier one of the same kind.
     Execute { id: u64, command: AdminCommand },
 }
 
@@ -71,21 +70,27 @@ pub(crate) enum AdminCommand {
     Compact,
 }
 
-/// A replica's result for the `Digest` entry at `index`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaDigest {
-    pub(crate) index: u64,
-    /// The hash, or the reason it is unavailable. `None` while it is being computed.
-    pub(crate) result: Option<Result<StateHash, String>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct StateHash {
-    pub(crate) value: u64,
-    /// Identifies the executable and the state machine type.
-    pub(crate) program: u64,
-    /// The latest state machine version that the executable supports.
-    pub(crate) version: u32,
-    /// A hash of the names and types of the state's fields.
-    pub(crate) layout: u64,
+/// The reason an `Admin` request was [rejected](crate::admin::AdminError::Rejected).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RejectionCause {
+    /// The operation is not possible in this cluster, for example removing the last voter. Also used for
+    /// failures without a more specific cause.
+    NotPossible,
+    /// The server is not a cluster member, is being removed, or cannot host replicas.
+    UnknownServer,
+    /// There is no such group, or it was removed.
+    UnknownGroup,
+    /// The role granted by the caller's secret or certificate does not permit the request.
+    Forbidden,
+    /// The operation depends on a server that is down, lagging or has corrupt data. Retry once that server is
+    /// healthy.
+    Unhealthy,
+    /// A concurrent operation changed the same server or replica.
+    Conflict,
+    /// The server stopped waiting for the operation, but the cluster is still executing it. Retry to resume
+    /// waiting.
+    TooSlow,
+    /// The backup could not be copied or written.
+    BackupFailed,
 }

@@ -6,14 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::{Batch, Request};
 use crate::{group::GroupId, node::Consistency, sessions::SessionResponse};
 
-/// A request to a group.
+/// A request to a group. The reply types are in [`rpc`](super::rpc).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
-    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as a separate log entry. The
-    /// response is [`Applied`](super::Response::Applied).
+    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as a separate log entry.
     Propose(Batch<Bytes>),
-    /// Reads the state. The response is [`Read`](super::Response::Read). See
-    /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
+    /// Reads the state. See [`Group::with_background_reads`](crate::Group::with_background_reads) for
+    /// `in_background`.
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Any cluster member responds immediately with a [`Topology`].
     Topology,
@@ -45,6 +44,14 @@ pub(crate) enum ReadResult {
     UnknownQuery,
     /// The read failed and is not retryable. The message says what to do.
     Failed(String),
+}
+
+/// The results for a non-empty prefix of a batch of reads. The client retries the rest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadReply {
+    pub(crate) results: Vec<ReadResult>,
+    /// The results reflect no command after this log index.
+    pub(crate) index: u64,
 }
 
 /// The responses to a batch of commands, in order. A command's outcome is unknown if its item is `None` or

@@ -1,28 +1,33 @@
 //! The requests that clients and other servers send to a server, and its responses: see
 //! `docs/wire-format.md`.
 //!
-//! This module contains only data types, the [permissions] table and the [timing]. Values are
-//! [encoded](codec) with postcard, so add new variants at the end.
+//! [`Request`] and [`Response`] are the wire types. They are [encoded](codec) with postcard, so add new variants at
+//! the end. Callers and handlers use the typed requests in [`rpc`] instead.
 
 mod admin;
 mod batch;
+mod error;
 mod group;
 mod peer;
 mod permissions;
+pub(crate) mod rpc;
 mod timing;
 mod without_nonce;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub use self::admin::RejectionCause;
 pub(crate) use self::{
-    admin::{AdminCommand, AdminRequest, ReplicaDigest, StateHash},
+    admin::{AdminCommand, AdminRequest},
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
-    group::{GroupRequest, Read, ReadResult, Replies, Topology, reply_size},
+    error::{ErrorResponse, RpcError},
+    group::{GroupRequest, Read, ReadReply, ReadResult, Replies, Topology, reply_size},
     peer::{
         AnnounceReply, BootstrapState, LogSummaries, PeerRequest, ReplicaProgress, ReplicaSummary,
         VersionSupport,
     },
+    rpc::Rpc,
     timing::{
         BACKLOG_TIMEOUT, CALL_TIMEOUT, CLIENT_IDLE_TIMEOUT, DEAD_PONGS, NO_LEADER_TIMEOUT, PONG_INTERVAL,
         QUIET_PONGS, SERVER_IDLE_TIMEOUT, STALL_TIMEOUT, SUSPECT_PONGS, WATCH_TIMEOUT,
@@ -59,12 +64,7 @@ pub(crate) enum Response {
     /// The responses to a batch of commands, excluding any already sent in [`Partial`](Self::Partial)
     /// responses.
     Applied(Replies),
-    /// The results for a non-empty prefix of a batch of reads. The client retries the rest. The results
-    /// reflect no command after `index`.
-    Read {
-        results: Vec<ReadResult>,
-        index: u64,
-    },
+    Read(ReadReply),
     Topology(Topology),
     /// The request was definitely not executed. `redirect` is the address of a server that may be able to
     /// execute it.
@@ -112,66 +112,6 @@ pub(crate) enum Response {
     AddressTaken(ServerId),
     /// An admin request was rejected. The message says what to do.
     OperationRejected(RejectionCause, String),
-}
-
-/// The reason an `Admin` request was [rejected](crate::admin::AdminError::Rejected).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum RejectionCause {
-    /// The operation is not possible in this cluster, for example removing the last voter. Also used for
-    /// failures without a more specific cause.
-    NotPossible,
-    /// The server is not a cluster member, is being removed, or cannot host replicas.
-    UnknownServer,
-    /// There is no such group, or it was removed.
-    UnknownGroup,
-    /// The role granted by the caller's secret or certificate does not permit the request.
-    Forbidden,
-    /// The operation depends on a server that is down, lagging or has corrupt data. Retry once that server is
-    /// healthy.
-    Unhealthy,
-    /// A concurrent operation changed the same server or replica.
-    Conflict,
-    /// The server stopped waiting for the operation, but the cluster is still executing it. Retry to resume
-    /// waiting.
-    TooSlow,
-    /// The backup could not be copied or written.
-    BackupFailed,
-}
-
-/// A server's error result for a request. Each variant converts to the [`Response`] variant of the same name.
-pub(crate) enum ErrorResponse {
-    Rejected { reason: RejectionReason, redirect: Option<String> },
-    Unknown,
-    Failed(String),
-    InProgress(String),
-    NoReplica,
-    GroupRemoved,
-    Removed,
-    AddressTaken(ServerId),
-    OperationRejected(RejectionCause, String),
-}
-
-impl From<RejectionReason> for ErrorResponse {
-    fn from(reason: RejectionReason) -> Self {
-        Self::Rejected { reason, redirect: None }
-    }
-}
-
-impl From<ErrorResponse> for Response {
-    fn from(rejection: ErrorResponse) -> Self {
-        match rejection {
-            ErrorResponse::Rejected { reason, redirect } => Self::Rejected { reason, redirect },
-            ErrorResponse::Unknown => Self::Unknown,
-            ErrorResponse::Failed(reason) => Self::Failed(reason),
-            ErrorResponse::InProgress(text) => Self::InProgress(text),
-            ErrorResponse::NoReplica => Self::NoReplica,
-            ErrorResponse::GroupRemoved => Self::GroupRemoved,
-            ErrorResponse::Removed => Self::Removed,
-            ErrorResponse::AddressTaken(by) => Self::AddressTaken(by),
-            ErrorResponse::OperationRejected(cause, message) => Self::OperationRejected(cause, message),
-        }
-    }
 }
 
 /// The request ID for unsolicited messages from the server.
@@ -276,7 +216,7 @@ mod tests {
                 &[1, 0, 2, 1, 0, 0, 2, b'o', b'k', 0],
             ),
             (
-                Response::Read { results: vec![ReadResult::Value("ok".into())], index: 9 },
+                Response::Read(ReadReply { results: vec![ReadResult::Value("ok".into())], index: 9 }),
                 &[1, 1, 1, 0, 2, b'o', b'k', 9],
             ),
             (Response::rejected(RejectionReason::NotLeader), &[1, 3, 1, 0]),

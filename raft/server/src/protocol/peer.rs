@@ -13,7 +13,7 @@ use crate::{
     state::InitialState,
 };
 
-/// A request that requires the server role. The reply types are in `admin/rpc.rs`.
+/// A request that requires the server role. The reply types are in [`rpc`](super::rpc).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
     /// Exchanges bootstrap states and wall-clock times. `from` is the sender's address. Returns the

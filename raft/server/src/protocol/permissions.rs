@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use super::{GroupRequest, PeerRequest, Request, Response};
+use super::{ErrorResponse, GroupRequest, PeerRequest, Request};
 use crate::{
     group::GroupId,
     sessions::{SessionCommand, SystemCommand},
@@ -17,12 +17,12 @@ use crate::{
 };
 
 impl Request {
-    /// Returns the error response if `role` may not send this request, or `None` if it may.
-    pub(crate) fn rejection_for(&self, role: Role) -> Option<Response> {
+    /// Checks that `role` may send this request.
+    pub(crate) fn authorize(&self, role: Role) -> Result<(), ErrorResponse> {
         match self.required_role() {
-            Some(needs) if role >= needs => None,
-            Some(needs) => Some(Response::Forbidden(needs)),
-            None => Some(Response::NotUnderstood),
+            Some(needs) if role >= needs => Ok(()),
+            Some(needs) => Err(ErrorResponse::Forbidden(needs)),
+            None => Err(ErrorResponse::NotUnderstood),
         }
     }
 
@@ -91,7 +91,7 @@ mod tests {
         let (reads, consistency) = (Batch(vec![Read::State]), Consistency::Local);
         let read = GroupRequest::Read { reads, consistency, in_background: false };
         for request in [read, propose(SessionCommand::Plain("x".into()))] {
-            assert_eq!(request.clone().to(GroupId::MAIN).rejection_for(Client), None);
+            request.clone().to(GroupId::MAIN).authorize(Client).unwrap();
             assert_eq!(request.to(GroupId::METADATA).required_role(), None);
         }
         assert_eq!(propose(SessionCommand::AdvanceTime).to(GroupId::METADATA).required_role(), Some(Server));

@@ -17,8 +17,8 @@ use crate::{
     env::{self, Instant, sync::Mutex},
     group::GroupId,
     log::internals::checksum,
-    protocol::{ReplicaDigest, StateHash},
     state::UserState,
+    status::{ReplicaDigest, StateHash},
     util::{blocking_pool::BlockingPool, millis, text::quote},
 };
 

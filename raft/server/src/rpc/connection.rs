@@ -19,7 +19,8 @@ use crate::{
     env::Instant,
     health::event,
     protocol::{
-        self, AdminRequest, NOTICE_ID, PeerRequest, QUIET_PONGS, Request, Response, SERVER_IDLE_TIMEOUT,
+        self, AdminRequest, ErrorResponse, NOTICE_ID, PeerRequest, QUIET_PONGS, Request, Response,
+        SERVER_IDLE_TIMEOUT,
     },
     tcp,
     tcp::{
@@ -294,11 +295,11 @@ impl Connection {
     /// Passes a request to the service, if the client's role permits it.
     fn serve(&mut self, request: Request, shared: &Shared) -> NextStep {
         self.follows_members |= matches!(request, Request::Group { .. });
-        if let Some(rejection) = request.rejection_for(self.role) {
-            if let Response::Forbidden(needs) = rejection {
+        if let Err(error) = request.authorize(self.role) {
+            if let ErrorResponse::Forbidden(needs) = error {
                 self.report_forbidden(needs, shared);
             }
-            return NextStep::Ready(rejection);
+            return NextStep::Ready(error.into());
         }
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(SERVER_IDLE_TIMEOUT);

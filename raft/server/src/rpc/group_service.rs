@@ -25,8 +25,8 @@ use crate::{
     metadata::ServerId,
     node::{Consistency, Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
-        BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read, ReadResult, Reply,
-        Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
+        BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read, ReadReply, ReadResult,
+        Reply, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
     },
     replica::{MetadataCache, NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
@@ -176,7 +176,9 @@ impl PendingRead {
             // Watches are rechecked after every state change, which should not count as client queries.
             if kind == RequestKind::Read {
                 let (outcome, count) = match &next {
-                    NextStep::Ready(Response::Read { results, .. }) => (Outcome::Applied(()), results.len()),
+                    NextStep::Ready(Response::Read(ReadReply { results, .. })) => {
+                        (Outcome::Applied(()), results.len())
+                    }
                     _ => (Outcome::rejected(RejectionReason::Busy, None), count),
                 };
                 node.record_queries(&outcome, queued.elapsed(), count);
@@ -238,7 +240,7 @@ impl PendingRead {
     }
 
     fn answer(&self, results: Vec<ReadResult>) -> NextStep {
-        NextStep::Ready(Response::Read { results, index: self.replica.node.last_applied().0 })
+        NextStep::Ready(Response::Read(ReadReply { results, index: self.replica.node.last_applied().0 }))
     }
 }
 
@@ -342,7 +344,7 @@ fn charge(mut response: Response, permit: Arc<Permit>, max_bytes: usize) -> Resp
                 }
             }
         }
-        Response::Read { results, .. }
+        Response::Read(ReadReply { results, .. })
             if !permit.charge_reply(results.iter().map(ReadResult::size).sum()) =>
         {
             return busy(&permit);

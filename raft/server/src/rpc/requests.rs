@@ -71,7 +71,7 @@ impl NextStep {
     fn served(&self) -> usize {
         match self {
             Self::Ready(Response::Applied(replies)) => replies.len(),
-            Self::Ready(Response::Read { results, .. }) => results.len(),
+            Self::Ready(Response::Read(reply)) => reply.results.len(),
             Self::Waiting(_) => 1,
             Self::Ready(_) | Self::Queued(..) | Self::Chunk(..) => 0,
         }

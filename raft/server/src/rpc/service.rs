@@ -14,10 +14,7 @@ use super::{
     requests::{NextStep, Service},
 };
 use crate::{
-    admin::{
-        LocalServer,
-        rpc::{self, Rpc as _},
-    },
+    admin::LocalServer,
     backup::{CopyError, Manifest},
     client::{ConnectionPool, Forwarder},
     cluster::{
@@ -29,7 +26,10 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     metadata::ServerId,
-    protocol::{AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response},
+    protocol::{
+        AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response, Rpc as _,
+        rpc,
+    },
     replica::{MetadataCache, Replicas, Runtime, Versions},
     task::{BoxFuture, block_on},
     util::{blocking_pool::BlockingPool, oneshot},
@@ -74,9 +74,8 @@ impl Service for RpcService {
             (Request::Peer(PeerRequest::Entries { group, first, last }), _) => {
                 let source = self.repair_source.clone();
                 self.on_disk_thread(move || {
-                    source
-                        .entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))
-                        .map(Response::Entries)
+                    let entries = source.entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))?;
+                    Ok(rpc::GetEntries::encode(Ok(entries)))
                 })
             }
             (Request::Peer(PeerRequest::State { group, at_least, is_chosen }), _) => {
@@ -185,13 +184,13 @@ impl LocalServer for Dispatcher {
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response> {
         Box::pin(async move {
             match request {
-                Request::Group { group, request: GroupRequest::Topology } => {
-                    Response::Topology(group_service::topology(&self.metadata, &self.replicas, group))
-                }
+                Request::Group { group, request: GroupRequest::Topology } => rpc::GetTopology::encode(Ok(
+                    group_service::topology(&self.metadata, &self.replicas, group),
+                )),
                 Request::Group { .. } => Response::NotUnderstood,
                 Request::FindGroup { name, must_exist } => {
                     let found = self.metadata.find_group(&name, must_exist).await;
-                    found.map_or_else(Into::into, |group| group.map_or(Response::NoGroup, Response::Group))
+                    rpc::FindGroup::encode(found.and_then(|group| group.ok_or(ErrorResponse::NoGroup)))
                 }
                 Request::Admin(request) => self.serve_admin(request).await,
                 Request::Peer(request) => self.serve_peer(request).await,
@@ -222,7 +221,9 @@ impl Dispatcher {
             AdminRequest::Digest(group) => {
                 rpc::AddDigest::encode(self.verifier.add_digest_entry(group).await)
             }
-            AdminRequest::Execute { id, command } => done(self.operations.follow(id, command)),
+            AdminRequest::Execute { id, command } => {
+                rpc::Execute::encode(self.operations.follow(id, command))
+            }
             AdminRequest::Backup => Response::NotUnderstood,
         }
     }
@@ -240,10 +241,12 @@ impl Dispatcher {
             }
             PeerRequest::Versions(groups) => rpc::GetVersions::encode(Ok(self.versions.support(&groups))),
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
-            PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),
+            PeerRequest::TransferLeader { group, to } => {
+                rpc::TransferLeader::encode(self.operations.transfer_from(group, to).await)
+            }
             PeerRequest::StopRemoved(group) => {
                 self.operations.stop_removed(group).await;
-                Response::Done
+                rpc::StopRemoved::encode(Ok(()))
             }
             // This may block, but only the disk thread and operation threads reach this arm.
             PeerRequest::PromiseSkip { group, index, round } => {
@@ -259,8 +262,4 @@ impl Dispatcher {
             _ => Response::NotUnderstood,
         }
     }
-}
-
-fn done(result: Result<(), ErrorResponse>) -> Response {
-    result.map_or_else(Into::into, |()| Response::Done)
 }

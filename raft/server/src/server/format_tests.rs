@@ -10,7 +10,6 @@ use std::fmt::Debug;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    admin::rpc::{self, Rpc as _},
     consensus::{LogIndex, NodeId},
     data_dir::{IdentityFile, Stage, Stored as _},
     group::GroupId,
@@ -22,8 +21,8 @@ use crate::{
     },
     node::{Consistency, RejectionReason, SizeLimit},
     protocol::{
-        self, AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
-        ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
+        self, AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadReply,
+        ReadResult, ReplicaSummary, Reply, Request, Response, Rpc as _, Topology, VersionSupport, rpc,
     },
     sessions::{SessionId, SessionRejection, SessionResponse, SystemCommand},
     state::InitialState,
@@ -247,7 +246,7 @@ fn group_responses() -> Vec<Response> {
     responses.extend(replies.map(SessionResponse::Applied).map(|reply| Response::Applied(vec![Some(reply)])));
     responses.extend(of_sessions.map(|response| Response::Applied(vec![Some(response)])));
     responses.push(Response::Partial(vec![None]));
-    responses.extend(results.map(|result| Response::Read { results: vec![result], index: 300 }));
+    responses.extend(results.map(|result| Response::Read(ReadReply { results: vec![result], index: 300 })));
     responses.extend(reasons.map(|reason| Response::Rejected { reason, redirect: Some(address(2)) }));
     responses
 }

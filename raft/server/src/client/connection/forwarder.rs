@@ -7,11 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{failover::Preference, group_ref::GroupRef, pool::ConnectionPool, router::Router};
 use crate::{
-    client::CallError,
     env::sync::Mutex,
     group::GroupId,
     node::RejectionReason,
-    protocol::{GroupRequest, PeerRequest, Response},
+    protocol::{GroupRequest, PeerRequest, Response, RpcError},
 };
 
 /// Maximum number of groups whose location a server caches. The oldest groups are evicted first.
@@ -56,11 +55,16 @@ impl Forwarder {
             drop(in_flight);
             respond(match result {
                 Ok(response) => response,
-                Err(CallError::Unknown(_)) => Response::Unknown,
-                Err(CallError::Rejected(rejection)) => Response::rejected(rejection.reason),
-                Err(_) => Response::NoReplica,
+                Err(RpcError::Server(error)) => error.into(),
+                Err(RpcError::OverLimit(reason)) => Response::rejected(reason),
+                Err(RpcError::NoResponse | RpcError::Abandoned | RpcError::Undecodable(_)) => {
+                    Response::Unknown
+                }
+                Err(RpcError::Unreachable(_) | RpcError::NoAddress | RpcError::Unavailable) => {
+                    Response::NoReplica
+                }
             });
         };
-        router.send(&PeerRequest::Forwarded { group, request }.into(), Box::new(on_response));
+        router.send(PeerRequest::Forwarded { group, request }.into(), Box::new(on_response));
     }
 }

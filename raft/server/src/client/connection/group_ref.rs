@@ -7,12 +7,10 @@
 
 use std::sync::Arc;
 
-use super::stream::RpcResult;
 use crate::{
-    client::CallError,
     env::sync::Mutex,
     group::{GroupId, MAIN_NAME},
-    protocol::Response,
+    protocol::{ErrorResponse, RpcError},
 };
 
 /// A group name and, once resolved, its ID.
@@ -22,7 +20,7 @@ pub(crate) struct GroupRef {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Resolution {
+enum Resolution {
     Unknown,
     Provisional(GroupId),
     Final(GroupId),
@@ -40,12 +38,8 @@ impl GroupRef {
         Self::new(MAIN_NAME, Some(GroupId::MAIN))
     }
 
-    pub(super) fn resolution(&self) -> Resolution {
-        *self.state.lock()
-    }
-
     pub(crate) fn id(&self) -> Option<GroupId> {
-        match self.resolution() {
+        match *self.state.lock() {
             Resolution::Unknown => None,
             Resolution::Provisional(id) | Resolution::Final(id) => Some(id),
         }
@@ -61,26 +55,22 @@ impl GroupRef {
 
     /// Confirms or discards the provisional `id` based on the outcome of a request sent to it. Returns the
     /// outcome to report to the caller.
-    pub(super) fn check(&self, id: GroupId, outcome: RpcResult) -> RpcResult {
+    pub(super) fn check<T>(&self, id: GroupId, outcome: Result<T, RpcError>) -> Result<T, RpcError> {
         let mut state = self.state.lock();
         let is_in_use = *state == Resolution::Provisional(id);
         match outcome {
             _ if *state == Resolution::Final(id) => {}
-            Ok(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
-                *state = Resolution::Final(id);
-            }
+            Ok(_) if is_in_use => *state = Resolution::Final(id),
             // A concurrent request discovered that this group was removed.
-            Ok(Response::Applied(_) | Response::Read { .. }) => {
-                return Err(CallError::UNDECIDED);
-            }
-            Ok(Response::GroupRemoved) => {
+            Ok(_) => return Err(RpcError::Abandoned),
+            Err(RpcError::Server(ErrorResponse::GroupRemoved)) => {
                 if is_in_use {
                     *state = Resolution::Unknown;
                 }
                 // The next attempt looks the name up again.
-                return Err(CallError::unreachable());
+                return Err(RpcError::Unavailable);
             }
-            _ => {}
+            Err(_) => {}
         }
         outcome
     }
@@ -89,22 +79,21 @@ impl GroupRef {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ReadResult;
 
     #[test]
     fn removed_group_is_resolved_again_only_while_provisional() {
-        let removed = || Ok(Response::GroupRemoved);
-        let served = || Ok(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
+        let removed = || Err::<(), _>(ErrorResponse::GroupRemoved.into());
+        let served = || Ok(());
         let (target, old, new) = (GroupRef::new("orders", None), GroupId(1), GroupId(2));
         target.suggest(old);
-        assert!(matches!(target.check(old, removed()), Err(CallError::Unreachable(_))));
+        assert!(matches!(target.check(old, removed()), Err(RpcError::Unavailable)));
         target.suggest(new);
         assert!(
-            matches!(target.check(old, served()), Err(CallError::Unknown(_))),
+            matches!(target.check(old, served()), Err(RpcError::Abandoned)),
             "a late response from the old group"
         );
         assert!(target.check(new, served()).is_ok());
-        assert!(matches!(target.check(new, removed()), Ok(Response::GroupRemoved)));
+        assert!(matches!(target.check(new, removed()), Err(RpcError::Server(ErrorResponse::GroupRemoved))));
         assert_eq!(target.id(), Some(new));
     }
 }

@@ -1,10 +1,31 @@
 //! Tracks the last error from each server, so that a router can try healthy servers first and explain
 //! failures to the user.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
-use super::pool::RpcError;
-use crate::{node::RejectionReason, protocol::Response};
+use crate::{
+    node::RejectionReason,
+    protocol::{ErrorResponse, RpcError},
+};
+
+/// Why a group does not serve requests, as far as the client can tell.
+#[derive(Clone, Debug)]
+pub(crate) struct Diagnosis {
+    /// `None` if the problem may be brief, such as an election or overload.
+    pub(crate) outage: Option<Outage>,
+    /// Describes the problem with each server.
+    pub(crate) servers: Arc<str>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Outage {
+    /// Servers have responded, and none of them knows a group with this name.
+    NoGroup(Arc<str>),
+    /// No server is connected, and at least one connection failed authentication.
+    Unauthenticated,
+    /// So many servers are down that the rest may not form a majority.
+    NoMajority,
+}
 
 /// The reason a server failed to serve a request.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -21,25 +42,27 @@ pub(super) enum ServerProblem {
 }
 
 impl ServerProblem {
-    /// Returns the server problem that `response` indicates, if any.
-    pub(super) const fn of(response: &Response) -> Option<Self> {
+    /// Returns the server problem that `error` indicates, if any.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other errors concern the request, not the server"
+    )]
+    pub(super) fn of(error: &RpcError) -> Option<Self> {
+        let RpcError::Server(response) = error else { return Some(Self::Down(error.clone())) };
         Some(Self::Rejected(match response {
-            Response::Rejected { reason: RejectionReason::NoLeader, .. } => "no known leader",
-            Response::Rejected { reason: RejectionReason::NotLeader, .. } => "not the leader",
-            Response::NoReplica => "server runs no replica of the group",
-            Response::Rejected { reason: RejectionReason::ReadTimeout, .. } => {
-                "no known leader, or the state machine is busy"
-            }
-            Response::Rejected { reason: RejectionReason::Stopped, .. } => "server has stopped",
-            Response::Rejected { reason: RejectionReason::StateMachineFailed { .. }, .. } => {
-                "state machine failed"
-            }
-            Response::Rejected { reason: RejectionReason::StorageFull, .. } => {
-                "disk is full on this server or the leader"
-            }
-            Response::Unknown => "could not reach a majority of the servers",
-            Response::NoMember => "server does not belong to a cluster yet",
-            Response::NoGroup => return Some(Self::NoGroup),
+            ErrorResponse::Rejected { reason, .. } => match reason {
+                RejectionReason::NoLeader => "no known leader",
+                RejectionReason::NotLeader => "not the leader",
+                RejectionReason::ReadTimeout => "no known leader, or the state machine is busy",
+                RejectionReason::Stopped => "server has stopped",
+                RejectionReason::StateMachineFailed { .. } => "state machine failed",
+                RejectionReason::StorageFull => "disk is full on this server or the leader",
+                _ => return None,
+            },
+            ErrorResponse::NoReplica => "server runs no replica of the group",
+            ErrorResponse::Unknown => "could not reach a majority of the servers",
+            ErrorResponse::NoMember => "server does not belong to a cluster yet",
+            ErrorResponse::NoGroup => return Some(Self::NoGroup),
             _ => return None,
         }))
     }
@@ -68,6 +91,12 @@ impl LastErrors {
 
     pub(super) fn problems(&self) -> impl Iterator<Item = &ServerProblem> {
         self.0.iter().map(|(_, problem)| problem)
+    }
+
+    /// Returns the error of each server that is down.
+    pub(super) fn of_down_servers(&self) -> impl Iterator<Item = &RpcError> {
+        self.problems()
+            .filter_map(|problem| if let ServerProblem::Down(error) = problem { Some(error) } else { None })
     }
 
     /// Returns a sort key: 0 for a healthy server, and higher for more recent failures.

@@ -19,8 +19,8 @@ pub(crate) use self::{
     failover::Preference,
     forwarder::Forwarder,
     group_ref::GroupRef,
-    pool::{Attempt, Connection, ConnectionPool, RpcError, value_in},
+    last_errors::{Diagnosis, Outage},
+    pool::{Attempt, Connection, ConnectionPool},
     router::Router,
     seeds::{expand_seed, expand_seeds},
-    stream::RpcResult,
 };

@@ -4,7 +4,6 @@
 //! queued until a [stream](super::stream) is available. The thread closes an idle stream unless a router
 //! still uses it for new requests.
 
-use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
     fmt, io, mem,
@@ -19,10 +18,9 @@ use super::{
     cluster_pin::ClusterPin,
     download::Download,
     seeds::expand_seed,
-    stream::{OnResponse, Outgoing, QUEUED_MAX, Stream},
+    stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
 use crate::{
-    client::CallError,
     env::{
         Instant, random_u64,
         sync::{Mutex, MutexGuard},
@@ -30,14 +28,13 @@ use crate::{
     },
     metadata::ServerId,
     node::RejectionReason,
-    protocol::{Request, Response},
+    protocol::{Request, Rpc, RpcError},
     task::timeout,
     tcp::{
-        Role, TcpOptions, TcpTransport,
+        TcpOptions, TcpTransport,
         internals::{ConnectError, ServerConnection, Socket, TransportExt as _},
     },
-    util::backoff::Backoff,
-    util::oneshot,
+    util::{backoff::Backoff, oneshot},
 };
 
 /// A write fails if it makes no progress for this long, even if the server keeps sending pongs.
@@ -133,68 +130,9 @@ impl ConnectionState {
     }
 
     /// Returns the error for requests that were not sent because the last connection attempt failed.
-    fn rejection(&self) -> CallError {
-        match self.error.as_deref() {
-            Some(&ConnectError::OtherCluster { expected, found }) => {
-                CallError::OtherCluster { expected, found }
-            }
-            Some(&ConnectError::AmbiguousCluster { found, other }) => {
-                CallError::AmbiguousCluster { found, other }
-            }
-            _ => CallError::unreachable(),
-        }
+    fn rejection(&self) -> RpcError {
+        self.error.clone().map_or(RpcError::Unavailable, RpcError::Unreachable)
     }
-}
-
-/// The reason an RPC failed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum RpcError {
-    #[error("{0}")]
-    Unreachable(Arc<ConnectError>),
-    #[error("no known address for this server")]
-    NoAddress,
-    /// The server may have executed the request.
-    #[error("server did not respond")]
-    NoResponse,
-    #[error("{}", CallError::Forbidden { needs: *.0 })]
-    Forbidden(Role),
-    /// The server rejected the request for the given reason.
-    #[error("{0}")]
-    Rejected(String),
-}
-
-impl RpcError {
-    /// Returns whether either side rejected the other's secret or certificate.
-    pub(crate) fn is_credentials_error(&self) -> bool {
-        matches!(self, Self::Unreachable(error) if error.is_credentials_error())
-    }
-
-    /// Returns the server's cluster ID, if the RPC failed because it is not the expected one.
-    pub(crate) fn other_cluster(&self) -> Option<u64> {
-        let Self::Unreachable(error) = self else { return None };
-        if let ConnectError::OtherCluster { found, .. } = **error { Some(found) } else { None }
-    }
-}
-
-/// Decodes the [value](Response::Value) in a response. Any other response becomes an error.
-pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, RpcError> {
-    Err(RpcError::Rejected(match response {
-        Response::Value(json) => match serde_json::from_slice(&json) {
-            Ok(value) => return Ok(value),
-            Err(error) => {
-                format!("cannot decode the response ({error}); use the same release on client and server")
-            }
-        },
-        Response::Forbidden(needs) => return Err(RpcError::Forbidden(needs)),
-        Response::Failed(reason) | Response::OperationRejected(_, reason) | Response::InProgress(reason) => {
-            reason
-        }
-        Response::Rejected { reason, .. } => reason.to_string(),
-        Response::NoReplica | Response::GroupRemoved => "server runs no replica of the group".to_owned(),
-        Response::NoMember => "server does not belong to a cluster yet".to_owned(),
-        Response::Unknown => "could not reach a majority of the servers".to_owned(),
-        _ => "server runs an incompatible release; use the same release on client and server".to_owned(),
-    }))
 }
 
 impl ConnectionPool {
@@ -334,28 +272,31 @@ impl Dialer {
 }
 
 impl Connection {
-    /// Sends a request once. Returns `None` if no response arrives.
-    async fn send(self: &Arc<Self>, request: &Request) -> Option<Response> {
+    /// Sends a request once.
+    async fn send(self: &Arc<Self>, request: &Request) -> RpcResult {
         let (sender, result) = oneshot::channel();
         self.send_with(self.next_id(), request, Attempt::First, Box::new(|result| sender.send(result)));
-        result.await?.ok()
+        result.await.unwrap_or(Err(RpcError::NoResponse))
     }
 
-    /// Sends an idempotent request and waits up to `limit` for the response.
-    pub(crate) async fn call(
+    /// Sends an idempotent request and waits up to `limit` for the reply.
+    pub(crate) async fn call<R: Rpc>(
         self: &Arc<Self>,
-        request: &Request,
+        request: R,
         limit: Duration,
-    ) -> Result<Response, RpcError> {
+    ) -> Result<R::Reply, RpcError> {
+        let request = request.into();
         let attempts = async {
             let was_connected = self.liveness() != Liveness::Disconnected;
-            match self.send(request).await {
+            match self.send(&request).await {
                 // Retry once, because the server may have just closed the old stream, or restarted.
-                None if was_connected => self.send(request).await,
-                response => response,
+                Err(RpcError::NoResponse | RpcError::Unavailable) if was_connected => {
+                    self.send(&request).await
+                }
+                result => result,
             }
         };
-        timeout(limit, attempts).await.flatten().ok_or_else(|| self.last_error())
+        R::decode(timeout(limit, attempts).await.ok_or_else(|| self.last_error())??)
     }
 
     /// Allocates a request ID.
@@ -382,7 +323,7 @@ impl Connection {
             outgoing.reject(rejection);
         } else if state.queue.len() >= QUEUED_MAX {
             drop(state);
-            outgoing.reject(CallError::rejected(RejectionReason::Busy));
+            outgoing.reject(RpcError::OverLimit(RejectionReason::Busy));
         } else {
             state.queue.push(outgoing);
             self.connect(state);
@@ -400,7 +341,7 @@ impl Connection {
     }
 
     /// Returns the error to report for a request that received no response.
-    pub(crate) fn last_error(&self) -> RpcError {
+    pub(super) fn last_error(&self) -> RpcError {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
 
@@ -519,7 +460,7 @@ impl Drop for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Server, task::block_on};
+    use crate::{Server, protocol::rpc, task::block_on};
 
     #[test]
     fn server_with_an_unexpected_node_id_is_rejected() {
@@ -533,12 +474,7 @@ mod tests {
         let address = address.unwrap();
         let pool =
             ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
-        let ask = |node| {
-            block_on(
-                pool.to_node(node, &address)
-                    .call(&crate::protocol::AdminRequest::ServerStatus.into(), WRITE_TIMEOUT),
-            )
-        };
+        let ask = |node| block_on(pool.to_node(node, &address).call(rpc::GetServerStatus, WRITE_TIMEOUT));
         ask(ServerId::of(node)).unwrap();
         let error = ask(ServerId(9)).unwrap_err().to_string();
         assert!(error.contains("found n1 where n9 was expected"), "{error}");

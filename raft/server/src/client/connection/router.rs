@@ -26,18 +26,21 @@ use std::{
 
 use super::{
     failover::{CurrentServer, NextProbe, Observation, Preference, ServerRole, Switch},
-    group_ref::{GroupRef, Resolution},
-    last_errors::{LastErrors, ServerProblem},
+    group_ref::GroupRef,
+    last_errors::{Diagnosis, LastErrors, Outage, ServerProblem},
     pool::{Attempt, Connection, ConnectionPool, Liveness},
     stream::{OnResponse, RpcResult},
 };
 use crate::{
-    client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::RejectionReason,
-    protocol::{GroupRequest, PONG_INTERVAL, Request, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT},
+    protocol::{
+        ErrorResponse, GroupRequest, PONG_INTERVAL, Request, Rpc, RpcError, STALL_TIMEOUT, Topology,
+        WATCH_TIMEOUT, rpc,
+    },
     task::sleep,
+    tcp::internals::ConnectError,
     util::oneshot,
 };
 
@@ -70,7 +73,7 @@ enum Action {
 }
 
 /// The servers known not to have executed a request, each with the reason.
-type Skipped = Vec<(String, CallError)>;
+type Skipped = Vec<(String, RpcError)>;
 
 /// A request and its routing state.
 struct RoutedRequest {
@@ -114,42 +117,47 @@ impl Router {
     }
 
     /// Sends an arbitrary request to one of the group's servers. Does not block.
-    pub(crate) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
-        self.start(request.clone(), Attempt::First, on_response);
+    pub(crate) fn send(self: &Arc<Self>, request: Request, on_response: OnResponse) {
+        self.start(request, Attempt::First, on_response);
     }
 
     /// Sends a request to the group, resolving the group ID first if necessary. Does not block.
-    pub(crate) fn send_to_group(
+    pub(crate) fn send_to_group<R: Rpc>(
         self: &Arc<Self>,
-        request: GroupRequest,
+        request: impl FnOnce(GroupId) -> R + Send + 'static,
         attempt: Attempt,
-        on_response: OnResponse,
+        on_reply: impl FnOnce(Result<R::Reply, RpcError>) + Send + 'static,
     ) {
-        match self.target.resolution() {
-            Resolution::Final(group) => self.start(request.to(group), attempt, on_response),
-            Resolution::Provisional(group) => {
-                let target = Arc::clone(&self.target);
-                let on_response = move |outcome| on_response(target.check(group, outcome));
-                self.start(request.to(group), attempt, Box::new(on_response));
-            }
-            Resolution::Unknown => self.look_up_and_send(request, attempt, on_response),
-        }
+        let Some(group) = self.target.id() else {
+            let router = Arc::clone(self);
+            return self.look_up(attempt, move |result| match result {
+                Ok(()) => router.send_to_group(request, attempt, on_reply),
+                Err(error) => on_reply(Err(error)),
+            });
+        };
+        let target = Arc::clone(&self.target);
+        let on_response = move |result: RpcResult| on_reply(target.check(group, result.and_then(R::decode)));
+        self.start(request(group).into(), attempt, Box::new(on_response));
     }
 
-    fn look_up_and_send(self: &Arc<Self>, request: GroupRequest, attempt: Attempt, on_response: OnResponse) {
+    /// Resolves the group's name.
+    fn look_up(
+        self: &Arc<Self>,
+        attempt: Attempt,
+        on_done: impl FnOnce(Result<(), RpcError>) + Send + 'static,
+    ) {
         let router = Arc::clone(self);
-        let on_found = move |outcome| match outcome {
-            Ok(Response::Group(group)) => {
+        let on_response = move |result: RpcResult| match result.and_then(rpc::FindGroup::decode) {
+            Ok(group) => {
                 router.target.suggest(group);
                 router.update(|state| state.schedule.probe_now());
-                router.send_to_group(request, attempt, on_response);
+                on_done(Ok(()));
             }
             // Only the lookup was sent, not the request itself, so do not report an unknown outcome.
-            Err(CallError::Unknown(_)) => on_response(Err(CallError::unreachable())),
-            outcome => on_response(outcome),
+            Err(RpcError::NoResponse | RpcError::Abandoned) => on_done(Err(RpcError::Unavailable)),
+            Err(error) => on_done(Err(error)),
         };
-        let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
-        self.start(find, attempt, Box::new(on_found));
+        self.start(rpc::FindGroup(self.target.name.clone(), false).into(), attempt, Box::new(on_response));
     }
 
     /// Signals `on_leader` once a server responds as the leader and the router has switched to
@@ -159,31 +167,16 @@ impl Router {
         self.update(|state| state.await_leader(on_leader));
     }
 
-    /// Returns whether servers have responded, and none of them knows the group.
-    pub(crate) fn is_group_unknown(&self) -> bool {
-        let is_no_group = |problem: &ServerProblem| matches!(problem, ServerProblem::NoGroup);
-        self.target.id().is_none() && self.state.lock().errors.problems().any(is_no_group)
-    }
-
-    /// Returns whether so many servers are down that the rest may not form a majority.
-    pub(crate) fn lacks_majority(&self) -> bool {
+    /// Explains why a request has just failed.
+    pub(crate) fn diagnose(&self) -> Diagnosis {
         let state = self.state.lock();
-        let errors = state.current_errors();
-        let down = errors.problems().filter(|problem| matches!(problem, ServerProblem::Down(_))).count();
-        2 * down >= state.replicas.len().max(1)
+        state.diagnose(&state.errors)
     }
 
-    /// Returns whether no server is connected and at least one connection failed authentication.
-    pub(crate) fn is_unauthenticated(&self) -> bool {
+    /// Explains why a request has not completed in time. This visits all in-flight requests.
+    pub(crate) fn diagnose_timeout(&self) -> Diagnosis {
         let state = self.state.lock();
-        let connections: Vec<_> = state.candidates().iter().map(|address| state.pool.to(address)).collect();
-        connections.iter().all(|connection| connection.liveness() == Liveness::Disconnected)
-            && connections.iter().any(|connection| connection.last_error().is_credentials_error())
-    }
-
-    /// Describes the last known problem with each server.
-    pub(crate) fn last_errors(&self) -> Arc<str> {
-        self.state.lock().current_errors().to_string().into()
+        state.diagnose(&state.current_errors())
     }
 
     fn start(self: &Arc<Self>, request: Request, attempt: Attempt, on_response: OnResponse) {
@@ -215,7 +208,9 @@ impl Router {
                 let router = Arc::clone(self);
                 let connection = Arc::clone(&probe.connection);
                 let request = probe.request();
-                let on_outcome = move |outcome| router.update(|state| state.on_probe(&probe, outcome));
+                let on_outcome = move |outcome: RpcResult| {
+                    router.update(|state| state.on_probe(&probe, outcome.and_then(rpc::GetTopology::decode)));
+                };
                 connection.send_with(connection.next_id(), &request, attempt, Box::new(on_outcome));
             }
             Action::StartStallTimer => {
@@ -229,7 +224,7 @@ impl Router {
             Action::Complete(on_response, outcome) => on_response(outcome),
             Action::Abandon(request) => {
                 request.connection.cancel(request.id);
-                (request.routed.on_response)(Err(CallError::UNDECIDED));
+                (request.routed.on_response)(Err(RpcError::Abandoned));
             }
             Action::WakeLeaderWaiter(waiter) => waiter.send(()),
         }
@@ -238,11 +233,11 @@ impl Router {
 
 impl Probe {
     fn request(&self) -> Request {
-        let request = match self.kind {
-            ProbeKind::Immediate => GroupRequest::Topology,
-            ProbeKind::LongPoll => GroupRequest::AwaitLeader,
-        };
-        request.to(self.group.unwrap_or(GroupId::MAIN))
+        let group = self.group.unwrap_or(GroupId::MAIN);
+        match self.kind {
+            ProbeKind::Immediate => rpc::GetTopology(group).into(),
+            ProbeKind::LongPoll => rpc::AwaitLeader(group).into(),
+        }
     }
 }
 
@@ -439,17 +434,17 @@ impl RouterState {
     fn on_outcome(&mut self, sent: &Transmission, outcome: RpcResult) {
         // Record the outcome even if a failover has abandoned the request. A late response still proves that
         // the server works, and the requests queued behind it would otherwise be moved over and over.
-        self.record(&sent.connection, &outcome, sent.is_read, sent.sent_at.elapsed());
+        self.record(&sent.connection, outcome.as_ref().err(), sent.is_read, sent.sent_at.elapsed());
         let Some(InFlight { mut routed, .. }) = self.in_flight.remove(&sent.number) else { return };
-        if let Ok(Response::Rejected { redirect: Some(address), .. }) = &outcome {
+        if let Err(RpcError::Server(ErrorResponse::Rejected { redirect: Some(address), .. })) = &outcome {
             self.probe(address, ProbeKind::Immediate, Attempt::First);
         }
-        match reason_to_skip(&outcome) {
-            Some(reason) => {
-                routed.skipped.push((sent.connection.address.clone(), reason));
+        match outcome {
+            Err(error) if may_try_another(&error) => {
+                routed.skipped.push((sent.connection.address.clone(), error));
                 self.send(routed);
             }
-            None => self.actions.push(Action::Complete(routed.on_response, outcome)),
+            outcome => self.actions.push(Action::Complete(routed.on_response, outcome)),
         }
     }
 
@@ -491,16 +486,17 @@ impl RouterState {
         }
     }
 
-    fn on_probe(&mut self, probe: &Probe, outcome: RpcResult) {
+    fn on_probe(&mut self, probe: &Probe, outcome: Result<Topology, RpcError>) {
         let source = &probe.connection;
         self.probing.remove(&(probe.kind, source.address.clone()));
+        let leads = outcome.as_ref().is_ok_and(|topology| topology.leads);
         match outcome {
-            Ok(_) => self.errors.on_reached(&source.address),
-            Err(_) => self.errors.record(&source.address, ServerProblem::Down(source.last_error())),
-        }
-        let leads = matches!(&outcome, Ok(Response::Topology(topology)) if topology.leads);
-        if let Ok(Response::Topology(topology)) = outcome {
-            self.on_topology(probe, topology);
+            Ok(topology) => {
+                self.errors.on_reached(&source.address);
+                self.on_topology(probe, topology);
+            }
+            Err(RpcError::Server(_)) => self.errors.on_reached(&source.address),
+            Err(error) => self.errors.record(&source.address, ServerProblem::Down(error)),
         }
         let is_polling = self.probing.iter().any(|(kind, _)| *kind == ProbeKind::LongPoll);
         if probe.kind == ProbeKind::LongPoll && (leads || !is_polling) {
@@ -600,17 +596,14 @@ impl RouterState {
 
     /// Records the outcome of a request and the time it `took`. Abandons the server if another one may do
     /// better.
-    fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, is_read: bool, took: Duration) {
-        let rejection =
-            if let Ok(Response::Rejected { reason, .. }) = outcome { Some(*reason) } else { None };
+    fn record(&mut self, source: &Arc<Connection>, error: Option<&RpcError>, is_read: bool, took: Duration) {
+        if let Some(RpcError::OverLimit(_)) = error {
+            // This client rejected the request, so there is nothing to record about the server.
+            return;
+        }
+        let rejection = error.and_then(RpcError::rejection_reason);
         let is_busy = rejection == Some(RejectionReason::Busy);
-        let mut problem = match outcome {
-            Ok(response) => ServerProblem::of(response),
-            // This client rejected the request, as too large or because too many were queued, so there is
-            // nothing to record about the server.
-            Err(CallError::Rejected(_)) => return,
-            Err(_) => Some(ServerProblem::Down(source.last_error())),
-        };
+        let mut problem = error.and_then(ServerProblem::of);
         if let Some(current) = self.current_if(source) {
             let now = Instant::now();
             current.responded_at = Some(now);
@@ -666,6 +659,23 @@ impl RouterState {
         errors
     }
 
+    fn diagnose(&self, errors: &LastErrors) -> Diagnosis {
+        let is_no_group = |problem: &ServerProblem| matches!(problem, ServerProblem::NoGroup);
+        let is_disconnected = |address: &String| self.pool.to(address).liveness() == Liveness::Disconnected;
+        let outage = if self.target.id().is_none() && errors.problems().any(is_no_group) {
+            Some(Outage::NoGroup(self.target.name.as_str().into()))
+        } else if errors.of_down_servers().any(RpcError::is_credentials_error)
+            && self.candidates().iter().all(is_disconnected)
+        {
+            Some(Outage::Unauthenticated)
+        } else if 2 * errors.of_down_servers().count() >= self.replicas.len().max(1) {
+            Some(Outage::NoMajority)
+        } else {
+            None
+        };
+        Diagnosis { outage, servers: errors.to_string().into() }
+    }
+
     fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
         let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
         let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
@@ -676,35 +686,32 @@ impl RouterState {
 /// Returns the error for a request that no server accepted. A cluster mismatch is fatal only if all servers
 /// report it, because a server that is down may still belong to the right cluster. The client also gives up
 /// if the state machine has failed on all responding servers.
-fn error_of(skipped: &Skipped) -> CallError {
-    let rank = |error: &&CallError| match error {
-        CallError::Rejected(_) => 0,
-        CallError::Unreachable(_) => 1,
-        _ => 2,
+fn error_of(skipped: &Skipped) -> RpcError {
+    let errors = || skipped.iter().map(|(_, error)| error);
+    let mut rejections = errors().filter_map(RpcError::rejection_reason);
+    if let Some(reason) =
+        rejections.find(|reason| matches!(reason, RejectionReason::StateMachineFailed { .. }))
+    {
+        return RpcError::Server(reason.into());
+    }
+    let is_mismatch = |error: &RpcError| {
+        let RpcError::Unreachable(error) = error else { return false };
+        matches!(**error, ConnectError::OtherCluster { .. } | ConnectError::AmbiguousCluster { .. })
     };
-    skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
+    match errors().next() {
+        Some(mismatch) if errors().all(is_mismatch) => mismatch.clone(),
+        Some(_) | None => RpcError::Unavailable,
+    }
 }
 
-/// Returns an error if the server definitely did not execute the request, so that another server can be tried
-/// immediately.
-fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
-    match outcome {
-        Err(
-            error @ (CallError::Unreachable(_)
-            | CallError::OtherCluster { .. }
-            | CallError::AmbiguousCluster { .. }),
-        ) => Some(error.clone()),
-        Ok(
-            Response::Rejected { reason: RejectionReason::Stopped, .. }
-            | Response::NoReplica
-            | Response::NoMember
-            | Response::NoGroup,
-        ) => Some(CallError::unreachable()),
-        &Ok(Response::Rejected { reason: reason @ RejectionReason::StateMachineFailed { .. }, .. }) => {
-            Some(CallError::rejected(reason))
-        }
-        _ => None,
-    }
+/// Returns whether the server did not execute the request, and another server might.
+const fn may_try_another(error: &RpcError) -> bool {
+    use ErrorResponse::{NoGroup, NoMember, NoReplica};
+    use RejectionReason::{StateMachineFailed, Stopped};
+    matches!(
+        error,
+        RpcError::Unreachable(_) | RpcError::Unavailable | RpcError::Server(NoReplica | NoMember | NoGroup)
+    ) || matches!(error.rejection_reason(), Some(Stopped | StateMachineFailed { .. }))
 }
 
 #[cfg(test)]
@@ -712,7 +719,7 @@ mod tests {
     use std::sync::Weak;
 
     use super::{super::cluster_pin::ClusterPin, *};
-    use crate::{node::UnknownReason, tcp::TcpOptions};
+    use crate::tcp::TcpOptions;
 
     fn router_of(servers: &'static [&str]) -> RouterState {
         let seeds = || servers.iter().map(ToString::to_string).collect();
@@ -736,9 +743,9 @@ mod tests {
                 panic!("a new server is probed before it gets the request");
             };
             assert_eq!([&probe.connection.address, &sent.connection.address], [address; 2]);
-            state.on_outcome(sent, Err(CallError::unreachable()));
+            state.on_outcome(sent, Err(RpcError::Unavailable));
         }
-        assert!(matches!(state.actions[..], [Action::Complete(_, Err(CallError::Unreachable(_)))]));
+        assert!(matches!(state.actions[..], [Action::Complete(_, Err(RpcError::Unavailable))]));
     }
 
     #[test]
@@ -749,28 +756,31 @@ mod tests {
         let [Action::Probe(first, _), Action::Probe(second, _)] = &polls[..] else {
             panic!("each server is polled");
         };
-        state.on_probe(first, Err(CallError::unreachable()));
+        state.on_probe(first, Err(RpcError::Unavailable));
         assert!(state.actions.is_empty());
-        state.on_probe(second, Err(CallError::unreachable()));
+        state.on_probe(second, Err(RpcError::Unavailable));
         assert!(matches!(state.actions[..], [Action::WakeLeaderWaiter(_)]));
     }
 
     #[test]
     fn request_with_an_unknown_outcome_does_not_count_as_rejected() {
-        assert!(reason_to_skip(&Err(CallError::unreachable())).is_some());
-        assert_eq!(reason_to_skip(&Err(CallError::Unknown(UnknownReason::Undecided))), None);
+        assert!(may_try_another(&RpcError::Unavailable));
+        for error in [RpcError::NoResponse, RpcError::Abandoned, ErrorResponse::Unknown.into()] {
+            assert!(!may_try_another(&error), "{error:?}");
+        }
     }
 
     #[test]
     fn busy_rejection_does_not_clear_server_error() {
         let mut state = router_of(&["a:7000"]);
         let server = state.pool.to("a:7000");
-        let mut is_avoided_after = |response| {
-            state.record(&server, &Ok(response), true, Duration::ZERO);
+        let mut is_avoided_after = |rejection: Option<RejectionReason>| {
+            let error = rejection.map(|reason| RpcError::Server(reason.into()));
+            state.record(&server, error.as_ref(), true, Duration::ZERO);
             state.errors.order_of(&server.address) > 0
         };
-        assert!(is_avoided_after(Response::rejected(RejectionReason::ReadTimeout)));
-        assert!(is_avoided_after(Response::rejected(RejectionReason::Busy)));
-        assert!(!is_avoided_after(Response::Read { results: Vec::new(), index: 1 }));
+        assert!(is_avoided_after(Some(RejectionReason::ReadTimeout)));
+        assert!(is_avoided_after(Some(RejectionReason::Busy)));
+        assert!(!is_avoided_after(None));
     }
 }

@@ -13,7 +13,6 @@ use std::{
 };
 
 use crate::{
-    client::CallError,
     env::{
         Instant,
         channel::{Sender, bounded},
@@ -23,7 +22,7 @@ use crate::{
     node::{RejectionReason, SizeLimit},
     protocol::{
         self, BATCH_MAX, CLIENT_IDLE_TIMEOUT, DEAD_PONGS, GroupRequest, PONG_INTERVAL, QUIET_PONGS, Replies,
-        Request, Response, STALL_TIMEOUT, SUSPECT_PONGS,
+        Request, Response, RpcError, STALL_TIMEOUT, SUSPECT_PONGS,
     },
     task::{block_on, sleep},
     tcp::internals::{
@@ -39,8 +38,8 @@ pub(super) const QUEUED_MAX: usize = 4_096;
 /// stay within this size.
 const BUFFERED_BYTES: usize = 64 << 10;
 
-/// The result of an RPC. Any error other than [`CallError::Unknown`] means that the request was not sent.
-pub(crate) type RpcResult = Result<Response, CallError>;
+/// The result of an RPC, before its reply is [decoded](crate::protocol::Rpc::decode).
+pub(crate) type RpcResult = Result<Response, RpcError>;
 
 pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 
@@ -114,7 +113,7 @@ impl Outgoing {
     }
 
     /// Tells the caller that the request was not sent.
-    pub(super) fn reject(self, error: CallError) {
+    pub(super) fn reject(self, error: RpcError) {
         (self.caller.on_response)(Err(error));
     }
 }
@@ -137,7 +136,7 @@ impl Stream {
         let max = self.max_request_bytes;
         if size > max {
             let reason = RejectionReason::TooLarge { size, max, limit: SizeLimit::Message };
-            return outgoing.reject(CallError::rejected(reason));
+            return outgoing.reject(RpcError::OverLimit(reason));
         }
         let mut requests = self.requests.lock();
         let is_full = requests.unsent.len() >= QUEUED_MAX
@@ -145,9 +144,9 @@ impl Stream {
         if requests.is_over || is_full {
             drop(requests);
             return outgoing.reject(if is_full {
-                CallError::rejected(RejectionReason::Busy)
+                RpcError::OverLimit(RejectionReason::Busy)
             } else {
-                CallError::unreachable()
+                RpcError::Unavailable
             });
         }
         let is_alone = requests.unsent.is_empty() && requests.has_sent_only_watches();
@@ -254,7 +253,7 @@ impl Stream {
             }
             let Some(caller) = self.requests.lock().take_caller(id) else { break };
             has_responded = true;
-            (caller.on_response)(Ok(response));
+            (caller.on_response)(response.into_result());
             let mut requests = self.requests.lock();
             requests.is_delivering = false;
             self.close_if_done(&requests);
@@ -272,10 +271,10 @@ impl Stream {
         };
         // Complete the requests without holding the lock, because callbacks may send new ones.
         for caller in sent.into_values() {
-            (caller.on_response)(Err(CallError::UNANSWERED));
+            (caller.on_response)(Err(RpcError::NoResponse));
         }
         for outgoing in unsent {
-            outgoing.reject(CallError::unreachable());
+            outgoing.reject(RpcError::Unavailable);
         }
     }
 

@@ -8,12 +8,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    admin::{Unhealthy, VoterHealth, rpc},
+    admin::{Unhealthy, VoterHealth},
     cluster::{PROBE_TIMEOUT, Peers},
     env::Instant,
     group::GroupId,
     metadata::{ClusterMetadata, Member, ServerId},
-    protocol::ReplicaProgress,
+    protocol::{ReplicaProgress, rpc},
     replica::{GroupConfig, MetadataCache},
 };
 

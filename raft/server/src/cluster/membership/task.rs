@@ -12,7 +12,6 @@ use super::{
     plan::{DesiredMembers, Observed, Step},
 };
 use crate::{
-    admin::rpc,
     cluster::{
         MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
         metadata_store::UndecodableReply,
@@ -22,6 +21,7 @@ use crate::{
     group::GroupId,
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand, ServerId},
     node::{Outcome, RequestError, internals::HandleExt as _},
+    protocol::rpc,
     replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
     util::backoff::BackoffRange,

@@ -20,7 +20,7 @@ use crate::{
     group::GroupId,
     metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
     node::{Outcome, RejectionReason},
-    protocol::{ErrorResponse, PeerRequest, Response},
+    protocol::{ErrorResponse, RpcError, rpc},
     task::{block_on, join_all, timeout},
 };
 
@@ -40,7 +40,7 @@ impl Operations {
         // Ask every server, because those without a replica also have handles to the group. A server that
         // does not respond in time stops its replica when it applies the removal.
         let servers = self.metadata.listed_addresses().into_keys();
-        let stop = |server| self.peers.send(server, PeerRequest::StopRemoved(group), PROBE_TIMEOUT);
+        let stop = |server| self.peers.call(server, rpc::StopRemoved(group), PROBE_TIMEOUT);
         let _responses = block_on(join_all(servers.map(stop)));
         Ok(())
     }
@@ -144,17 +144,21 @@ impl Operations {
                 return None;
             }
             // A non-leader responds with a redirect to the leader.
-            let request = PeerRequest::TransferLeader { group, to };
+            let request = rpc::TransferLeader(group, to);
             let first = if self.replicas.running(group).is_some() { self.metadata.server } else { server };
-            let response = match redirect.take() {
-                Some::<String>(leader) => block_on(self.peers.send_to(&leader, request, RESPONSE_TIMEOUT)),
-                None => block_on(self.peers.send(first, request, RESPONSE_TIMEOUT)),
+            let result = match redirect.take() {
+                Some::<String>(leader) => {
+                    block_on(self.peers.pool.to(&leader).call(request, RESPONSE_TIMEOUT))
+                }
+                None => block_on(self.peers.call(first, request, RESPONSE_TIMEOUT)),
             };
-            match response.ok()? {
-                Response::Done => return Some(Ok(())),
-                Response::Failed(reason) => return Some(rejected(RejectionCause::NotPossible, reason)),
-                Response::Rejected { redirect: leader, .. } => redirect = leader,
-                _ => {}
+            match result {
+                Ok(()) => return Some(Ok(())),
+                Err(RpcError::Server(ErrorResponse::Failed(reason))) => {
+                    return Some(rejected(RejectionCause::NotPossible, reason));
+                }
+                Err(RpcError::Server(ErrorResponse::Rejected { redirect: leader, .. })) => redirect = leader,
+                Err(_) => {}
             }
             None
         })

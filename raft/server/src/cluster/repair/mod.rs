@@ -25,7 +25,7 @@ use crate::{
     log::{DiskLog, internals::LogRepair as _},
     metadata::ServerId,
     node::internals::HandleExt as _,
-    protocol::{Batch, GroupRequest},
+    protocol::rpc,
     repair::{RepairState, Repairer, Scrubber},
     replica::{Replica, Replicas, Runtime},
     sessions::SessionCommand,
@@ -186,8 +186,8 @@ impl Repairs {
         let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
-                let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
-                let _response = block_on(self.peers.send(ServerId::of(leader), request, PROBE_TIMEOUT));
+                let request = rpc::Propose(replica.group, vec![command]);
+                let _response = block_on(self.peers.call(ServerId::of(leader), request, PROBE_TIMEOUT));
             }
             // Submit locally if this replica is the leader or knows none. In the latter case, this wakes a
             // quiesced replica.

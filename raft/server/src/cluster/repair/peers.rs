@@ -10,14 +10,13 @@ use std::{
 
 use super::state_copy;
 use crate::{
-    admin::rpc::{self, Rpc as _},
     client::{Connection, ConnectionPool, expand_seeds},
     cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
     metadata::ServerId,
     node::Export,
-    protocol::{PeerRequest, Response},
+    protocol::{ErrorResponse, RpcError, rpc},
     repair::{Peers, Summaries},
     replica::MetadataCache,
     task::{block_on, join_all},
@@ -73,14 +72,14 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
-        let request = &rpc::GetSummaries(groups.to_vec()).into();
+        let request = &rpc::GetSummaries(groups.to_vec());
         let ask = |address: String| async move {
-            (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
+            (self.pool.to(&address).call(request.clone(), PROBE_TIMEOUT).await, address)
         };
         let mut all = BTreeMap::<_, Summaries>::new();
         let addresses = block_on(expand_seeds(&self.addresses));
         for (response, address) in block_on(join_all(addresses.into_iter().map(ask))) {
-            if let Ok((server, replicas, lost)) = response.and_then(rpc::GetSummaries::decode)
+            if let Ok((server, replicas, lost)) = response
                 && server != self.metadata.server
             {
                 self.found.borrow_mut().insert(server, address);
@@ -94,15 +93,15 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>> {
-        let request = PeerRequest::Entries { group, first, last }.into();
+        let request = rpc::GetEntries(group, first, last);
         // Use a long timeout, because a large entry can take a long time on a slow link. The connection
         // itself detects a dead server.
-        match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
-            Ok(Response::Entries(entries)) => {
+        match block_on(self.connection(server)?.call(request, Duration::from_secs(60))) {
+            Ok(entries) => {
                 Ok(entries.into_iter().map_while(|entry| wire::decode_entry(entry).ok()).collect())
             }
-            Ok(Response::Failed(reason)) => Err(io::Error::other(reason)),
-            Ok(_) => Err(io::Error::other("the server is starting or stopping")),
+            Err(RpcError::Server(ErrorResponse::Failed(reason))) => Err(io::Error::other(reason)),
+            Err(RpcError::Server(_)) => Err(io::Error::other("the server is starting or stopping")),
             Err(error) => Err(io::Error::other(error.to_string())),
         }
     }

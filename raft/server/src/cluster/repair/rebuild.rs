@@ -20,7 +20,7 @@ use slog::info;
 
 use super::state_copy;
 use crate::{
-    admin::{AdminError, BlockedOn, RejectionCause, rejected, rpc},
+    admin::{AdminError, BlockedOn, RejectionCause, rejected},
     cluster::{
         CATCH_UP_TIMEOUT, CHECK_INTERVAL, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers,
         RESPONSE_TIMEOUT, Services, Verifier, retry,
@@ -29,10 +29,10 @@ use crate::{
     env::{Instant, thread},
     group::GroupId,
     health::Conditions,
-    log::{internals::LogRepair as _, internals::ReaderRepair as _},
+    log::internals::{LogRepair as _, ReaderRepair as _},
     metadata::{Placement, ServerId},
     node::Export,
-    protocol::{AdminCommand, AdminRequest, Response},
+    protocol::{AdminCommand, ErrorResponse, RpcError, rpc},
     replica::{Replica, Replicas, Runtime, Suspended},
     task::{block_on, timeout},
 };
@@ -110,18 +110,20 @@ impl Rebuilder {
         if server == self.metadata.server {
             return self.rebuild_replica(group, from, blocked_on);
         }
-        let request = AdminRequest::Execute { id, command: AdminCommand::Rebuild { group, server, from } };
+        let request = rpc::Execute(id, AdminCommand::Rebuild { group, server, from });
         let mut answered = Instant::now();
         self.metadata.retry(OPERATION_TIMEOUT, |_| {
-            match block_on(self.peers.send(server, request.clone(), PROBE_TIMEOUT)) {
-                Ok(Response::Done) => return Some(Ok(())),
-                Ok(Response::OperationRejected(cause, message)) => return Some(rejected(cause, message)),
-                Ok(Response::Unknown) => return Some(Err(AdminError::Aborted)),
-                Ok(Response::InProgress(text)) => {
+            match block_on(self.peers.call(server, request.clone(), PROBE_TIMEOUT)) {
+                Ok(()) => return Some(Ok(())),
+                Err(RpcError::Server(ErrorResponse::OperationRejected(cause, message))) => {
+                    return Some(rejected(cause, message));
+                }
+                Err(RpcError::Server(ErrorResponse::Unknown)) => return Some(Err(AdminError::Aborted)),
+                Err(RpcError::Server(ErrorResponse::InProgress(text))) => {
                     blocked_on.set(text);
                     answered = Instant::now();
                 }
-                _ => {}
+                Err(_) => {}
             }
             (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
                 rejected(

@@ -6,8 +6,7 @@ use slog::{Logger, warn};
 
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
-    admin::rpc::{self, Rpc as _},
-    client::{ConnectionPool, RpcError, expand_seed},
+    client::{ConnectionPool, expand_seed},
     cluster::RESPONSE_TIMEOUT,
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
@@ -15,7 +14,9 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind, raise},
     metadata::{InitialMember, MemberInfo, NewMember},
-    protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
+    protocol::{
+        BootstrapState, ErrorResponse, PeerRequest, Request, Response, Rpc, RpcError, VersionSupport, rpc,
+    },
     state::{InitialState, StartArgument},
     task::block_on,
     tcp::{TcpTransport, internals::TransportExt as _},
@@ -170,11 +171,11 @@ impl Join<'_> {
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap, wait: &mut Wait) -> Result<(), ServerError> {
         let from = self.own.address.clone().into();
         let state = bootstrap.state();
-        let request = rpc::Bootstrap(from, state).into();
+        let request = rpc::Bootstrap(from, state);
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
         let mut received = Vec::new();
         for address in &pending {
-            if let Some(Ok((state, clock_ms))) = self.call(address, &request)?.map(rpc::Bootstrap::decode) {
+            if let Ok((state, clock_ms)) = self.call(address, request.clone())? {
                 received.push((address.clone(), state, clock_ms));
             }
         }
@@ -251,18 +252,20 @@ impl Join<'_> {
     /// Asks the member at `address` to register this server. Returns `None` on a transient failure.
     fn ask_to_join(&mut self, address: &str) -> Result<Option<MemberInfo>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
-        let versions = self.call(address, &rpc::GetVersions(vec![GroupId::MAIN]).into())?;
-        let Some(Ok(versions)) = versions.map(rpc::GetVersions::decode) else { return Ok(None) };
+        let Ok(versions) = self.call(address, rpc::GetVersions(vec![GroupId::MAIN]))? else {
+            return Ok(None);
+        };
         let needed = versions.first().map_or(1, |version| version.needed);
         VersionSupport { known: self.known, needed }.check()?;
-        let request = rpc::Join(self.own.clone());
-        match self.call(address, &request.into())? {
-            Some(Response::Failed(reason)) => {
+        match self.call(address, rpc::Join(self.own.clone()))? {
+            Err(RpcError::Server(ErrorResponse::Failed(reason))) => {
                 Err(JoinError::Rejected { address: address.to_owned(), reason }.into())
             }
-            Some(Response::AddressTaken(by)) => Err(JoinError::AddressTaken { by: by.node_id() }.into()),
-            Some(Response::Removed) => Err(ServerError::Removed),
-            response => Ok(response.and_then(|response| rpc::Join::decode(response).ok())),
+            Err(RpcError::Server(ErrorResponse::AddressTaken(by))) => {
+                Err(JoinError::AddressTaken { by: by.node_id() }.into())
+            }
+            Err(RpcError::Server(ErrorResponse::Removed)) => Err(ServerError::Removed),
+            result => Ok(result.ok()),
         }
     }
 
@@ -287,20 +290,20 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Calls the server at `address`. Returns `None` if it does not respond.
+    /// Calls the server at `address`. The inner error may be transient.
     ///
     /// # Errors
     /// [`ServerError`] if communication is not possible until an operator changes the configuration.
-    fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, ServerError> {
+    fn call<R: Rpc>(&mut self, address: &str, request: R) -> Result<Result<R::Reply, RpcError>, ServerError> {
         match block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT)) {
-            Ok(response) => Ok(Some(response)),
+            responded @ (Ok(_) | Err(RpcError::Server(_))) => Ok(responded),
             Err(RpcError::Unreachable(error)) if error.is_permanent() => {
                 Err(JoinError::Handshake { address: address.to_owned(), reason: error.to_string() }.into())
             }
             Err(error) => {
                 // The server may not have been started yet. In that case even its name may not resolve.
                 self.last_error = Some(format!("{address}: {error}"));
-                Ok(None)
+                Ok(Err(error))
             }
         }
     }
