@@ -31,7 +31,7 @@ use crate::{
     env::{Instant, sync::Mutex, thread},
     node::{Consistency, Outcome, RejectionReason, internals::HandleExt as _},
     protocol::{Read, ReadResult},
-    replica::{ReadFailure, ReadOptions, Replica},
+    replica::{ReadFailure, ReadOptions, Replica, ReplicaRead},
     state::{self, EncodingError, State},
     task::{BoxFuture, InlineTask, block_on_timeout, sleep},
 };
@@ -238,7 +238,7 @@ impl Reader {
 
     /// Runs one attempt on the local replica. A read that waits for a change returns
     /// [`Unchanged`](ReadResult::Unchanged) if none happens for a while.
-    pub(super) async fn run_on(&self, replica: &Replica, options: ReadOptions) -> Outcome<Answer> {
+    pub(super) async fn run_on(&self, replica: &Arc<Replica>, options: ReadOptions) -> Outcome<Answer> {
         let check: Arc<Closure> = if let Some(closure) = self.closure.clone() {
             Arc::new(move |state| closure.upgrade()?(state))
         } else {
@@ -250,14 +250,21 @@ impl Reader {
             })
         };
         let begun = Instant::now();
-        let outcome = if self.waits {
-            let on_waiting = || {
-                self.count(replica, &Outcome::Applied(()), begun);
-                self.record_unchanged();
-            };
-            replica.wait_until(options, check, CONFIRM_INTERVAL, on_waiting).await
-        } else {
-            replica.run_read(options, None, move |state| check(state)).await.map(Result::transpose)
+        let watch_time = if self.waits { Some(CONFIRM_INTERVAL) } else { None };
+        let mut read = ReplicaRead::new(Arc::clone(replica), options, watch_time);
+        let outcome = loop {
+            let check = Arc::clone(&check);
+            let outcome = read.check(move |state| check(state)).await.map(Result::transpose);
+            if !self.waits || !matches!(outcome, Outcome::Applied(None)) {
+                break outcome;
+            }
+            self.count(replica, &outcome, begun);
+            self.record_unchanged();
+            match read.await_change().await {
+                Ok(true) => {}
+                Ok(false) => break outcome,
+                Err(reason) => break Outcome::rejected(reason, None),
+            }
         };
         self.count(replica, &outcome, begun);
         outcome.map(|found| match found {

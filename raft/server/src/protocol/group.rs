@@ -95,6 +95,11 @@ impl GroupRequest {
 }
 
 impl Read {
+    /// Returns whether this is a watch whose caller already has this encoded `answer`.
+    pub(crate) fn has_seen(&self, answer: &Bytes) -> bool {
+        matches!(self, Self::Watch { seen, .. } if seen == answer)
+    }
+
     /// Returns the size of the application data, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {

@@ -11,12 +11,13 @@ mod metadata_cache;
 mod reads;
 mod replicas;
 mod runtime;
+mod service;
 mod slot;
 mod state_type;
 mod versions;
 mod watchers;
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -31,28 +32,23 @@ pub(crate) use self::{
     reads::{ReadFailure, ReadOptions, read_threads},
     replicas::{Replicas, Suspended},
     runtime::{Resources, Runtime},
+    service::ReplicaRead,
     slot::{CloseReason, ReplicaSlot, STOP_TIMEOUT},
     versions::Versions,
-    watchers::NextChange,
 };
 use self::{
     machine::{ReplicaMachine, ReplicaQuery},
-    state_type::{StateType, user_command},
+    state_type::StateType,
 };
 pub(crate) use crate::node::GroupConfig;
 use crate::{
     consensus::{LogIndex, NodeId, StateRole},
     env::{Instant, sync::Mutex},
     group::GroupId,
-    health::{Conditions, event},
-    node::{
-        Consistency, Handle, NodeStatus, Outcome, RejectionReason, Ticket, internals::HandleExt as _,
-        internals::Outcomes,
-    },
-    protocol::{Read, ReadResult, Replies},
+    health::Conditions,
+    node::{Consistency, Handle, NodeStatus, Ticket, internals::HandleExt as _},
     sessions::{SessionResponse, SessionUsage},
-    task::{sleep, until},
-    util::{blocking_pool::BlockingPool, text::quote},
+    util::blocking_pool::BlockingPool,
 };
 
 /// A running replica of a group.
@@ -129,50 +125,15 @@ impl Replica {
         self.state_type.version
     }
 
-    /// Proposes session commands, unless servers running an older application version could not apply one of
-    /// them.
-    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
-        if let Some(index) = self.failed_at() {
-            return Ticket::rejected(RejectionReason::StateMachineFailed { index });
-        }
-        if self.is_version_pending(&commands) {
-            return Ticket::rejected(RejectionReason::VersionPending);
-        }
-        self.node.propose_batch(commands, None, Outcomes::each)
-    }
-
     /// Proposes a library-internal command, even if the replica is halted.
     pub(crate) fn submit(&self, command: Bytes) -> Ticket<SessionResponse> {
         self.node.propose(command)
-    }
-
-    /// Returns whether any command requires a newer state machine version than the active one. Commands are
-    /// decoded only during a rolling upgrade.
-    fn is_version_pending(&self, commands: &[Bytes]) -> bool {
-        let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
-        // Skip the check if the node has stopped, because the node then rejects the command with a more
-        // useful reason.
-        is_outdated
-            && self.node.stop_reason().is_none()
-            && commands
-                .iter()
-                .filter_map(user_command)
-                .any(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
     /// Waits until the replica has applied everything committed before this call (thesis §6.4). A halted
     /// replica advances past those entries without applying them.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
-    }
-
-    /// Waits until a quorum confirms the leader or elects a new one. An election ends the wait on its own,
-    /// because a new leader accepts commands immediately but confirms reads only after committing an entry.
-    /// Returns `false` if the confirmation fails.
-    pub(crate) async fn await_leader(&self) -> bool {
-        let elected = self.node.next_leader();
-        let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;
-        confirmed.is_none_or(|outcome| outcome.applied().is_some())
     }
 
     /// Waits until the replica has applied its log up to its own commit index. Requires no leader.
@@ -183,65 +144,5 @@ impl Replica {
     /// Waits until the replica has applied the entry at `index`.
     pub(crate) fn barrier_at(&self, index: LogIndex) -> Ticket<()> {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(index))
-    }
-
-    /// Runs `check` on the state, and again after each change, until it returns `Some`. The first read uses
-    /// the consistency level in `options`. Returns `None` after `limit`. Calls `on_waiting` whenever `check`
-    /// returns `None`.
-    pub(crate) async fn wait_until<T: Send + 'static>(
-        &self,
-        mut options: ReadOptions,
-        check: Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + ?Sized + 'static>,
-        limit: Duration,
-        on_waiting: impl Fn(),
-    ) -> Outcome<Option<Result<T, ReadFailure>>> {
-        let mut end = sleep(limit);
-        loop {
-            let (watcher, change) = NextChange::new();
-            let check = Arc::clone(&check);
-            match self
-                .run_read(options, Some(watcher), move |state| check(state))
-                .await
-                .map(Result::transpose)
-            {
-                Outcome::Applied(None) => on_waiting(),
-                end @ (Outcome::Applied(Some(_)) | Outcome::Rejected(_) | Outcome::Unknown(_)) => {
-                    return end;
-                }
-            }
-            // A replica's state never regresses, so later local reads are at least as fresh as the first
-            // read.
-            options.consistency = Consistency::Local;
-            match until(&mut end, change.wait()).await {
-                Some(Ok(())) => {}
-                Some(Err(reason)) => return Outcome::rejected(reason, None),
-                None => return Outcome::Applied(None),
-            }
-        }
-    }
-
-    /// Returns a function that evaluates a read against a state. The function stops encoding and fails the
-    /// read if the result far exceeds `max_bytes`.
-    pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
-        let StateType { query, encode, .. } = self.state_type;
-        let conditions = self.conditions.clone();
-        let answer = move |state: &dyn Any, bytes: &[u8]| {
-            query(state, bytes, max_bytes).unwrap_or_else(|error| {
-                event!(conditions, "query_unknown", "rejected a client's query: {}", quote(error));
-                ReadResult::UnknownQuery
-            })
-        };
-        move |state| match &read {
-            Read::Query(bytes) => answer(state, bytes),
-            Read::Watch { query: bytes, seen } => {
-                let result = answer(state, bytes);
-                if matches!(&result, ReadResult::Value(value) if value == seen) {
-                    ReadResult::Unchanged
-                } else {
-                    result
-                }
-            }
-            Read::State => encode(state, max_bytes),
-        }
     }
 }

@@ -83,7 +83,7 @@ pub(crate) fn read_threads() -> Arc<BlockingPool> {
 
 impl Replica {
     /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen.
-    pub(crate) async fn run_read<T: Send + 'static>(
+    pub(super) async fn run_read<T: Send + 'static>(
         &self,
         options: ReadOptions,
         watcher: Option<oneshot::Sender<Duration>>,

@@ -45,7 +45,7 @@ struct Readers {
 }
 
 /// A pending change notification, which a reader awaits between checks.
-pub(crate) struct NextChange {
+pub(super) struct NextChange {
     changed: oneshot::Receiver<Duration>,
     interval: Sleep,
 }
@@ -53,13 +53,13 @@ pub(crate) struct NextChange {
 impl NextChange {
     /// Creates a notification and its sender. Call this before checking the state, and
     /// [register](Watchers::add) the sender as part of that check.
-    pub(crate) fn new() -> (oneshot::Sender<Duration>, Self) {
+    pub(super) fn new() -> (oneshot::Sender<Duration>, Self) {
         let (reader, changed) = oneshot::channel();
         (reader, Self { changed, interval: sleep(CHECK_INTERVAL) })
     }
 
     /// Waits until the state may have changed, and the next check is due. Fails if the replica stops.
-    pub(crate) async fn wait(self) -> Result<(), RejectionReason> {
+    pub(super) async fn wait(self) -> Result<(), RejectionReason> {
         let delay = self.changed.await;
         self.interval.await;
         sleep(delay.ok_or(RejectionReason::Stopped)?).await;

@@ -2,14 +2,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only commands and reads contain application data")]
 
-use std::{
-    any::Any,
-    future::poll_fn,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    task::Poll,
-    time::Duration,
-};
+use std::{any::Any, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
 
@@ -23,12 +16,12 @@ use crate::{
     env::Instant,
     group::GroupId,
     metadata::ServerId,
-    node::{Consistency, Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
+    node::{Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
         BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read, ReadReply, ReadResult,
         Reply, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
     },
-    replica::{MetadataCache, NextChange, ReadFailure, ReadOptions, Replica, Replicas},
+    replica::{MetadataCache, ReadOptions, Replica, ReplicaRead, Replicas},
     sessions::SessionResponse,
     state::EncodingError,
     task::{timeout, until},
@@ -93,11 +86,9 @@ pub(super) fn serve(
             NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout))
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
-            let is_watch = matches!(reads[..], [Read::Watch { .. }]);
-            let watch_end = is_watch.then(|| Instant::now() + WATCH_TIMEOUT);
-            let options = ReadOptions { consistency, in_background };
-            PendingRead { metadata: Arc::clone(metadata), replica, max_bytes, reads, options, watch_end }
-                .queue()
+            let watch_time = if let [Read::Watch { .. }] = reads[..] { Some(WATCH_TIMEOUT) } else { None };
+            let read = ReplicaRead::new(replica, ReadOptions { consistency, in_background }, watch_time);
+            PendingRead { metadata: Arc::clone(metadata), max_bytes, reads, read }.queue()
         }
     }
 }
@@ -123,17 +114,6 @@ pub(super) fn topology(metadata: &MetadataCache, replicas: &Replicas, group: Gro
         has_replica: replica.is_some(),
         leads,
     }
-}
-
-/// A batch of reads, or a watch between its checks.
-struct PendingRead {
-    metadata: Arc<MetadataCache>,
-    replica: Arc<Replica>,
-    max_bytes: usize,
-    reads: Vec<Read>,
-    options: ReadOptions,
-    /// For a watch, the deadline for responding even if nothing has changed.
-    watch_end: Option<Instant>,
 }
 
 /// Proposes all commands at once, unless the batch exceeds the maximum window size. In that case it is
@@ -165,35 +145,39 @@ async fn propose(
     Response::Applied(replies)
 }
 
+/// A batch of reads, or a watch. Each check of the state waits for its own permit.
+struct PendingRead {
+    metadata: Arc<MetadataCache>,
+    max_bytes: usize,
+    reads: Vec<Read>,
+    read: ReplicaRead,
+}
+
 impl PendingRead {
     fn queue(self) -> NextStep {
-        let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
+        let kind = if self.read.is_watch() { RequestKind::Watch } else { RequestKind::Read };
         let queued = Instant::now();
-        let node = self.replica.node.clone();
+        let replica = Arc::clone(&self.read.replica);
         let count = self.reads.len();
-        NextStep::queued((self.replica.group, kind), count, move |permit| async move {
-            let next = self.attempt(permit).await;
+        NextStep::queued((replica.group, kind), count, move |permit| async move {
+            let next = self.check(&replica, permit).await;
             // Watches are rechecked after every state change, which should not count as client queries.
             if kind == RequestKind::Read {
                 let (outcome, count) = match &next {
-                    NextStep::Ready(Response::Read(ReadReply { results, .. })) => {
-                        (Outcome::Applied(()), results.len())
-                    }
+                    NextStep::Ready(Response::Read(reply)) => (Outcome::Applied(()), reply.results.len()),
                     _ => (Outcome::rejected(RejectionReason::Busy, None), count),
                 };
-                node.record_queries(&outcome, queued.elapsed(), count);
+                replica.node.record_queries(&outcome, queued.elapsed(), count);
             }
             next
         })
     }
 
-    async fn attempt(mut self, permit: Arc<Permit>) -> NextStep {
+    async fn check(mut self, replica: &Replica, permit: Arc<Permit>) -> NextStep {
         if permit.is_expired {
             return NextStep::Ready(busy(&permit));
         }
-        let Self { replica, max_bytes, .. } = &self;
-        let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
-        let max_bytes = max_bytes.saturating_sub(HEAD_BYTES);
+        let max_bytes = self.max_bytes.saturating_sub(HEAD_BYTES);
         let reads: Vec<_> =
             self.reads.iter().map(|read| replica.evaluator(read.clone(), max_bytes)).collect();
         // The replica's queues get a weak reference. If the connection closes, the bytes of the reads are freed
@@ -210,37 +194,33 @@ impl PendingRead {
                 _ => Vec::new(),
             }
         };
-        let cancelled = cancel_if_late(replica, self.options, &permit);
-        let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
-            Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
-            Some(rejected) => return self.reject(rejected),
-            None => return NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout)),
+        let cancelled = cancel_if_late(replica, self.read.options, &permit);
+        let Some(outcome) = until(cancelled, self.read.check(run)).await else {
+            return NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout));
         };
-        // The state was fresh enough and never regresses, so later checks can read locally.
-        self.options.consistency = Consistency::Local;
-        match (&results[..], change.zip(self.watch_end)) {
-            ([], _) => NextStep::Ready(busy(&permit)),
-            ([ReadResult::Unchanged], Some((change, end))) => {
-                NextStep::Waiting(Box::pin(self.await_change(change, end)))
+        let results = match self.metadata.result_of(outcome) {
+            Ok(results) => results.unwrap_or_else(|failure| vec![failure.into()]),
+            Err(error) => return NextStep::Ready(error.into()),
+        };
+        match results[..] {
+            [] => NextStep::Ready(busy(&permit)),
+            [ReadResult::Unchanged] if self.read.is_watch() => {
+                NextStep::Waiting(Box::pin(self.await_change()))
             }
             _ => self.answer(results),
         }
     }
 
-    async fn await_change(self, change: NextChange, end: Instant) -> NextStep {
-        match timeout(end - Instant::now(), change.wait()).await {
-            Some(Ok(())) => self.queue(),
-            Some(Err(reason)) => self.reject(Outcome::<()>::rejected(reason, None)),
-            None => self.answer(vec![ReadResult::Unchanged]),
+    async fn await_change(mut self) -> NextStep {
+        match self.read.await_change().await {
+            Ok(true) => self.queue(),
+            Ok(false) => self.answer(vec![ReadResult::Unchanged]),
+            Err(reason) => NextStep::Ready(Response::rejected(reason)),
         }
     }
 
-    fn reject<T>(&self, outcome: Outcome<T>) -> NextStep {
-        NextStep::Ready(self.metadata.result_of(outcome).map_or_else(Into::into, |_| Response::Unknown))
-    }
-
     fn answer(&self, results: Vec<ReadResult>) -> NextStep {
-        NextStep::Ready(Response::Read(ReadReply { results, index: self.replica.node.last_applied().0 }))
+        NextStep::Ready(Response::Read(ReadReply { results, index: self.read.index() }))
     }
 }
 
@@ -285,12 +265,7 @@ fn evaluate(
     let mut results = Vec::with_capacity(reads.len());
     let mut bytes = 0;
     for read in reads {
-        let result = match catch_unwind(AssertUnwindSafe(|| read(state))) {
-            Ok(result) if result.size() > max => {
-                ReadResult::Failed(EncodingError::TooLarge { max }.to_string())
-            }
-            result => result.unwrap_or_else(|payload| ReadFailure::Panicked(payload).into()),
-        };
+        let result = read(state);
         bytes += result.size() + HEAD_BYTES;
         if (bytes > max && !results.is_empty()) || !permit.charge_reply(result.size()) {
             break;
