@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    node::{Outcome, Rejection, RejectionReason, UnknownReason},
+    node::{Rejection, RejectionReason, UnknownReason},
     sessions::SessionRejection,
     state::EncodingError,
     tcp::{Role, internals::ConnectError},
@@ -153,31 +153,11 @@ fn not_decoded(error: &EncodingError) -> String {
 }
 
 impl CallError {
-    /// Returns the value of an outcome, or its error.
-    pub(crate) fn check<T>(outcome: Outcome<T>) -> Result<T, Self> {
-        match outcome {
-            Outcome::Applied(response) => Ok(response),
-            Outcome::Rejected(rejection) => Err(rejection.into()),
-            Outcome::Unknown(reason) => Err(Self::Unknown(reason)),
-        }
-    }
-
-    /// A request was sent to another server, and its response will not arrive.
-    pub(crate) const UNANSWERED: Self = Self::Unknown(UnknownReason::ForwardUnanswered);
     pub(crate) const STOPPED: Self = Self::rejected(RejectionReason::Stopped);
     pub(crate) const UNDECIDED: Self = Self::Unknown(UnknownReason::Undecided);
 
     pub(crate) const fn rejected(reason: RejectionReason) -> Self {
         Self::Rejected(Rejection { reason, leader: None })
-    }
-
-    pub(crate) fn unreachable() -> Self {
-        Self::Unreachable("no server can be reached".into())
-    }
-
-    /// Returns the reason if a node rejected the request.
-    pub(crate) const fn rejection_reason(&self) -> Option<RejectionReason> {
-        if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
     /// Returns whether the command may have taken effect, or may still do so.

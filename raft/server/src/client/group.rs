@@ -1,24 +1,17 @@
 //! The application's handle to a replicated state machine.
 
-use std::{
-    borrow::Borrow,
-    fmt,
-    marker::PhantomData,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
+    call::Session,
     connection::{ConnectionPool, GroupRef, Preference},
-    pending::{Pending, Waitable},
+    error::CallError,
+    pending::Pending,
     queue::{CloseBarrier, RequestQueue},
-    read,
+    read::Reader,
     route::GroupRoute,
-    session::{Call, Session},
 };
 use crate::{
-    client::CallError,
     env::{self, sync::Mutex},
     group::GroupId,
     node::Consistency,
@@ -52,15 +45,14 @@ use crate::{
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group.
 /// When the last one is dropped, their session (`docs/guide/limits.md`) is closed.
 pub struct Group<S> {
-    pub(super) route: Arc<GroupRoute>,
-    pub(super) session: Arc<Session>,
+    route: Arc<GroupRoute>,
+    session: Arc<Session>,
     /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
-
     pub(crate) timeout: Duration,
-    pub(super) reads: ReadOptions,
+    reads: ReadOptions,
     /// Whether all reads go to the first responding server instead of the leader.
-    pub(super) reads_from_followers: bool,
+    reads_from_followers: bool,
     state: PhantomData<fn() -> S>,
 }
 
@@ -81,7 +73,7 @@ impl<S: State> Group<S> {
 
     /// Returns a handle to the named group `name`, which uses the same connections and options.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
-        let route = GroupRoute::new(GroupRef::new(name, None), Arc::clone(&self.route.pool), None);
+        let route = GroupRoute::of_client(GroupRef::new(name, None), Arc::clone(self.pool()));
         Group {
             reads: self.reads,
             reads_from_followers: self.reads_from_followers,
@@ -89,12 +81,15 @@ impl<S: State> Group<S> {
         }
     }
 
-    fn write<T: 'static>(&self, command: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Pending<T> {
-        Pending::new(Write { route: Arc::clone(&self.route), call: self.session.call(command), decode })
+    pub(super) fn reader(&self) -> Reader<'_> {
+        // A read that any replica can serve goes to the nearest one.
+        let prefers_leader = self.reads.needs_leader() && !self.reads_from_followers;
+        let preference = if prefers_leader { Preference::Leader } else { Preference::First };
+        Reader { queue: &self.session.queue, options: self.reads, preference }
     }
 
     pub(crate) fn pool(&self) -> &Arc<ConnectionPool> {
-        &self.route.pool
+        &self.route.remote.pool
     }
 
     /// Returns a handle whose blocking methods give up after `timeout`. Default: 10 seconds.
@@ -165,7 +160,7 @@ impl<S: State> Group<S> {
     /// [`CallError`]. Use [`may_have_taken_effect`](CallError::may_have_taken_effect) to check whether the
     /// command may have been applied or may still be.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        self.route.check_may_wait(false)?;
+        self.session.queue.check_may_wait(false)?;
         self.call_async(command).wait(self.timeout)
     }
 
@@ -182,7 +177,7 @@ impl<S: State> Group<S> {
             _ => Err(CallError::TypeMismatch),
         };
         match state::encode_new_command::<S::Command>(command.borrow()) {
-            Ok(command) => self.write(command, decode),
+            Ok(command) => Pending::new(self.session.call(command, decode)),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -226,7 +221,7 @@ impl<S: State> Group<S> {
     /// queued locally.
     pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
         match state::encode_query(query.borrow()) {
-            Ok(query) => read::query(self, query),
+            Ok(query) => self.reader().query::<S>(query),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -266,7 +261,8 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not block.
     pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
-        let watch = state::encode_query(query.borrow()).and_then(|query| read::watch(self, query, seen));
+        let watch =
+            state::encode_query(query.borrow()).and_then(|query| self.reader().watch::<S>(query, seen));
         watch.unwrap_or_else(|error| Pending::new(CallError::Encoding(error)))
     }
 
@@ -299,7 +295,7 @@ impl<S: State> Group<S> {
             let read = read.lock().take()?;
             Some(read(state))
         };
-        read::run_closure(self, once, false)
+        self.reader().run_closure::<S, T>(once, false)
     }
 
     /// Starts a new [epoch](crate::FencingToken::epoch) and returns its number. All of the group's subsequent
@@ -318,26 +314,26 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`CallError`], which indicates whether the epoch may have started. Retrying is safe.
     pub fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
-        self.route.check_may_wait(false)?;
+        self.session.queue.check_may_wait(false)?;
         let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
         let decode = |reply| match reply {
             Reply::Epoch(epoch) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
-        self.write(command.into(), decode).wait(self.timeout)
+        Pending::new(self.session.call(command.into(), decode)).wait(self.timeout)
     }
 
     /// Returns the name of the group. The main group is called `main`.
     #[must_use]
     pub fn group_name(&self) -> &str {
-        &self.route.target.name
+        &self.route.remote.target.name
     }
 
     /// Returns the group ID, or `None` if a [`Client`](super::Client) has not yet resolved it with its first
     /// request. A group that is removed and recreated under the same name gets a new ID.
     #[must_use]
     pub fn group_id(&self) -> Option<GroupId> {
-        self.route.target.id()
+        self.route.remote.target.id()
     }
 }
 
@@ -358,40 +354,7 @@ impl<S> Clone for Group<S> {
 
 impl<S> fmt::Debug for Group<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let target = &self.route.target;
+        let target = &self.route.remote.target;
         f.debug_struct("Group").field("id", &target.id()).field("name", &target.name).finish_non_exhaustive()
-    }
-}
-
-/// A command that the session retries until it gets a reply, and the decoder for that reply.
-struct Write<T> {
-    route: Arc<GroupRoute>,
-    call: Call,
-    decode: fn(Reply) -> Result<T, CallError>,
-}
-
-impl<T> Write<T> {
-    fn finish(&self, end: Result<Reply, CallError>) -> Result<T, CallError> {
-        if matches!(end, Ok(_) | Err(CallError::ReplyDiscarded)) {
-            self.route.watermark.record_write();
-        }
-        match end {
-            Ok(Reply::Skipped) => Err(CallError::Skipped),
-            Ok(Reply::NotEncoded(reason)) => Err(CallError::ReplyNotEncoded(reason.into())),
-            Ok(reply @ (Reply::User(_) | Reply::Epoch(_))) => (self.decode)(reply),
-            Err(error) => Err(self.route.explain(error, Preference::Leader)),
-        }
-    }
-}
-
-impl<T> Waitable<T, CallError> for Write<T> {
-    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
-        self.route.check_may_wait(true)?;
-        let end = self.call.wait(timeout);
-        self.finish(end)
-    }
-
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
-        self.call.poll(context).map(|end| self.finish(end))
     }
 }

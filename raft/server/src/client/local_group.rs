@@ -3,14 +3,15 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
-    CallError, ConnectionPool, Group, GroupLeadership, GroupRef, Pending, SessionUsage, read,
-    route::GroupRoute,
+    connection::ConnectionPool, error::CallError, group::Group, leadership::GroupLeadership,
+    pending::Pending, route::GroupRoute,
 };
 use crate::{
     consensus::NodeId,
     node::{Consistency, NodeStatus},
     protocol::CALL_TIMEOUT,
     replica::ReplicaSlot,
+    sessions::SessionUsage,
     state::State,
 };
 
@@ -33,8 +34,7 @@ pub struct LocalGroup<S> {
 
 impl<S: State> LocalGroup<S> {
     pub(crate) fn new(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
-        let target = GroupRef::new(slot.name.clone(), Some(slot.group));
-        let route = GroupRoute::new(target, pool.for_groups(), Some(Arc::clone(&slot)));
+        let route = GroupRoute::of_server(Arc::clone(&slot), pool.for_groups());
         Self { group: Group::new(route, CALL_TIMEOUT, None), slot }
     }
 
@@ -101,7 +101,7 @@ impl<S: State> LocalGroup<S> {
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        read::run_closure(&self.group, check, true)
+        self.group.reader().run_closure::<S, T>(check, true)
     }
 
     /// Returns an iterator that yields when the local replica becomes the group's leader and when it steps

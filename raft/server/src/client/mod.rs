@@ -1,11 +1,16 @@
 //! Handles for using a cluster: [`Group`] for a replicated state machine, and [`Client`] for applications
 //! that do not run a server. See the guide (`docs/guide/clients.md`).
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
+// Locks nest only in this order: a `Router`, its `ConnectionPool`, a `Connection`, its `Stream`. A `RequestQueue`
+// holds its lock without any of these. No callback and no application code runs under any of them.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of errors are treated alike")]
 
 mod builder;
+mod call;
 mod connection;
 mod error;
+mod failure;
 mod group;
 mod leadership;
 mod local_group;
@@ -13,6 +18,7 @@ mod pending;
 mod queue;
 mod read;
 mod read_table;
+mod retry;
 mod route;
 mod session;
 mod watermark;
@@ -65,8 +71,7 @@ impl<S: State> ClientBuilder<Client<S>> {
     pub fn build(self) -> Client<S> {
         let timeout = self.timeout;
         let pool = self.into_client_pool();
-
-        let route = GroupRoute::new(GroupRef::main(), pool, None);
+        let route = GroupRoute::of_client(GroupRef::main(), pool);
         Client { main: Group::new(route, timeout, Some(Arc::new(CloseBarrier::new()))) }
     }
 }

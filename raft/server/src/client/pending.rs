@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-use crate::{client::CallError, task::retry_spawn};
+use super::error::CallError;
+use crate::task::retry_spawn;
 
 /// The pending result of a command, a read or an [operation](crate::admin::Operation), returned by the
 /// `*_async` methods.

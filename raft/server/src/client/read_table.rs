@@ -1,8 +1,7 @@
 //! Tracks the reads and watches in a [queue](super::queue).
 //!
-//! Reads have no side effects, so they are retried until a replica serves them. A read is retried only after
-//! an attempt fails, never because it is slow: a query that hangs would otherwise stall one server after
-//! another.
+//! Reads have no side effects, so they are retried until a replica serves them. A watch is also repeated for as long
+//! as its attempts find no change.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,15 +10,18 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use super::{
-    connection::{Attempt, Preference},
-    read::{Answer, Reader},
+    failure::Failure,
+    retry::Attempts,
+    route::{Answer, Mode, ReadBatch, ReadRequest, Route},
 };
 use crate::{
-    client::CallError,
     env::Instant,
     node::Consistency,
     protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
+    task::InlineTask,
     util::oneshot::{self, WakeUp},
 };
 
@@ -27,16 +29,24 @@ use crate::{
 /// complete.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// Maximum server memory that one queue's watches may use. Further watches are queued. The server stops
+/// Bounds for the time between the attempts of a watch whose answer changes only in its encoding. That can
+/// happen in every response, so the watch would otherwise be a busy loop. The maximum also limits how late such a
+/// watch sees a real change.
+const REWATCH_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const REWATCH_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// Maximum server memory that one queue's long polls may use. Further ones are queued. The server stops
 /// reading from a connection that uses 16 MiB, so this leaves room for commands and queries.
-const WATCH_BYTES_MAX: usize = 12 << 20;
+const LONG_POLL_BYTES_MAX: usize = 12 << 20;
 
 /// The per-request memory overhead that a server counts on top of the request size.
-const WATCH_OVERHEAD: usize = 2 << 10;
+const LONG_POLL_OVERHEAD: usize = 2 << 10;
 
 /// Maximum number of in-flight reads, applied separately to batched reads and to each [`Lane`]. Without a
 /// limit, a burst would time out in the server's queue and be retried over and over.
 const WINDOW: usize = 1_024;
+
+pub(super) type ReadReceiver = oneshot::Receiver<Result<Answer, Failure>>;
 
 #[derive(Default)]
 pub(super) struct ReadTable {
@@ -44,26 +54,25 @@ pub(super) struct ReadTable {
     /// All outstanding reads, keyed by number. The lists below may still contain the numbers of dropped
     /// reads.
     slots: BTreeMap<u64, QueuedRead>,
-    /// The [`Mode::Batched`] reads that are ready to send.
+    /// The reads that are ready to send, by [`Mode`]. Slow background reads have their own lane so that they do not
+    /// delay other reads.
     batched: VecDeque<u64>,
-    /// The [`Mode::Watch`] reads that are ready to send.
-    watches: VecDeque<u64>,
-    /// The reads with [`Mode::Alone`]. Slow background reads have their own lane so that they do not delay
-    /// other reads.
     foreground: Lane,
     background: Lane,
-    /// The reads that are ready to send and will wait for a change on the local replica. They can take
-    /// seconds, so no window limits them.
-    local_waits: VecDeque<u64>,
+    long_polls: VecDeque<u64>,
+    unlimited: VecDeque<u64>,
+    /// The reads that wait for the backoff to end.
     paused: BTreeSet<u64>,
+    /// The watches that wait for their [interval](REWATCH_INTERVAL_MAX) to end.
+    delayed: BTreeSet<(Instant, u64)>,
     batched_in_flight: usize,
     /// Number of in-flight batched reads that hold back the next batch. Reset to 0 once the next batch has
     /// been held back for too long.
     awaited: usize,
     /// Deadline for sending the batched reads even if no batch is due.
-    pub(super) batch_deadline: Option<Instant>,
-    /// Memory used by in-flight watches, counted against [`WATCH_BYTES_MAX`].
-    watch_bytes: usize,
+    batch_deadline: Option<Instant>,
+    /// Memory used by in-flight long polls, counted against [`LONG_POLL_BYTES_MAX`].
+    long_poll_bytes: usize,
 }
 
 /// Unbatched reads that share a [`WINDOW`].
@@ -79,47 +88,61 @@ impl Lane {
             return None;
         }
         let batch = take_next(&mut self.ready, slots)?;
-        self.in_flight.insert(batch.first_number());
+        self.in_flight.insert(batch.reads[0].0);
         Some(batch)
     }
 }
 
 /// A read in the queue.
 pub(super) struct QueuedRead {
-    reader: Arc<Reader>,
-    caller: oneshot::Sender<Result<Answer, CallError>>,
-    consistency: Consistency,
+    request: Arc<ReadRequest>,
+    caller: oneshot::Sender<Result<Answer, Failure>>,
     mode: Mode,
-    attempt: Attempt,
+    attempts: Attempts,
+    /// The attempt in flight, if it can be canceled.
+    pub(super) task: Option<Arc<InlineTask>>,
+    /// Whether a replica has found no change since the caller's last timeout.
+    was_unchanged: bool,
+    /// When a watch last continued from a new encoding, and the least time until it does so again.
+    rewatch: Option<(Instant, Duration)>,
 }
 
-/// How the next attempt of a read is sent.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
-    /// Sent in one request with other queries.
-    Batched,
-    Alone,
-    /// Sent individually as a long poll: the remote server responds when the answer changes, or after two
-    /// seconds. A watch starts as a plain query, so that its caller can tell an unchanged answer from no
-    /// response.
-    Watch,
-}
-
-/// A non-empty set of reads with the same options, sent in one request.
-pub(super) struct ReadBatch {
-    /// The reads and their numbers.
-    pub(super) readers: Vec<(u64, Arc<Reader>)>,
-    pub(super) consistency: Consistency,
-    pub(super) mode: Mode,
-    pub(super) attempt: Attempt,
-}
-
-/// The outcome of one read attempt.
+/// The outcome of one read in a batch. A read that continues has the [`Mode`] of its next attempt.
 pub(super) enum ReadOutcome {
     Answered(Answer),
-    /// Another attempt may succeed.
-    Retry(CallError),
-    Failed(CallError),
+    Failed(Failure, Mode),
+    /// The read has not seen the change that it waits for.
+    Unchanged(Mode),
+    /// The answer to a watch has changed only in its encoding, which this holds.
+    Reencoded(Bytes, Mode),
+    /// The batch hit a time or size limit before this read.
+    NotExecuted(Mode),
+}
+
+impl ReadOutcome {
+    /// Interprets the result of a read. This runs application code, so the queue must not be locked.
+    pub(super) fn of(read: &ReadRequest, result: Option<Result<Answer, Failure>>, route: &dyn Route) -> Self {
+        let waiting = || if route.mode(read) == Mode::Unlimited { Mode::Unlimited } else { Mode::LongPoll };
+        match result {
+            Some(Ok(Answer::Encoded(ReadResult::Unchanged))) if read.waits => Self::Unchanged(waiting()),
+            Some(Ok(Answer::Encoded(ReadResult::Value(value)))) => match &read.decode_change {
+                None => Self::Answered(Answer::Encoded(ReadResult::Value(value))),
+                Some(_) if read.read.has_seen(&value) => Self::Unchanged(waiting()),
+                Some(decode) => {
+                    decode(&value).map_or_else(|| Self::Reencoded(value, waiting()), Self::Answered)
+                }
+            },
+            Some(Ok(answer)) => Self::Answered(answer),
+            // Do not retry as a long poll, which would leave the stale failure in place until it returns.
+            Some(Err(failure)) => Self::Failed(failure, route.mode(read)),
+            // These reads are expensive, so batching gains nothing. In another batch, most would be left over
+            // again, costing a round trip each.
+            None => match route.mode(read) {
+                Mode::Batched => Self::NotExecuted(Mode::Alone),
+                mode => Self::NotExecuted(mode),
+            },
+        }
+    }
 }
 
 /// A read that was removed from the queue. Its result may hold an application value, which must not be
@@ -127,7 +150,7 @@ pub(super) enum ReadOutcome {
 pub(super) struct EndedRead {
     /// `None` if the caller dropped the read.
     slot: Option<QueuedRead>,
-    result: Result<Answer, CallError>,
+    result: Result<Answer, Failure>,
 }
 
 impl EndedRead {
@@ -137,30 +160,28 @@ impl EndedRead {
     }
 }
 
-impl ReadBatch {
-    pub(super) fn first(&self) -> &Arc<Reader> {
-        &self.readers[0].1
+impl QueuedRead {
+    /// Prepares the attempt that follows one that found no change.
+    fn recheck(&mut self) -> &mut ReadRequest {
+        let request = Arc::make_mut(&mut self.request);
+        request.is_recheck = true;
+        // The next attempt may reach a different server, which must not return an older state.
+        if !request.options.needs_leader() {
+            request.options.consistency = Consistency::Sequential;
+        }
+        request
     }
 
-    fn first_number(&self) -> u64 {
-        self.readers[0].0
-    }
-
-    pub(super) fn prefers_leader(&self) -> bool {
-        self.first().preference == Preference::Leader
-    }
-
-    /// Returns the reads to send to a remote server.
-    pub(super) fn reads(&self) -> Vec<Read> {
-        let read_of = |(_, reader): &(u64, Arc<Reader>)| match &*reader.read.lock() {
-            Read::Watch { query, .. } if self.mode != Mode::Watch => Read::Query(query.clone()),
-            read => read.clone(),
-        };
-        self.readers.iter().map(read_of).collect()
-    }
-
-    fn watch_bytes(&self) -> usize {
-        self.first().read.lock().size() + WATCH_OVERHEAD
+    /// Makes a watch wait for a change from `encoded`. Returns when to send it.
+    fn rewatch(&mut self, encoded: Bytes) -> Instant {
+        if let Read::Watch { seen, .. } = &mut self.recheck().read {
+            *seen = encoded;
+        }
+        let now = Instant::now();
+        let (last, interval) = self.rewatch.unwrap_or((now, Duration::ZERO));
+        let send_at = now.max(last + interval);
+        self.rewatch = Some((send_at, (2 * interval).clamp(REWATCH_INTERVAL_MIN, REWATCH_INTERVAL_MAX)));
+        send_at
     }
 }
 
@@ -174,32 +195,58 @@ impl ReadTable {
     }
 
     /// Adds a read. Returns its number, and the receiver for its result.
-    pub(super) fn push(
-        &mut self,
-        reader: Arc<Reader>,
-        mode: Mode,
-        consistency: Consistency,
-    ) -> (u64, oneshot::Receiver<Result<Answer, CallError>>) {
+    pub(super) fn push(&mut self, request: Arc<ReadRequest>, mode: Mode) -> (u64, ReadReceiver) {
         let (caller, result) = oneshot::channel();
         let number = self.next_number;
         self.next_number += 1;
-        let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
+        let attempts = Attempts::default();
+        let slot =
+            QueuedRead { request, caller, mode, attempts, task: None, was_unchanged: false, rewatch: None };
         self.slots.insert(number, slot);
         self.make_ready(number);
         (number, result)
     }
 
-    /// Removes a read that its caller dropped.
+    /// Removes a read that its caller dropped. The caller must cancel its task. An attempt that cannot be canceled
+    /// keeps its window slot until it completes, so that the window also limits abandoned reads.
     pub(super) fn remove(&mut self, number: u64) -> Option<QueuedRead> {
         self.paused.remove(&number);
-        self.slots.remove(&number)
+        let slot = self.slots.remove(&number)?;
+        if slot.task.is_some() {
+            self.release(number);
+        }
+        Some(slot)
     }
 
-    /// Frees the window slot of an unbatched read. A dropped read keeps its slot until its attempt completes,
-    /// so that the window also limits abandoned reads.
-    pub(super) fn release(&mut self, number: u64) {
+    /// Frees the window slot of an unbatched read.
+    fn release(&mut self, number: u64) {
         self.foreground.in_flight.remove(&number);
         self.background.in_flight.remove(&number);
+    }
+
+    pub(super) fn on_sent(&mut self, number: u64, task: Option<Arc<InlineTask>>) {
+        if let Some(slot) = self.slots.get_mut(&number) {
+            slot.task = task;
+        }
+    }
+
+    /// Records that a replica has not seen the change that a read waits for.
+    pub(super) fn on_unchanged(&mut self, number: u64) {
+        if let Some(slot) = self.slots.get_mut(&number) {
+            slot.attempts.record(Failure::Unchanged, Instant::now());
+            slot.was_unchanged = true;
+        }
+    }
+
+    /// Handles the caller's timeout. Returns the failure that explains it, if any.
+    pub(super) fn on_timeout(&mut self, number: u64) -> Option<Failure> {
+        let slot = self.slots.get_mut(&number)?;
+        // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
+        // cluster was unavailable for the whole timeout.
+        if mem::take(&mut slot.was_unchanged) {
+            return Some(Failure::Unchanged);
+        }
+        slot.attempts.recent_failure().cloned()
     }
 
     /// Makes the paused reads ready, oldest first.
@@ -209,47 +256,58 @@ impl ReadTable {
         }
     }
 
+    /// Returns the next time at which a read may become due without any other event.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.delayed.first().map(|(time, _)| *time).into_iter().chain(self.batch_deadline).min()
+    }
+
     fn make_ready(&mut self, number: u64) {
         let Some(slot) = self.slots.get(&number) else { return };
         let ready = match slot.mode {
             Mode::Batched => &mut self.batched,
-            Mode::Watch => &mut self.watches,
-            Mode::Alone if slot.reader.may_wait_locally() => &mut self.local_waits,
-            Mode::Alone if slot.reader.options.in_background => &mut self.background.ready,
+            Mode::Alone if slot.request.options.in_background => &mut self.background.ready,
             Mode::Alone => &mut self.foreground.ready,
+            Mode::LongPoll => &mut self.long_polls,
+            Mode::Unlimited => &mut self.unlimited,
         };
         ready.push_back(number);
     }
 
     /// Returns the reads for the next request, if one is due.
     pub(super) fn take_batch(&mut self) -> Option<ReadBatch> {
-        let alone = take_next(&mut self.local_waits, &self.slots)
+        while let Some(&(time, number)) = self.delayed.first()
+            && time <= Instant::now()
+        {
+            self.delayed.pop_first();
+            self.make_ready(number);
+        }
+        let alone = take_next(&mut self.unlimited, &self.slots)
             .or_else(|| self.foreground.take_next(&self.slots))
             .or_else(|| self.background.take_next(&self.slots));
         if alone.is_some() {
             return alone;
         }
-        if self.watch_bytes < WATCH_BYTES_MAX
-            && let Some(batch) = take_next(&mut self.watches, &self.slots)
+        if self.long_poll_bytes < LONG_POLL_BYTES_MAX
+            && let Some(batch) = take_next(&mut self.long_polls, &self.slots)
         {
-            self.watch_bytes += batch.watch_bytes();
+            self.long_poll_bytes += long_poll_bytes(&batch);
             return Some(batch);
         }
         if !self.is_batch_due() {
             return None;
         }
         let mut slots = self.batched.iter().map_while(|number| self.slots.get(number)).peekable();
-        let consistency = slots.peek().map(|first| first.consistency);
-        let together = slots.take_while(|slot| Some(slot.consistency) == consistency);
-        let count = batch_len(together.map(|slot| slot.reader.read.lock().size()), BATCH_BYTES);
+        let options = slots.peek().map(|first| first.request.options);
+        let together = slots.take_while(|slot| Some(slot.request.options) == options);
+        let count = batch_len(together.map(|slot| slot.request.read.size()), BATCH_BYTES);
         let mut batch = take_next(&mut self.batched, &self.slots)?;
         for number in self.batched.drain(..count.saturating_sub(1)) {
             let slot = self.slots.get(&number)?;
-            batch.readers.push((number, Arc::clone(&slot.reader)));
-            batch.attempt = batch.attempt.min(slot.attempt);
+            batch.reads.push((number, Arc::clone(&slot.request)));
+            batch.attempt = batch.attempt.min(slot.attempts.next());
         }
-        self.batched_in_flight += batch.readers.len();
-        self.awaited += batch.readers.len();
+        self.batched_in_flight += batch.reads.len();
+        self.awaited += batch.reads.len();
         Some(batch)
     }
 
@@ -260,7 +318,7 @@ impl ReadTable {
             self.batch_deadline = None;
             return false;
         }
-        let bytes = self.slots.get(&self.batched[0]).map_or(0, |slot| slot.reader.read.lock().size());
+        let bytes = self.slots.get(&self.batched[0]).map_or(0, |slot| slot.request.read.size());
         if !is_batch_due(self.batched.len(), bytes, self.awaited) {
             let now = Instant::now();
             if now < *self.batch_deadline.get_or_insert(now + BATCH_DELAY_MAX) {
@@ -273,78 +331,77 @@ impl ReadTable {
         true
     }
 
-    /// Handles the outcomes for a prefix of a batch. Returns the completed reads.
+    /// Handles the outcome of each read in a batch. Returns the completed reads.
     pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
         match batch.mode {
             Mode::Batched => {
-                self.batched_in_flight -= batch.readers.len();
-                self.awaited = self.awaited.saturating_sub(batch.readers.len());
+                self.batched_in_flight -= batch.reads.len();
+                self.awaited = self.awaited.saturating_sub(batch.reads.len());
             }
-            Mode::Watch => self.watch_bytes -= batch.watch_bytes(),
-            Mode::Alone => self.release(batch.first_number()),
+            Mode::Alone => self.release(batch.reads[0].0),
+            Mode::LongPoll => self.long_poll_bytes -= long_poll_bytes(batch),
+            Mode::Unlimited => {}
         }
-        let mut outcomes = outcomes.into_iter();
-        batch
-            .readers
-            .iter()
-            .filter_map(|(number, reader)| self.on_outcome(*number, reader, outcomes.next()))
+        let outcomes = batch.reads.iter().zip(outcomes);
+        outcomes
+            .filter_map(|((number, _), outcome)| self.on_outcome(*number, outcome, batch.sent_at))
             .collect()
     }
 
-    /// Handles the outcome of one read, and returns the read if it has completed. `outcome` is `None` if the
-    /// read was not executed because its batch hit a time or size limit.
-    fn on_outcome(
-        &mut self,
-        number: u64,
-        reader: &Reader,
-        outcome: Option<ReadOutcome>,
-    ) -> Option<EndedRead> {
-        let mode = match outcome {
-            // The batch hit a limit, so its reads are expensive and batching gains nothing. In another batch,
-            // most would be left over again, costing a round trip each.
-            None => Mode::Alone,
-            Some(ReadOutcome::Answered(Answer::Encoded(result))) if reader.is_unchanged(&result) => {
-                reader.record_unchanged();
-                let slot = self.slots.get_mut(&number)?;
-                slot.consistency = reader.later_consistency();
-                // Keep the mode after `Unchanged`: the read already waits for the change, as a read on the
-                // local replica does in any mode. After a plain query, switch to a long poll.
-                if result == ReadResult::Unchanged { slot.mode } else { Mode::Watch }
-            }
-            Some(ReadOutcome::Retry(error)) => {
-                reader.record(error);
-                let slot = self.slots.get_mut(&number)?;
-                slot.attempt = Attempt::Retry;
-                if slot.mode == Mode::Watch {
-                    // Retry as a plain query: a long poll would leave the stale error in place until it
-                    // returns.
-                    slot.mode = reader.mode;
-                }
-                self.paused.insert(number);
-                return None;
-            }
-            Some(ReadOutcome::Answered(answer)) => {
+    /// Handles the outcome of one read, and returns the read if it has completed.
+    fn on_outcome(&mut self, number: u64, outcome: ReadOutcome, sent_at: Instant) -> Option<EndedRead> {
+        match outcome {
+            ReadOutcome::Answered(answer) => {
                 return Some(EndedRead { slot: self.slots.remove(&number), result: Ok(answer) });
             }
-            Some(ReadOutcome::Failed(error)) => {
-                return Some(EndedRead { slot: self.slots.remove(&number), result: Err(error) });
+            ReadOutcome::Failed(failure, mode) => {
+                if let Err(failure) = self.continue_as(number, mode)?.attempts.retry(failure, sent_at) {
+                    return Some(EndedRead { slot: self.slots.remove(&number), result: Err(failure) });
+                }
+                self.paused.insert(number);
             }
-        };
-        self.slots.get_mut(&number)?.mode = mode;
-        self.make_ready(number);
+            ReadOutcome::Unchanged(mode) => {
+                self.continue_as(number, mode)?.recheck();
+                self.on_unchanged(number);
+                self.make_ready(number);
+            }
+            ReadOutcome::Reencoded(encoded, mode) => {
+                let send_at = self.continue_as(number, mode)?.rewatch(encoded);
+                self.on_unchanged(number);
+                self.delayed.insert((send_at, number));
+            }
+            ReadOutcome::NotExecuted(mode) => {
+                self.continue_as(number, mode)?;
+                self.make_ready(number);
+            }
+        }
         None
     }
+
+    /// Sets the mode of a read's next attempt. Returns `None` if the caller has dropped the read.
+    fn continue_as(&mut self, number: u64, mode: Mode) -> Option<&mut QueuedRead> {
+        let slot = self.slots.get_mut(&number)?;
+        slot.mode = mode;
+        slot.task = None;
+        Some(slot)
+    }
+}
+
+fn long_poll_bytes(batch: &ReadBatch) -> usize {
+    batch.first().read.size() + LONG_POLL_OVERHEAD
 }
 
 /// Starts a batch with the first `ready` read that was not dropped.
 fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Option<ReadBatch> {
     while let Some(number) = ready.pop_front() {
-        if let Some(&QueuedRead { ref reader, consistency, mode, attempt, .. }) = slots.get(&number) {
+        if let Some(slot) = slots.get(&number) {
             return Some(ReadBatch {
-                readers: vec![(number, Arc::clone(reader))],
-                consistency,
-                mode,
-                attempt,
+                reads: vec![(number, Arc::clone(&slot.request))],
+                options: slot.request.options,
+                mode: slot.mode,
+                attempt: slot.attempts.next(),
+                sent_at: Instant::now(),
+                on_waiting: None,
             });
         }
     }

@@ -9,61 +9,34 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use bytes::Bytes;
 
-use super::{connection::Attempt, queue::RequestQueue};
+use super::{
+    connection::{Attempt, Diagnosis},
+    error::CallError,
+    failure::Failure,
+    retry::Attempts,
+};
 use crate::{
-    client::CallError,
     env::{Instant, random_u64},
-    node::{Rejection, RejectionReason, UnknownReason},
+    node::RejectionReason,
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse},
-    task::block_on_timeout,
-    util::{
-        backoff::BackoffRange,
-        oneshot::{self, WakeUp},
-    },
+    util::oneshot::{self, WakeUp},
 };
 
-/// How long a command is retried after it is first rejected because of a full disk. This gives the leader
-/// time to transfer leadership to a voter with free space.
-const STORAGE_FULL_GRACE: Duration = Duration::from_secs(2);
-
-/// Sends commands with at-most-once semantics. The session is closed once this is dropped and all of its
-/// commands have completed.
-pub(super) struct Session {
-    pub(super) queue: Arc<RequestQueue>,
-}
-
-/// A command whose reply the caller has not collected yet. Dropping this stops retries.
-pub(super) struct Call {
-    queue: Arc<RequestQueue>,
-    /// See [`Command::sequence`].
-    sequence: Arc<AtomicU64>,
-    stage: CallState,
-}
-
-enum CallState {
-    Queued(oneshot::Receiver<CommandResult>),
-    /// The caller has seen a rejection. Waiting again re-enqueues the command.
-    Rejected(Command),
-    /// The caller has seen the result, and gets this error from now on.
-    Ended(CallError),
-}
-
 /// The result of a command that was removed from the queue.
-enum CommandResult {
+pub(super) enum CommandResult {
     Final(Result<Reply, CallError>),
-    Rejected(CallError, Command),
+    /// The last attempt had no effect, and the caller may enqueue the command again.
+    Rejected(Failure, Command),
 }
 
 #[derive(Default)]
@@ -76,8 +49,8 @@ pub(super) struct SessionState {
     is_opening: bool,
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
-    /// Whether the [`Session`] was dropped.
-    is_dropped: bool,
+    /// Whether the [`Session`](super::call::Session) was dropped.
+    pub(super) is_dropped: bool,
     next_sequence: u64,
     /// All outstanding commands, keyed by sequence number. The window starts at the first one.
     slots: BTreeMap<u64, QueuedCommand>,
@@ -90,38 +63,38 @@ pub(super) struct SessionState {
 struct QueuedCommand {
     command: Command,
     caller: oneshot::Sender<CommandResult>,
-    /// Why the last attempt was rejected, and how long it took.
-    rejection: Option<(CallError, Duration)>,
+    attempts: Attempts,
     /// When the caller started waiting, and its timeout.
     wait: Option<(Instant, Duration)>,
     /// Whether the command must be sent individually, because its batch was rejected for a reason that may
     /// apply to only one command.
     is_alone: bool,
-    /// When the command was first rejected because of a full disk.
-    storage_full_since: Option<Instant>,
 }
 
-impl QueuedCommand {
-    /// Returns whether `rejection` reports a full disk and the [grace period](STORAGE_FULL_GRACE) has not
-    /// expired.
-    fn awaits_leader_with_space(&mut self, rejection: &CallError) -> bool {
-        if rejection.rejection_reason() != Some(RejectionReason::StorageFull) {
-            return false;
-        }
-        let since = self.storage_full_since.get_or_insert_with(Instant::now);
-        since.elapsed() < STORAGE_FULL_GRACE
-    }
-}
-
-struct Command {
+#[derive(Default)]
+pub(super) struct Command {
     payload: Vec<u8>,
-    /// The current sequence number, which the [`Call`] uses to find the command. Access only while the queue
-    /// is locked.
-    sequence: Arc<AtomicU64>,
+    pub(super) sequence: Sequence,
     /// The session used by earlier attempts.
     session: Option<SessionId>,
     /// Whether an earlier attempt may have been applied.
-    is_in_doubt: bool,
+    pub(super) is_in_doubt: bool,
+}
+
+/// A command's current sequence number, by which its caller finds it. Accessed only while the queue is locked.
+#[derive(Clone, Default)]
+pub(super) struct Sequence(Arc<AtomicU64>);
+
+impl Command {
+    pub(super) fn new(payload: Vec<u8>) -> Self {
+        Self { payload, ..Self::default() }
+    }
+}
+
+impl Sequence {
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
 }
 
 /// The commands that are sent in one request.
@@ -132,112 +105,11 @@ pub(super) struct CommandBatch {
     sent_at: Instant,
 }
 
-impl Session {
-    /// Sends a command and retries it until there is a reply. Does not block.
-    pub(super) fn call(&self, payload: Vec<u8>) -> Call {
-        let sequence = Arc::default();
-        let command = Command { payload, sequence: Arc::clone(&sequence), session: None, is_in_doubt: false };
-        let result = push(&self.queue, command);
-        Call { queue: Arc::clone(&self.queue), sequence, stage: CallState::Queued(result) }
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.queue.update(|state| state.session.is_dropped = true);
-    }
-}
-
-impl Call {
-    /// Waits up to `timeout` for the reply. If every attempt until then was rejected, removes the command
-    /// from the queue and returns the rejection.
-    pub(super) fn wait(&mut self, timeout: Duration) -> Result<Reply, CallError> {
-        if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
-            return result;
-        }
-        self.queue.update(|state| state.session.on_wait(self.sequence.load(Relaxed), timeout));
-        block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            self.queue.update(|state| state.session.on_timeout(self.sequence.load(Relaxed)));
-            let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
-                return Err(CallError::TimedOut);
-            };
-            result
-        })
-    }
-
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, CallError>> {
-        loop {
-            let end = match &mut self.stage {
-                CallState::Queued(result) => ready!(Pin::new(result).poll(context)),
-                CallState::Ended(error) => return Poll::Ready(Err(error.clone())),
-                CallState::Rejected(command) => {
-                    let command = Command {
-                        payload: mem::take(&mut command.payload),
-                        sequence: Arc::clone(&self.sequence),
-                        ..*command
-                    };
-                    self.stage = CallState::Queued(push(&self.queue, command));
-                    continue;
-                }
-            };
-            return Poll::Ready(match end.unwrap_or(CommandResult::Final(Err(CallError::UNDECIDED))) {
-                CommandResult::Final(result) => {
-                    self.stage = CallState::Ended(
-                        result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned),
-                    );
-                    result
-                }
-                CommandResult::Rejected(rejection, command) => {
-                    let error = if command.is_in_doubt { in_doubt(&rejection) } else { rejection };
-                    self.stage = CallState::Rejected(command);
-                    Err(error)
-                }
-            });
-        }
-    }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        if let CallState::Queued(_) = self.stage {
-            self.queue.update(|state| state.session.cancel(self.sequence.load(Relaxed)));
-        }
-    }
-}
-
-fn push(queue: &Arc<RequestQueue>, command: Command) -> oneshot::Receiver<CommandResult> {
-    let (caller, result) = oneshot::channel();
-    queue.update(|state| {
-        if state.session.slots.is_empty() {
-            state.reset_backoff();
-            state.session.abandon_if_idle();
-        }
-        state.session.push(command, caller);
-    });
-    result
-}
-
-/// Returns the error for a rejected command that an earlier attempt may have applied.
-fn in_doubt(rejection: &CallError) -> CallError {
-    match *rejection {
-        CallError::Rejected(Rejection { reason: RejectionReason::StateMachineFailed { index }, .. }) => {
-            CallError::Unknown(UnknownReason::StateMachineFailed { index })
-        }
-        _ => CallError::UNDECIDED,
-    }
-}
-
-/// Returns whether a rejection may be specific to one command, so that the cluster may still accept others.
-fn may_concern_one(rejection: &CallError) -> bool {
-    use RejectionReason::{TooLarge, UnknownCommand, VersionPending};
-    matches!(rejection.rejection_reason(), Some(TooLarge { .. } | UnknownCommand | VersionPending))
-        || matches!(rejection, CallError::Forbidden { .. })
-}
-
 /// Returns [`Attempt::First`] if any of the commands is being sent for the first time.
-fn attempt_of<'a>(mut slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
-    let is_new = slots.any(|slot| slot.rejection.is_none() && !slot.command.is_in_doubt);
-    if is_new { Attempt::First } else { Attempt::Retry }
+fn attempt_of<'a>(slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
+    let attempt =
+        |slot: &QueuedCommand| if slot.command.is_in_doubt { Attempt::Retry } else { slot.attempts.next() };
+    slots.map(attempt).min().unwrap_or(Attempt::Retry)
 }
 
 impl SessionState {
@@ -249,34 +121,36 @@ impl SessionState {
         !self.paused.is_empty()
     }
 
-    fn push(&mut self, command: Command, caller: oneshot::Sender<CommandResult>) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(super) fn push(&mut self, command: Command, caller: oneshot::Sender<CommandResult>) {
+        if self.slots.is_empty() {
+            self.abandon_if_idle();
+        }
         self.used_at = Some(Instant::now());
         // Servers deduplicate by sequence number, so a command that may have been applied must keep its
         // number.
         let sequence =
-            if command.is_in_doubt { command.sequence.load(Relaxed) } else { self.assign_sequence(&command) };
-        let slot = QueuedCommand {
-            command,
-            caller,
-            rejection: None,
-            wait: None,
-            is_alone: false,
-            storage_full_since: None,
-        };
+            if command.is_in_doubt { command.sequence.get() } else { self.assign_sequence(&command) };
+        let slot =
+            QueuedCommand { command, caller, attempts: Attempts::default(), wait: None, is_alone: false };
         self.slots.insert(sequence, slot);
         self.ready.insert(sequence);
     }
 
     /// Records that a command's caller has started waiting with the given `timeout`.
-    fn on_wait(&mut self, sequence: u64, timeout: Duration) {
-        if let Some(slot) = self.slots.get_mut(&sequence) {
+    pub(super) fn on_wait(&mut self, sequence: &Sequence, timeout: Duration) {
+        if let Some(slot) = self.slots.get_mut(&sequence.get()) {
             slot.wait = Some((Instant::now(), timeout));
         }
     }
 
     /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
     /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
-    fn cancel(&mut self, sequence: u64) {
+    pub(super) fn cancel(&mut self, sequence: &Sequence) {
+        let sequence = sequence.get();
         let is_beyond_window = sequence >= self.window_end();
         if self.paused.remove(&sequence) || (is_beyond_window && self.ready.remove(&sequence)) {
             self.slots.remove(&sequence);
@@ -308,7 +182,7 @@ impl SessionState {
     fn assign_sequence(&mut self, command: &Command) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        command.sequence.store(sequence, Relaxed);
+        command.sequence.0.store(sequence, Relaxed);
         sequence
     }
 
@@ -318,12 +192,12 @@ impl SessionState {
     pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
         while *self.ready.last()? >= self.window_end() {
             let (&first, slot) = self.slots.first_key_value()?;
-            let (rejection, _) = slot.rejection.clone()?;
+            let rejection = slot.attempts.rejection()?.clone();
             // Unless the rejection may be specific to this command, renumber it only once half the window has
             // completed. If the cluster rejects all commands, the window must still limit how many are sent.
             let remaining = self.slots.range(..self.window_end()).count() as u64;
             let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
-            if !(may_concern_one(&rejection) || is_overtaken) || !self.paused.remove(&first) {
+            if !(rejection.may_concern_one() || is_overtaken) || !self.paused.remove(&first) {
                 break;
             }
             if slot.command.is_in_doubt {
@@ -374,85 +248,75 @@ impl SessionState {
         Some((CommandBatch { sequences, attempt, sent_at: Instant::now() }, commands))
     }
 
-    /// Handles the outcome of a request. `is_retryable` indicates whether a rejection is transient. Returns
-    /// the callers to wake.
+    /// Handles the outcome of a request. Returns the callers to wake.
     pub(super) fn on_outcome(
         &mut self,
         batch: &CommandBatch,
-        outcome: Result<Replies, CallError>,
-        is_retryable: bool,
+        outcome: Result<Replies, Failure>,
     ) -> Vec<WakeUp> {
         if batch.sequences.is_empty() {
-            return self.on_opened(batch, outcome, is_retryable);
+            return self.on_opened(batch, outcome);
         }
         self.in_flight -= batch.sequences.len();
         let sequences = batch.sequences.iter().copied();
         match outcome {
-            Err(rejection) if !rejection.may_have_taken_effect() => sequences
-                .filter_map(|sequence| self.on_rejection(sequence, rejection.clone(), batch, is_retryable))
-                .collect(),
-            outcome => {
-                let mut responses = outcome.unwrap_or_default().into_iter();
+            Err(failure) => {
+                sequences.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
+            }
+            Ok(responses) => {
+                let mut responses = responses.into_iter();
                 sequences
-                    .filter_map(|sequence| self.on_response(sequence, responses.next().flatten()))
+                    .filter_map(|sequence| self.on_response(sequence, responses.next().flatten(), batch))
                     .collect()
             }
         }
     }
 
     /// Handles the outcome of opening a session. A failure counts as a failed attempt for each waiting
-    /// command.
-    fn on_opened(
-        &mut self,
-        batch: &CommandBatch,
-        outcome: Result<Replies, CallError>,
-        is_retryable: bool,
-    ) -> Vec<WakeUp> {
+    /// command. If the session was opened after all, the next attempt replaces it.
+    fn on_opened(&mut self, batch: &CommandBatch, outcome: Result<Replies, Failure>) -> Vec<WakeUp> {
         self.is_opening = false;
-        let (rejection, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
+        let failure = match outcome.map(|mut responses| responses.pop().flatten()) {
             Ok(Some(SessionResponse::Opened(id))) => {
                 self.id = Some(id);
                 self.nonce = None;
                 return Vec::new();
             }
-            Err(rejection) if !rejection.may_have_taken_effect() => (rejection, is_retryable),
-            // The session may have been opened. The next attempt replaces it.
-            _ => (CallError::Unreachable("no response to the request to open a session".into()), true),
+            Ok(_) => Failure::Unreachable(Diagnosis::of("no response to the request to open a session")),
+            Err(failure) => failure.before_sending(),
         };
         let later = self.ready.split_off(&self.window_end());
         let waiting = mem::replace(&mut self.ready, later).into_iter();
-        waiting
-            .filter_map(|sequence| self.on_rejection(sequence, rejection.clone(), batch, is_retryable))
-            .collect()
+        waiting.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
     }
 
-    fn on_rejection(
-        &mut self,
-        sequence: u64,
-        rejection: CallError,
-        batch: &CommandBatch,
-        is_retryable: bool,
-    ) -> Option<WakeUp> {
+    /// Arranges for a retry, or ends the command and returns its caller to wake.
+    fn on_failure(&mut self, sequence: u64, failure: Failure, batch: &CommandBatch) -> Option<WakeUp> {
         let slot = self.slots.get_mut(&sequence)?;
-        let is_rejected_again = rejection.rejection_reason() == Some(RejectionReason::RejectedByLeader)
-            && slot.rejection.is_some();
-        if batch.sequences.len() > 1 && (may_concern_one(&rejection) || is_rejected_again) {
+        slot.command.is_in_doubt |= failure.may_have_taken_effect();
+        let is_rejected_again = failure.rejection_reason() == Some(RejectionReason::RejectedByLeader)
+            && slot.attempts.rejection().is_some();
+        if batch.sequences.len() > 1 && (failure.may_concern_one() || is_rejected_again) {
             slot.is_alone = true;
             self.ready.insert(sequence);
-        } else if is_retryable || slot.awaits_leader_with_space(&rejection) {
-            slot.rejection = Some((rejection, batch.sent_at.elapsed()));
-            self.paused.insert(sequence);
+        } else if let Err(failure) = slot.attempts.retry(failure, batch.sent_at) {
+            return self.end(sequence, |command| CommandResult::Rejected(failure, command));
         } else {
-            return self.end(sequence, |command| CommandResult::Rejected(rejection, command));
+            self.paused.insert(sequence);
         }
         None
     }
 
     /// Completes a command or pauses it for a retry, depending on `response`, which is `None` if the outcome
     /// is unknown. Returns the caller to wake if the command has completed.
-    fn on_response(&mut self, sequence: u64, response: Option<SessionResponse>) -> Option<WakeUp> {
+    fn on_response(
+        &mut self,
+        sequence: u64,
+        response: Option<SessionResponse>,
+        batch: &CommandBatch,
+    ) -> Option<WakeUp> {
         use SessionRejection::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
-        let QueuedCommand { command, rejection, .. } = self.slots.get_mut(&sequence)?;
+        let command = &mut self.slots.get_mut(&sequence)?.command;
         let end = match response {
             Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
             Some(SessionResponse::Rejected(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
@@ -471,9 +335,8 @@ impl SessionState {
             Some(SessionResponse::Rejected(WindowFull)) => None,
             Some(_) => Some(Err(CallError::TypeMismatch)),
             None => {
-                command.is_in_doubt = true;
-                *rejection = None;
-                None
+                let failure = Failure::Undecided(Diagnosis::of("the server dropped the reply"));
+                return self.on_failure(sequence, failure, batch);
             }
         };
         let Some(end) = end else {
@@ -485,10 +348,11 @@ impl SessionState {
 
     /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. Returns no
     /// caller to wake, because the caller is the current thread.
-    fn on_timeout(&mut self, sequence: u64) {
+    pub(super) fn on_timeout(&mut self, sequence: &Sequence) {
+        let sequence = sequence.get();
         let Some(slot) = self.slots.get_mut(&sequence) else { return };
         slot.wait = None;
-        if let Some((rejection, _)) = slot.rejection.clone()
+        if let Some(rejection) = slot.attempts.rejection().cloned()
             && !slot.command.is_in_doubt
             && (self.paused.remove(&sequence) || self.ready.remove(&sequence))
         {
@@ -505,15 +369,16 @@ impl SessionState {
     /// Makes the paused commands ready, except abandoned ones.
     pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
-            let Some(QueuedCommand { command, caller, rejection, wait, .. }) = self.slots.get(&sequence)
+            let Some(QueuedCommand { command, caller, attempts, wait, .. }) = self.slots.get(&sequence)
             else {
                 continue;
             };
             // Skip a retry that could outlast the caller's timeout, which would turn a definite rejection
             // into an unknown outcome.
-            let is_too_late = rejection.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
-                !command.is_in_doubt && since.elapsed() + *took + BackoffRange::REQUEST.min > timeout
-            });
+            let is_too_late = !command.is_in_doubt
+                && wait.is_some_and(|(since, timeout)| {
+                    attempts.may_outlast(timeout.saturating_sub(since.elapsed()))
+                });
             if caller.is_abandoned() {
                 self.slots.remove(&sequence);
             } else if is_too_late {
@@ -524,6 +389,3 @@ impl SessionState {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,4 +1,4 @@
-//! The timeouts that clients and servers must agree on. The assertions state how they depend on each other.
+//! The timeouts on the path of a request that depend on each other. The assertions state how.
 //!
 //! Liveness is measured in missed pongs rather than elapsed time, so that a process that was paused does not
 //! conclude that its peer has failed.
@@ -42,6 +42,31 @@ pub(crate) const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// server is not partitioned.
 pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Like [`WATCH_TIMEOUT`], for a watch on a replica in the caller's process.
+pub(crate) const LOCAL_WATCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum time that a server delays its response to a client that awaits a leader.
+pub(crate) const AWAIT_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An older failure is not reported as the cause of a read's timeout. The attempt after that failure must be stuck,
+/// so the stuck attempt is the real cause.
+pub(crate) const LAST_FAILURE_LIFETIME: Duration = Duration::from_secs(6);
+
+/// A client that cannot reach the leader reroutes commands through another follower after this long without a
+/// response.
+pub(crate) const REROUTE_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a command is retried after it is first rejected because of a full disk. This gives the leader
+/// time to transfer leadership to a voter with free space.
+pub(crate) const STORAGE_FULL_GRACE: Duration = Duration::from_secs(2);
+
+/// Maximum backoff before a retry redials a failing address.
+pub(crate) const REDIAL_BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// A download fails if nothing is received for this long. A server that is still preparing the data sends
+/// pongs.
+pub(crate) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A client closes an unused connection after receiving nothing for this long.
 pub(crate) const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -64,8 +89,24 @@ const _: () = {
     assert!(
         NO_LEADER_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis()
             && BACKLOG_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis()
-            && WATCH_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis(),
+            && WATCH_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis()
+            && AWAIT_LEADER_TIMEOUT.as_millis() < STALL_TIMEOUT.as_millis(),
         "a healthy server must respond before it counts as stalled"
+    );
+    assert!(
+        STALL_TIMEOUT.as_millis() < LAST_FAILURE_LIFETIME.as_millis()
+            && LOCAL_WATCH_TIMEOUT.as_millis() < LAST_FAILURE_LIFETIME.as_millis(),
+        "an attempt that waits for a change or for a slow server must not count as stuck"
+    );
+    assert!(
+        REROUTE_AFTER.as_millis() < CALL_TIMEOUT.as_millis()
+            && STORAGE_FULL_GRACE.as_millis() < CALL_TIMEOUT.as_millis()
+            && REDIAL_BACKOFF_MAX.as_millis() < CALL_TIMEOUT.as_millis(),
+        "a call must outlast a reroute, a full disk's grace period, or a reconnect backoff"
+    );
+    assert!(
+        DEAD_PONGS as u128 * PONG_INTERVAL.as_millis() < DOWNLOAD_TIMEOUT.as_millis(),
+        "a download must tolerate as many missed pongs as a connection"
     );
     assert!(
         CLIENT_IDLE_TIMEOUT.as_millis() < SERVER_IDLE_TIMEOUT.as_millis(),

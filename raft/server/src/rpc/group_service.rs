@@ -18,8 +18,8 @@ use crate::{
     metadata::ServerId,
     node::{Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
-        BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read, ReadReply, ReadResult,
-        Reply, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
+        AWAIT_LEADER_TIMEOUT, BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read,
+        ReadReply, ReadResult, Reply, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
     },
     replica::{MetadataCache, ReadOptions, Replica, ReplicaRead, Replicas},
     sessions::SessionResponse,
@@ -34,9 +34,6 @@ pub(super) const HEAD_BYTES: usize = 64;
 /// The time limit for a batch of reads, which run back to back. The client must retry any remaining reads,
 /// each as a separate request.
 const BATCH_TIME: Duration = Duration::from_millis(5);
-
-/// The maximum time that a server delays its response to [`GroupRequest::AwaitLeader`].
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves a group request. `max_bytes` is the largest response size that the client accepts. `forwarder` is
 /// `None` if the request has already been forwarded.
@@ -57,7 +54,7 @@ pub(super) fn serve(
             let metadata = Arc::clone(metadata);
             let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
-                let is_confirmed = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
+                let is_confirmed = timeout(AWAIT_LEADER_TIMEOUT, replica.await_leader()).await;
                 let mut topology = topology(&metadata, &replicas, group);
                 // Claim leadership only if confirmed. For example, if this leader is shutting down, the
                 // client must keep waiting for its successor.

@@ -17,6 +17,13 @@ pub(crate) struct Diagnosis {
     pub(crate) servers: Arc<str>,
 }
 
+impl Diagnosis {
+    /// Describes a problem that may be brief.
+    pub(crate) fn of(problem: &str) -> Self {
+        Self { outage: None, servers: problem.into() }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) enum Outage {
     /// Servers have responded, and none of them knows a group with this name.

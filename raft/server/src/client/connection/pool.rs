@@ -28,7 +28,7 @@ use crate::{
     },
     metadata::ServerId,
     node::RejectionReason,
-    protocol::{Request, Rpc, RpcError},
+    protocol::{DOWNLOAD_TIMEOUT, REDIAL_BACKOFF_MAX, Request, Rpc, RpcError},
     task::timeout,
     tcp::{
         TcpOptions, TcpTransport,
@@ -39,13 +39,6 @@ use crate::{
 
 /// A write fails if it makes no progress for this long, even if the server keeps sending pongs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A download fails if nothing is received for this long. A server that is still preparing the data sends
-/// pongs.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum backoff before an [`Attempt::Retry`] redials a failing address.
-const REDIAL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Determines whether a request bypasses the reconnect backoff of a failing address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,8 +36,8 @@ use crate::{
     group::GroupId,
     node::RejectionReason,
     protocol::{
-        ErrorResponse, GroupRequest, PONG_INTERVAL, Request, Rpc, RpcError, STALL_TIMEOUT, Topology,
-        WATCH_TIMEOUT, rpc,
+        ErrorResponse, GroupRequest, PONG_INTERVAL, REROUTE_AFTER, Request, Rpc, RpcError, STALL_TIMEOUT,
+        Topology, WATCH_TIMEOUT, rpc,
     },
     task::sleep,
     tcp::internals::ConnectError,
@@ -46,10 +46,6 @@ use crate::{
 
 /// How often an active router asks for the current leader and the cluster's member list.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A client that cannot reach the leader reroutes commands through another follower after this long without a
-/// response.
-const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Initial probe interval when a leader change is suspected. Doubles with each probe.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(20);

@@ -1,18 +1,21 @@
 //! Tests a client whose connection to the cluster fails in different ways.
 
-use std::{collections::VecDeque, future::poll_fn, thread};
+use std::{collections::VecDeque, thread};
+
+use bytes::Bytes;
 
 use super::*;
 use crate::{
     client::{
-        queue::{OnOutcomes, OnReplies, Route},
-        read_table::ReadBatch,
+        connection::{Attempt, Diagnosis, Preference},
+        failure::Failure,
+        route::{Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
     },
-    env::sync::Mutex,
-    node::SizeLimit,
-    protocol::BATCH_MAX,
-    sessions::tests::Replica,
-    task::block_on,
+    env::{Instant, sync::Mutex},
+    node::{Rejection, RejectionReason, SizeLimit, UnknownReason},
+    protocol::{BATCH_MAX, Replies},
+    sessions::{SessionCommand, SessionOptions, SessionResponse, tests::Replica},
+    task::{InlineTask, block_on},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,29 +60,29 @@ struct Remote {
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
 }
 
-type Held = (OnReplies, Result<Replies, CallError>);
+type Held = (OnReplies, Result<Replies, Failure>);
 
 impl Remote {
-    fn outcome(&self, commands: &[SessionCommand]) -> Result<Replies, CallError> {
+    fn outcome(&self, commands: &[SessionCommand]) -> Result<Replies, Failure> {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
-            return Err(rejected(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry }));
+            return Err(failure(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry }));
         }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
-            (Event::Unreachable, _) => return Err(CallError::unreachable()),
-            (Event::OtherCluster, _) => return Err(OTHER_CLUSTER),
-            (Event::NoLeader, _) => return Err(rejected(RejectionReason::NoLeader)),
-            (Event::VersionPending, _) => return Err(rejected(RejectionReason::VersionPending)),
-            (Event::Stopped, _) => return Err(rejected(RejectionReason::Stopped)),
-            (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
+            (Event::Unreachable, _) => return Err(Failure::Unreachable(Diagnosis::of("down"))),
+            (Event::OtherCluster, _) => return Err(Failure::Permanent(OTHER_CLUSTER)),
+            (Event::NoLeader, _) => return Err(failure(RejectionReason::NoLeader)),
+            (Event::VersionPending, _) => return Err(failure(RejectionReason::VersionPending)),
+            (Event::Stopped, _) => return Err(failure(RejectionReason::Stopped)),
+            (Event::RequestLost, _) => return Err(Failure::NoResponse(Diagnosis::of("down"))),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
                 assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
             }
             (Event::SessionEnded | Event::AnswerLost | Event::Delivered, _) => {}
         }
         let replies = commands.iter().map(|command| Some(replica.apply(command))).collect();
-        if event == Event::AnswerLost { Err(CallError::UNANSWERED) } else { Ok(replies) }
+        if event == Event::AnswerLost { Err(Failure::NoResponse(Diagnosis::of("down"))) } else { Ok(replies) }
     }
 
     fn hold(&self) {
@@ -113,7 +116,11 @@ impl Route for Remote {
         on_replies(outcome);
     }
 
-    fn read(self: Arc<Self>, _: Arc<ReadBatch>, _: OnOutcomes) {
+    fn mode(&self, _: &ReadRequest) -> Mode {
+        panic!("these tests send only commands")
+    }
+
+    fn read(&self, _: Arc<ReadBatch>, _: OnAnswers) -> Option<Arc<InlineTask>> {
         panic!("these tests send only commands")
     }
 
@@ -121,8 +128,12 @@ impl Route for Remote {
         self.waiting.lock().push(on_leader);
     }
 
-    fn is_retryable(&self, error: &CallError) -> bool {
-        *error != OTHER_CLUSTER && error.rejection_reason().is_none_or(RejectionReason::is_retryable)
+    fn diagnose_timeout(&self, _: Preference) -> Diagnosis {
+        panic!("these tests send only commands")
+    }
+
+    fn would_deadlock(&self) -> bool {
+        false
     }
 }
 
@@ -133,7 +144,7 @@ fn session(remote: &Arc<Remote>, window: u64) -> Session {
 
 /// Prevents the queue's backoff from expiring.
 fn pause_for_long(session: &Session) {
-    session.queue.update(|state| state.pause.end = Some(Instant::now() + 10 * TIMEOUT));
+    session.queue.update(|state| state.backoff.end = Some(Instant::now() + 10 * TIMEOUT));
 }
 
 /// Returns a session that was opened by sending one command.
@@ -152,7 +163,7 @@ fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
 }
 
 fn call(session: &Session, command: &str) -> Result<u64, CallError> {
-    count(session.call(command.into()).wait(TIMEOUT))
+    count(session.call(command.into(), Ok).wait(TIMEOUT))
 }
 
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
@@ -169,6 +180,10 @@ fn rejected(reason: RejectionReason) -> CallError {
     Rejection { reason, leader: None }.into()
 }
 
+fn failure(reason: RejectionReason) -> Failure {
+    Failure::Rejected(Rejection { reason, leader: None })
+}
+
 const OTHER_CLUSTER: CallError = CallError::OtherCluster { expected: 1, found: 2 };
 
 /// Runs a client that opens its session with the command "one" while `events` happen, and then sends "two".
@@ -176,7 +191,7 @@ fn live_through(events: &[Event], is_task: bool) {
     let remote = Arc::new(Remote::default());
     remote.events.lock().extend(events);
     let session = session(&remote, 1_024);
-    let mut one = session.call("one".into());
+    let mut one = session.call("one".into(), Ok);
     let end = if is_task { block_on(poll_fn(|context| one.poll(context))) } else { one.wait(TIMEOUT) };
 
     let times = remote.replica.lock().times("one");
@@ -227,7 +242,7 @@ fn commands_queued_while_the_session_opens_are_sent_in_one_request() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
-    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into()));
+    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into(), Ok));
     assert_eq!([remote.release(), remote.release()], [1, 1]);
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Ok(2), Ok(3)]);
 }
@@ -238,7 +253,7 @@ fn queued_commands_retry_after_session_open_fails() {
     remote.hold();
     let session = session(&remote, 2);
     remote.events.lock().push_back(Event::Unreachable);
-    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into()));
+    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into(), Ok));
     assert_eq!(remote.release(), 1);
     remote.stop_holding();
     assert_eq!(calls.each_mut().map(|call| count(call.wait(TIMEOUT))), [Ok(1), Ok(2), Ok(3)]);
@@ -248,7 +263,7 @@ fn queued_commands_retry_after_session_open_fails() {
 fn commands_are_batched_in_order_only_under_load() {
     let (remote, session) = open(1_024);
     remote.hold();
-    let calls: Vec<_> = (0..1_000).map(|_| session.call("command".into())).collect();
+    let calls: Vec<_> = (0..1_000).map(|_| session.call("command".into(), Ok)).collect();
     remote.stop_holding();
     let requests = remote.requests.lock().clone();
     assert_eq!(requests[..7], [1, 1, 1, 1, 1, 2, 2]);
@@ -261,7 +276,7 @@ fn rejected_command_does_not_fail_its_batch() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
-    let mut calls = ["one", "large", "two"].map(|command| session.call(command.into()));
+    let mut calls = ["one", "large", "two"].map(|command| session.call(command.into(), Ok));
     remote.stop_holding();
     let too_large = rejected(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry });
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Err(too_large), Ok(2)]);
@@ -271,7 +286,7 @@ fn rejected_command_does_not_fail_its_batch() {
 fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
     let (remote, session) = open(2);
     remote.hold();
-    let calls = [(); 5].map(|()| session.call("command".into()));
+    let calls = [(); 5].map(|()| session.call("command".into(), Ok));
     assert_eq!([(); 4].map(|()| remote.release()), [2, 2, 1, 0], "nobody waits for the commands");
     assert!(calls.into_iter().map(|mut call| count(call.wait(Duration::ZERO)).unwrap()).eq(2..=6));
 }
@@ -280,8 +295,8 @@ fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
 fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
     let (remote, session) = open(2);
     remote.hold();
-    drop([(); 10].map(|()| session.call("dropped".into())));
-    let mut later = session.call("later".into());
+    drop([(); 10].map(|()| session.call("dropped".into(), Ok)));
+    let mut later = session.call("later".into(), Ok);
     assert_eq!([(); 3].map(|()| remote.release()), [2, 1, 0]);
     assert_eq!(count(later.wait(Duration::ZERO)), Ok(4));
 }
@@ -290,7 +305,7 @@ fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
 fn synchronous_responses_do_not_overflow_stack() {
     let (remote, session) = open(2);
     remote.hold();
-    let mut calls: Vec<_> = (0..20_000).map(|_| session.call("command".into())).collect();
+    let mut calls: Vec<_> = (0..20_000).map(|_| session.call("command".into(), Ok)).collect();
     remote.stop_holding();
     assert!(calls.iter_mut().all(|call| call.wait(Duration::ZERO).is_ok()));
 }
@@ -310,7 +325,7 @@ fn unawaited_command_does_not_block_later_commands() {
     for (events, results) in cases {
         let (remote, session) = open(2);
         remote.events.lock().extend(events);
-        let mut kept = session.call("kept".into());
+        let mut kept = session.call("kept".into(), Ok);
         wait_until("the command is retried", || remote.events.lock().is_empty());
         (0..5).for_each(|_| assert!(call(&session, "later").is_ok(), "{events:?}"));
         for result in results {
@@ -324,22 +339,22 @@ fn unawaited_command_does_not_block_later_commands() {
 fn waiting_again_on_an_undecided_command_returns_its_original_reply() {
     let (remote, session) = open(2);
     remote.events.lock().extend([Event::AnswerLost, Event::Stopped]);
-    let mut kept = session.call("kept".into());
+    let mut kept = session.call("kept".into(), Ok);
     assert_eq!([(); 2].map(|()| count(kept.wait(TIMEOUT))), [Err(UNDECIDED), Ok(2)]);
     assert_eq!(remote.replica.lock().times("kept"), 1);
 }
 
 #[test]
 fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
-    let nothing_done = CallError::unreachable();
+    let nothing_done = CallError::Unreachable("down".into());
     for (event, error) in [(Event::Unreachable, nothing_done), (Event::RequestLost, CallError::TimedOut)] {
         let (remote, session) = open(2);
         remote.events.lock().extend([event].into_iter().chain([Event::Unreachable; 10_000]));
-        let mut kept = session.call("kept".into());
+        let mut kept = session.call("kept".into(), Ok);
         // On a busy machine, an attempt may be in progress at the timeout.
         let errors = std::iter::repeat_with(|| kept.wait(Duration::from_millis(30)).unwrap_err());
         assert!(errors.take(100).any(|found| found == error), "{event:?}");
-        assert_eq!(session.queue.update(|state| state.session.slots.is_empty()), event == Event::Unreachable);
+        assert_eq!(session.queue.update(|state| state.session.is_empty()), event == Event::Unreachable);
         remote.events.lock().clear();
         assert_eq!(count(kept.wait(TIMEOUT)), Ok(2));
     }
@@ -351,7 +366,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
         let (remote, session) = open(2);
         pause_for_long(&session);
         remote.events.lock().push_back(event);
-        let _kept = session.call("kept".into());
+        let _kept = session.call("kept".into(), Ok);
         let waiting = mem::take(&mut *remote.waiting.lock());
         waiting.into_iter().for_each(|waiting| waiting.send(()));
         assert_eq!(remote.replica.lock().times("kept"), asked, "{event:?}");
@@ -362,7 +377,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
 fn dropped_session_closes_after_its_commands_complete() {
     let (remote, session) = open(2);
     remote.hold();
-    let mut calls = [(); 3].map(|()| session.call("command".into()));
+    let mut calls = [(); 3].map(|()| session.call("command".into(), Ok));
     drop(session);
     assert_eq!(remote.replica.lock().table.usage().sessions, 1);
     remote.stop_holding();
@@ -391,9 +406,9 @@ fn rejected_command_leaves_the_window_and_takes_effect_once() {
     for (events, result) in cases {
         let (remote, session) = open(2);
         pause_for_long(&session);
-        let end_pause = || session.queue.on_leader(true);
+        let end_pause = || session.queue.update(|state| state.on_leader(true));
         remote.events.lock().extend(events);
-        let mut kept = session.call("kept".into());
+        let mut kept = session.call("kept".into(), Ok);
         if events.len() > 1 {
             end_pause();
         }

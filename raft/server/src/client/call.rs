@@ -1,0 +1,121 @@
+//! The caller's side of a command. The [queue](super::queue) sends and retries the command in a
+//! [session](super::session), and the caller's thread decodes the reply.
+
+use std::{
+    future::poll_fn,
+    mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use super::{
+    error::CallError,
+    pending::Waitable,
+    queue::RequestQueue,
+    session::{Command, CommandResult, Sequence},
+};
+use crate::{protocol::Reply, task::block_on_timeout, util::oneshot};
+
+/// Sends commands with at-most-once semantics. The session is closed once this is dropped and all of its
+/// commands have completed.
+pub(super) struct Session {
+    pub(super) queue: Arc<RequestQueue>,
+}
+
+/// A command whose reply the caller has not collected yet. Dropping this stops retries.
+pub(super) struct Call<T> {
+    queue: Arc<RequestQueue>,
+    sequence: Sequence,
+    stage: Stage,
+    decode: fn(Reply) -> Result<T, CallError>,
+}
+
+enum Stage {
+    Queued(oneshot::Receiver<CommandResult>),
+    /// The caller has seen a rejection. Waiting again re-enqueues the command.
+    Rejected(Command),
+    /// The caller has seen the result, and gets this error from now on.
+    Ended(CallError),
+}
+
+impl Session {
+    /// Sends a command and retries it until there is a reply. Does not block.
+    pub(super) fn call<T>(&self, payload: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Call<T> {
+        let command = Command::new(payload);
+        let sequence = command.sequence.clone();
+        let stage = Stage::Queued(self.queue.push_command(command));
+        Call { queue: Arc::clone(&self.queue), sequence, stage, decode }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.queue.update(|state| state.session.is_dropped = true);
+    }
+}
+
+impl<T> Call<T> {
+    fn try_result(&mut self) -> Poll<Result<T, CallError>> {
+        self.poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    fn finish(&mut self, result: Result<Reply, CallError>) -> Result<T, CallError> {
+        self.stage = Stage::Ended(result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned));
+        if matches!(result, Ok(_) | Err(CallError::ReplyDiscarded)) {
+            self.queue.watermark.record_write();
+        }
+        match result? {
+            Reply::Skipped => Err(CallError::Skipped),
+            Reply::NotEncoded(reason) => Err(CallError::ReplyNotEncoded(reason.into())),
+            reply @ (Reply::User(_) | Reply::Epoch(_)) => (self.decode)(reply),
+        }
+    }
+}
+
+impl<T> Waitable<T, CallError> for Call<T> {
+    /// If every attempt within `timeout` was rejected, removes the command from the queue and returns the rejection.
+    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        self.queue.check_may_wait(true)?;
+        if let Poll::Ready(result) = self.try_result() {
+            return result;
+        }
+        self.queue.update(|state| state.session.on_wait(&self.sequence, timeout));
+        block_on_timeout(poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
+            self.queue.update(|state| state.session.on_timeout(&self.sequence));
+            let Poll::Ready(result) = self.try_result() else { return Err(CallError::TimedOut) };
+            result
+        })
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        let end = match &mut self.stage {
+            Stage::Queued(result) => ready!(Pin::new(result).poll(context)),
+            Stage::Ended(error) => return Poll::Ready(Err(error.clone())),
+            Stage::Rejected(command) => {
+                self.stage = Stage::Queued(self.queue.push_command(mem::take(command)));
+                return self.poll(context);
+            }
+        };
+        Poll::Ready(match end.unwrap_or(CommandResult::Final(Err(CallError::UNDECIDED))) {
+            CommandResult::Final(result) => self.finish(result),
+            CommandResult::Rejected(failure, command) => {
+                let error = if command.is_in_doubt { failure.error_in_doubt() } else { failure.into_error() };
+                self.stage = Stage::Rejected(command);
+                Err(error)
+            }
+        })
+    }
+}
+
+impl<T> Drop for Call<T> {
+    fn drop(&mut self) {
+        if let Stage::Queued(_) = self.stage {
+            self.queue.update(|state| state.session.cancel(&self.sequence));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
