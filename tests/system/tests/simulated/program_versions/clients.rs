@@ -141,6 +141,22 @@ fn watch_ignores_hash_map_order_without_a_busy_loop() {
 }
 
 #[test]
+fn watch_continues_from_a_new_encoding_without_being_polled() {
+    simulate(|| {
+        let [address] = addresses();
+        let server = server(&address).start(Gauge::<Unordered>::default()).unwrap();
+        for group in [Group::clone(&server), Group::clone(&client(&[&address]))] {
+            let seen = group.call(1).unwrap();
+            let mut watch = group.watch_async((), &seen);
+            sleep(SECOND);
+            let changed = group.call(2).unwrap();
+            sleep(300 * MILLISECOND);
+            assert_eq!(watch.wait(Duration::ZERO), Ok(changed));
+        }
+    });
+}
+
+#[test]
 fn watch_ignores_leader_changes_between_versions() {
     simulate(|| {
         let addresses = addresses::<3>();
