@@ -134,8 +134,8 @@ struct CommandLine {
 
 /// Runs a replicated node until stdin closes. Call this from `main`.
 ///
-/// Parses [`NodeOptions`] from the command line; `--help` lists them. The initial `state` must be the same on
-/// all nodes and at every start.
+/// Parses [`NodeOptions`] from the command line; `--help` lists them. The initial `state` must be equal on
+/// all nodes. A node records it in a snapshot before its first command, and ignores `state` once it has a snapshot.
 ///
 /// # Errors
 /// Fails if the options are inconsistent, on an I/O error on stdin or stdout, or if the node hits a fatal

@@ -622,6 +622,13 @@ impl RawNode {
     pub fn release_entries(&mut self, last: LogIndex) {
         self.checked(|raft| raft.log.release(last));
     }
+
+    /// Holds back the committed entries after `last`, including membership changes, until this is called with `None`.
+    /// Replication and restores continue. Not part of the public API.
+    #[doc(hidden)]
+    pub fn limit_apply(&mut self, last: Option<LogIndex>) {
+        self.call(|raft| raft.log.limit_apply(last));
+    }
 }
 
 // The inlining attributes keep rare work off the per-entry hot path.

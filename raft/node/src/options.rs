@@ -69,7 +69,8 @@ pub struct Options {
     pub stop_transfer_ticks: u32,
 
     /// How many bytes of entries the node applies before it takes a new snapshot and compacts the log.
-    /// Default: 64 MiB.
+    /// Default: 64 MiB. `usize::MAX` disables automatic snapshots, including the one that records the
+    /// [initial state](crate::Node::start).
     ///
     /// Each snapshot's actual threshold is randomized between 75% and 125% of this value, so that the nodes
     /// in a cluster take their snapshots at different times.
@@ -157,6 +158,9 @@ pub struct Overrides {
     /// Whether the node keeps an imported epoch at the start of each snapshot. A `Server` disables this,
     /// because its epoch is part of its state.
     pub use_epoch_header: bool,
+    /// Whether a new node takes a snapshot before it applies a command. A `Server` disables this, because it records
+    /// each group's initial state itself.
+    pub snapshot_initial_state: bool,
 }
 
 impl Default for Overrides {
@@ -171,6 +175,7 @@ impl Default for Overrides {
             monitor_members: true,
             await_voters: true,
             use_epoch_header: true,
+            snapshot_initial_state: true,
         }
     }
 }

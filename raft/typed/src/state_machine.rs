@@ -88,7 +88,7 @@ impl Header {
 }
 
 impl<R: Replicated> Typed<R> {
-    /// Creates a state machine with the initial `state`, which must be the same on all nodes and at every start:
+    /// Creates a state machine with the initial `state` of a new cluster. A node ignores it once it has a snapshot:
     /// see [`Node::start`](quorate_node::Node::start).
     #[must_use]
     pub fn new(state: R) -> Self {

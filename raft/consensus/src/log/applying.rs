@@ -16,9 +16,21 @@ impl Log {
         self.committed.min(self.durable())
     }
 
+    /// The last applicable entry that the driver does not hold back.
+    fn dispatchable(&self) -> LogIndex {
+        match self.apply_limit {
+            Some(limit) => self.applicable().min(limit),
+            None => self.applicable(),
+        }
+    }
+
+    pub(crate) fn limit_apply(&mut self, last: Option<LogIndex>) {
+        self.apply_limit = last;
+    }
+
     pub(crate) fn has_applicable(&self) -> bool {
         let is_behind = self.applying_bytes >= self.max_applying_bytes;
-        self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_retry
+        self.applying < self.dispatchable() && !is_behind && self.restoring.is_none() && !self.awaits_retry
     }
 
     /// Lets the next `Ready` retry a failed storage read.
@@ -61,7 +73,7 @@ impl Log {
             return Ok(());
         }
         let before = self.applying;
-        let applicable = self.applicable();
+        let applicable = self.dispatchable();
         let mut bytes = 0_usize;
         while self.applying < applicable {
             let first = self.applying.next();

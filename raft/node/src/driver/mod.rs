@@ -33,6 +33,7 @@ use self::{
     snapshots::{
         Snapshots,
         compaction::Compaction,
+        initial,
         streaming::{StorageReads, StreamedSnapshots, StreamingStorage},
     },
     stalled_members::StalledMembers,
@@ -113,12 +114,14 @@ impl Driver {
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
-        let mut setup = match state_machine.extension() {
-            Some(extension) => extension.setup(&context.options, context.logger())?,
-            None => Setup::default(),
-        };
+        let mut setup = set_up(&mut state_machine, &context)?;
         let mut applier = Applier::new(state_machine, &context.options);
         applier.recover(&log, snapshot, &mut config.applied)?;
+        let records_initial_state = initial::is_enabled(&context.options, applier.is_durable);
+        if records_initial_state && snapshot_index > LogIndex::ZERO {
+            // A snapshot of an earlier release may have left the first entry in the log.
+            config.overrides.learners_need_snapshot = true;
+        }
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
@@ -143,7 +146,7 @@ impl Driver {
         compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
         compaction.snapshot_bytes = snapshot_bytes;
         compaction.replay_end = if dispatch.is_durable { index } else { commit };
-        let driver = Self {
+        let mut driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.may_block(), context.options.sync_commit_index),
             dispatch,
@@ -164,6 +167,9 @@ impl Driver {
             raw,
             context,
         };
+        if records_initial_state {
+            driver.snapshots.record_initial_state(&mut driver.raw, &log)?;
+        }
         Ok((driver, applier))
     }
 
@@ -249,7 +255,7 @@ impl Driver {
     /// Creates the job that writes a snapshot, the new entries and the hard state.
     pub(crate) fn pass_to_writer(&mut self, ready: &mut Ready) {
         if let Some(snapshot) = &ready.snapshot {
-            self.snapshots.on_received(snapshot, &self.context);
+            self.snapshots.on_received(snapshot, &mut self.raw, &self.context);
         }
         self.writes.write(ready);
     }
@@ -439,7 +445,7 @@ impl Driver {
     }
 
     pub(super) fn on_snapshot_made(&mut self, made: SnapshotMade) {
-        self.snapshots.on_made(made, &self.raw, &mut self.writes, &self.dispatch, &mut self.context);
+        self.snapshots.on_made(made, &mut self.raw, &mut self.writes, &self.dispatch, &mut self.context);
     }
 
     pub(super) fn on_fetched(&mut self, report: FetchReport) {
@@ -549,7 +555,10 @@ impl Driver {
         let is_drained = self.proposals.len() + self.reads.waiting() == 0 || self.raw.leader().is_none();
         // Until a membership change completes, the other members may need this node for a majority.
         let is_changing = self.raw.membership().auto_leave || !self.membership.is_idle();
-        self.transfers.may_stop(is_drained && !is_changing, self.context.now())
+        // Stopping would cancel the initial snapshot, and a restart takes none once the log has a command.
+        let awaits_snapshot =
+            self.snapshots.compaction.awaits_initial && self.raw.hard_state().commit >= initial::FIRST_ENTRY;
+        self.transfers.may_stop(is_drained && !is_changing && !awaits_snapshot, self.context.now())
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
@@ -591,6 +600,14 @@ impl Driver {
             stopped: None,
             conditions: self.context.conditions.clone(),
         }
+    }
+}
+
+/// Sets up the state machine's extension, if it has one.
+fn set_up(state_machine: &mut impl StateMachine, context: &Context) -> Result<Setup, StartError> {
+    match state_machine.extension() {
+        Some(extension) => extension.setup(&context.options, context.logger()),
+        None => Ok(Setup::default()),
     }
 }
 

@@ -64,7 +64,7 @@ impl<S> Handle<S> {
     /// up](MembershipError::NotCaughtUp) in time remains a learner.
     ///
     /// A new node must already be running, with storage that has either no members or the cluster's initial
-    /// members. It learns of all later changes from the log.
+    /// members. It learns of all later changes from the leader.
     pub fn set_membership(
         &self,
         voters: &[NodeId],

@@ -61,8 +61,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Starts the node from the state in `storage`. **`state_machine` must hold the same initial state on all
-    /// nodes and at every start**; see [`Node::start`].
+    /// Starts the node from the state in `storage`. `state_machine` holds the initial state of a new cluster, which
+    /// must be equal on its initial members; see [`Node::start`].
     ///
     /// # Errors
     /// [`StartError`] if the node cannot be started.

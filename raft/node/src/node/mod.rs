@@ -86,9 +86,15 @@ impl<S: StateMachine> Node<S> {
     /// nothing. An initial voter with empty storage also [waits](Transport::is_known_to) until the other initial
     /// voters know it.
     ///
-    /// **`state_machine` must hold the same initial state on all nodes and at every start.** Until there is a
-    /// snapshot, the node replays its log onto that state, so a different one silently changes or loses
-    /// acknowledged data. Unlike a `Server`, a node does not record it. Pass a constant, and add data with commands.
+    /// An in-memory `state_machine` holds the **initial state** of a new cluster. Each initial member records it in a
+    /// snapshot before it applies a command. A restart restores the latest snapshot, and a node that joins gets the
+    /// leader's, whatever state is passed to them.
+    ///
+    /// **The initial members must pass equal states, at every start until they have a
+    /// [snapshot](crate::NodeStatus::snapshot_index).** Without one, a node replays its log onto `state_machine`, and so
+    /// does a node that it adds. A log has commands but no snapshot only if an earlier release wrote it, if the first
+    /// snapshot failed or was interrupted, or if [automatic snapshots](crate::Options::compact_after_bytes) are
+    /// disabled. [`Handle::snapshot`] then records the state.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot be started. No thread is left running then.
@@ -126,9 +132,10 @@ impl<S> Node<S> {
     /// in the log and are applied after the next start.
     ///
     /// A leader first transfers leadership, so that the other nodes need not wait for an election timeout.
-    /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration.
-    /// This takes at most [`Options::stop_transfer_ticks`](crate::Options::stop_transfer_ticks). Dropping a
-    /// node skips this graceful shutdown.
+    /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration and to
+    /// finish a new node's first snapshot. This takes at most
+    /// [`Options::stop_transfer_ticks`](crate::Options::stop_transfer_ticks). Dropping a node skips this graceful
+    /// shutdown.
     ///
     /// Waiting would deadlock on a main loop, or in one of this node's [callbacks](crate::Ticket::on_done). There,
     /// this method only starts the shutdown.

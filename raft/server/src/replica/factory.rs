@@ -228,6 +228,7 @@ impl ReplicaFactory {
         options.overrides.clients_retry = true;
         options.overrides.await_voters = false;
         options.overrides.use_epoch_header = false;
+        options.overrides.snapshot_initial_state = false;
         GroupConfig { raft, node: options }
     }
 }

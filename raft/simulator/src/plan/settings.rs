@@ -100,6 +100,7 @@ macro_rules! settings {
                     monitor_members: true,
                     await_voters: true,
                     use_epoch_header: true,
+                    snapshot_initial_state: true,
                     $($runtime: self.$runtime.into(),)*
                 };
                 Options {

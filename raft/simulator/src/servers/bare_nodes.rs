@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use quorate::{
     Consistency, GroupId, NodeId,
     consensus::{
-        ChangeStep, ConfChange, EntryId, Envelope, Membership, Ready, Snapshot, SnapshotSaver, StateRole,
-        StorageError, StorageWriter, WriteSnapshotFn, wire,
+        ChangeStep, ConfChange, EntryId, Envelope, LogIndex, Membership, Ready, Snapshot, SnapshotSaver,
+        StateRole, Storage as _, StorageError, StorageWriter, WriteSnapshotFn, wire,
     },
     log::{DiskLog, DiskOptions, DiskStorage},
-    node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
+    node::{BoxError, Handle, Node, NodeStatus, Outcome, StateMachine, StopReason, Ticket},
     state::{self, OnDiskStateMachine as _},
     transport::{Inbox as _, Transport},
 };
@@ -302,10 +302,17 @@ impl Program {
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
         let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
+        let stored = log.reader();
+        let is_new = stored.last_index()? == LogIndex::ZERO;
+        let has_snapshot = stored.initial_state()?.snapshot_index > LogIndex::ZERO;
         let storage = FallibleStorage { log, program: self.clone() };
         let database = if plan.on_disk { Some(Database::open(Path::new("/"))?) } else { None };
         let is_inline = !plan.on_disk && self.world.lock().random.per_mille(500);
-        let ledger = Ledger { database, is_inline, ..Ledger::default() };
+        let mut ledger = Ledger { database, is_inline, ..Ledger::default() };
+        if has_snapshot && !plan.on_disk {
+            ledger.contents.view.broken_rule =
+                Some("a node with a snapshot used the state passed to `start`".into());
+        }
         let builder = Node::builder(id).logger(logger).configure(|config| {
             config.raft = plan.nodes.config(id);
             config.node = plan.nodes.options();
@@ -320,7 +327,11 @@ impl Program {
         }
         let handle = node.handle();
         loop {
-            let is_leader = handle.status().core.role == StateRole::Leader;
+            let status = handle.status();
+            if is_new {
+                self.check_initial_snapshot(&status);
+            }
+            let is_leader = status.core.role == StateRole::Leader;
             let orders = self.with_host(|host| {
                 host.has_started = true;
                 host.is_leader = is_leader;
@@ -344,6 +355,20 @@ impl Program {
             }
             os::sleep(2 * TICK);
         }
+    }
+
+    /// Checks that a node that started with an empty log applies only the first entry before it has a snapshot.
+    fn check_initial_snapshot(&self, status: &NodeStatus) {
+        let plan = &self.context.plan;
+        if plan.on_disk
+            || plan.nodes.compact_after_bytes == usize::MAX
+            || status.counters.snapshots_failed > 0
+        {
+            return;
+        }
+        let is_recorded = status.snapshot_index > LogIndex::ZERO || status.core.applied <= LogIndex(1);
+        let message = || format!("{} applied entries before its first snapshot", names::server(self.at));
+        self.context.report(0, ensure(is_recorded, "permanence of the initial state", message));
     }
 
     /// Makes a node a voter or learner. Often requests the opposite change first and abandons it immediately.

@@ -59,6 +59,8 @@ pub(crate) struct Compaction {
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     pub(super) is_urgent: bool,
+    /// Whether the [initial snapshot](super::initial) is due or in progress.
+    pub(crate) awaits_initial: bool,
     /// Number of consecutive retries scheduled.
     failures: u32,
     /// Ticks until a failed snapshot is retried.
@@ -96,6 +98,7 @@ impl Compaction {
             snapshot_index,
             is_in_progress: false,
             is_urgent: false,
+            awaits_initial: false,
             failures: 0,
             retry_in: None,
             discarded: LogIndex::ZERO,
@@ -144,8 +147,9 @@ impl Compaction {
 
     /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must start it.
     pub(crate) fn take_due(&mut self, dispatched: LogIndex, applied: LogIndex) -> bool {
-        let is_wanted =
-            self.is_urgent || (applied >= self.replay_end && self.is_enabled() && self.has_grown());
+        let is_wanted = self.is_urgent
+            || self.awaits_initial
+            || (applied >= self.replay_end && self.is_enabled() && self.has_grown());
         let is_due = !self.is_in_progress && is_wanted && dispatched > self.snapshot_index;
         if is_due {
             self.is_in_progress = true;

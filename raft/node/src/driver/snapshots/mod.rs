@@ -4,17 +4,18 @@
 //! installs it. Only one snapshot is in progress at a time.
 
 pub(crate) mod compaction;
+pub(crate) mod initial;
 pub(crate) mod streaming;
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use slog::debug;
 
-use self::{compaction::Compaction, streaming::StreamedSnapshots};
+use self::{compaction::Compaction, initial::FIRST_ENTRY, streaming::StreamedSnapshots};
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
     applier::{ApplyJob, ApplyReport},
-    consensus::{LogIndex, RawNode, Snapshot, SnapshotSaver, StorageError},
+    consensus::{LogIndex, RawNode, Snapshot, SnapshotSaver, Storage, StorageError},
     env::sync::Mutex,
     health::{Kind, event, raise},
     request::{
@@ -50,8 +51,33 @@ impl Snapshots {
         Self { compaction, saver, copies, task: None, has_warned: false, requests: Vec::new() }
     }
 
+    /// Makes the next snapshot remove the first entry, so that no new member replays the log onto its own initial
+    /// state. If the node is new, holds back the later entries until it has taken the [initial snapshot](initial).
+    pub(super) fn record_initial_state(
+        &mut self,
+        raw: &mut RawNode,
+        log: &impl Storage,
+    ) -> Result<(), StorageError> {
+        self.compaction.discarded = FIRST_ENTRY;
+        if initial::is_new(raw, log)? {
+            self.compaction.awaits_initial = true;
+            raw.limit_apply(Some(FIRST_ENTRY));
+        }
+        Ok(())
+    }
+
+    /// Releases the entries that were held back for the initial snapshot, if any.
+    fn end_initial(&mut self, raw: &mut RawNode) {
+        if self.compaction.awaits_initial {
+            self.compaction.awaits_initial = false;
+            raw.limit_apply(None);
+        }
+    }
+
     /// Handles a snapshot from the leader that is about to be written.
-    pub(crate) fn on_received(&mut self, snapshot: &Snapshot, context: &Context) {
+    pub(crate) fn on_received(&mut self, snapshot: &Snapshot, raw: &mut RawNode, context: &Context) {
+        // The core dispatches no entry until this snapshot is durable and restored.
+        self.end_initial(raw);
         self.compaction.on_snapshot_from_leader(snapshot.last.index);
         self.compaction.snapshot_bytes = snapshot.data.size();
         context.conditions.clear(Kind::SnapshotFailed);
@@ -142,14 +168,14 @@ impl Snapshots {
     pub(crate) fn on_made(
         &mut self,
         made: SnapshotMade,
-        raw: &RawNode,
+        raw: &mut RawNode,
         writes: &mut Writes,
         dispatch: &Dispatch,
         context: &mut Context,
     ) {
         let snapshot = match made.result {
             Ok(snapshot) => snapshot,
-            Err(error) => return self.on_failed(&error, dispatch, context),
+            Err(error) => return self.on_failed(&error, raw, dispatch, context),
         };
         let last = snapshot.last;
         let bytes = snapshot.data.size();
@@ -189,6 +215,7 @@ impl Snapshots {
         match installed {
             Ok(last) => {
                 self.compaction.on_installed(last);
+                self.end_initial(raw);
                 self.complete_requests();
                 context.counters.snapshots_created += 1;
                 context.conditions.clear(Kind::SnapshotFailed);
@@ -196,7 +223,7 @@ impl Snapshots {
             }
             // The log is unchanged: on any error that could have modified it, the writer stops the node
             // instead.
-            Err(error) => self.on_failed(&error, dispatch, context),
+            Err(error) => self.on_failed(&error, raw, dispatch, context),
         }
     }
 
@@ -207,7 +234,14 @@ impl Snapshots {
         }
     }
 
-    fn on_failed(&mut self, error: &dyn fmt::Display, dispatch: &Dispatch, context: &mut Context) {
+    fn on_failed(
+        &mut self,
+        error: &dyn fmt::Display,
+        raw: &mut RawNode,
+        dispatch: &Dispatch,
+        context: &mut Context,
+    ) {
+        self.end_initial(raw);
         self.reject_requests();
         self.compaction.on_failed(context.election_ticks);
         context.counters.snapshots_failed += 1;

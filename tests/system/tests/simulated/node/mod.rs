@@ -5,6 +5,7 @@ mod errors;
 mod forwards;
 mod host;
 mod imports;
+mod initial_state;
 mod inline;
 mod leadership;
 mod lossy_network;

@@ -1,0 +1,316 @@
+//! Tests that a node's state depends only on its history, and not on the state that a later start passes.
+
+use quorate::{
+    Consistency, GroupId, Replicated,
+    consensus::{ChangeStep, ConfChange, EntryId, Membership, Storage as _, StorageError, StorageWriter},
+    log::{DiskLog, DiskOptions},
+    node::{Handle, StateMachine as _},
+    state::{Typed, encode},
+};
+use serde::{Deserialize, Serialize};
+
+use super::*;
+
+const N4: NodeId = NodeId(4);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Counter(u64);
+
+impl Replicated for Counter {
+    type Command = u64;
+    type Reply = u64;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, amount: u64) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+type CounterNode = Node<Typed<Counter>>;
+
+fn launch(nodes: &Nodes, id: NodeId, initial: u64) -> CounterNode {
+    nodes.launch(id, Typed::new(Counter(initial)))
+}
+
+/// Starts three voters with a count of 100, and has node 1 campaign.
+fn found(nodes: &Nodes) -> [CounterNode; 3] {
+    let voters = [N1, N2, N3].map(|id| launch(nodes, id, 100));
+    voters[0].handle().campaign();
+    voters
+}
+
+#[track_caller]
+fn add(node: &CounterNode, amount: u64) -> u64 {
+    outcome(node.handle().propose(encode(&amount).unwrap())).into_result().unwrap()
+}
+
+#[track_caller]
+fn count_at(node: &CounterNode, consistency: Consistency) -> u64 {
+    let (sender, count) = std::sync::mpsc::channel();
+    let query = Box::new(move |counter: &Counter| sender.send(counter.0).unwrap());
+    outcome(node.handle().query_at(query, consistency)).into_result().unwrap();
+    count.try_recv().unwrap()
+}
+
+#[track_caller]
+fn count(node: &CounterNode) -> u64 {
+    count_at(node, Consistency::Linearizable)
+}
+
+/// Leaves node 1 with the log of a release that took no initial snapshot. The count is 105.
+fn old_log() -> Nodes {
+    let mut nodes = Nodes::new(1);
+    nodes.options.overrides.snapshot_initial_state = false;
+    assert_eq!(add(&launch(&nodes, N1, 100), 5), 105);
+    nodes.options = Options::default();
+    nodes
+}
+
+fn snapshot_index(nodes: &Nodes, id: NodeId) -> LogIndex {
+    nodes.disk(id).reader().initial_state().unwrap().snapshot_index
+}
+
+fn check_restart<W: StorageWriter + 'static>(open: impl Fn() -> W) {
+    let start = |initial| {
+        let builder = Node::builder(N1).logger(log::to_trace());
+        builder.start(Typed::new(Counter(initial)), open(), MemNetwork::new().transport(N1)).unwrap()
+    };
+    assert_eq!(add(&start(100), 5), 105);
+    assert_eq!(count(&start(0)), 105);
+}
+
+#[test]
+fn restart_with_another_argument_keeps_the_state_in_memory_storage() {
+    simulate(|| {
+        let storage = MemStorage::with_voters([N1]);
+        check_restart(|| storage.clone());
+    });
+}
+
+#[test]
+fn restart_with_another_argument_keeps_the_state_in_the_file_log() {
+    simulate(|| {
+        check_restart(|| {
+            let log = DiskLog::open("/log", DiskOptions::default(), log::to_trace()).unwrap();
+            log.group(GroupId::DEFAULT, N1, Membership::of_voters([N1])).unwrap()
+        });
+    });
+}
+
+#[test]
+fn each_voter_keeps_the_state_once_it_has_applied_a_command() {
+    simulate_seeds(20, || {
+        let mut nodes = Nodes::new(3);
+        nodes.has_writer = true;
+        nodes.disk(N3).set_sync_time(20 * MILLISECOND);
+        let voters = found(&nodes);
+        assert_eq!(add(&voters[0], 5), 105);
+        let index = voters[0].handle().last_applied();
+        let mut restarted = Vec::new();
+        for node in voters.into_iter().rev() {
+            assert_eq!(count_at(&node, Consistency::AtLeast(index)), 105);
+            let id = node.handle().id();
+            drop(node);
+            restarted.push(launch(&nodes, id, 0));
+        }
+        for node in &restarted {
+            assert_eq!(count(node), 105);
+        }
+    });
+}
+
+#[test]
+fn follower_applies_no_command_until_its_snapshot_is_installed() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        nodes.start_all();
+        let follower = nodes.journal(N3);
+        follower.snapshot_gate.close();
+        nodes.handle(N1).campaign();
+        assert_eq!(nodes.apply(N1, "first"), 1);
+        sleep(SECOND);
+        assert_eq!(nodes.status(N3).core.hard_state.commit, LogIndex(2));
+        assert!(follower.lines().is_empty());
+
+        follower.snapshot_gate.open();
+        becomes_true(AT_ONCE, "the command is applied", || follower.lines() == ["first"]);
+        assert_eq!(snapshot_index(&nodes, N3), LogIndex(1));
+    });
+}
+
+#[test]
+fn first_command_waits_for_no_tick() {
+    for has_writer in [false, true] {
+        simulate(|| {
+            let mut nodes = Nodes::new(3);
+            nodes.has_writer = has_writer;
+            let voters = found(&nodes);
+            assert_eq!(takes(AT_ONCE, || add(&voters[1], 5)), 105);
+            assert_eq!(snapshot_index(&nodes, N2), LogIndex(1));
+        });
+    }
+}
+
+#[test]
+fn initial_voter_that_starts_late_gets_the_snapshot() {
+    simulate(|| {
+        let nodes = Nodes::new(3);
+        let voters = [N1, N2].map(|id| launch(&nodes, id, 100));
+        assert_eq!(add(&voters[0], 5), 105);
+        let late = launch(&nodes, N3, 0);
+        assert_eq!(add(&late, 1), 106);
+        sleep(SECOND);
+        assert_eq!(late.handle().status().counters.snapshots_created, 0);
+    });
+}
+
+/// The ways in which a leader can add node 4.
+const JOINS: [fn(&Handle<Typed<Counter>>) -> Outcome<Membership>; 4] = [
+    |leader| leader.add_learner(N4, TIMEOUT),
+    |leader| leader.add_voter(N4, TIMEOUT),
+    |leader| outcome(leader.change_membership(ConfChange::single(ChangeStep::AddVoter(N4)))),
+    |leader| leader.set_membership(&[N1, N2, N4], &[], TIMEOUT),
+];
+
+#[test]
+fn joiner_ignores_its_argument() {
+    for join in JOINS {
+        for (leader, restarts) in [(0, false), (1, false), (0, true)] {
+            simulate_seeds(2, || {
+                let mut nodes = Nodes::new(3);
+                nodes.config.max_log_bytes_in_memory = 1 << 20;
+                nodes.add_storage(N4, MemStorage::new());
+                let mut voters = found(&nodes);
+                assert_eq!(add(&voters[0], 5), 105);
+                if restarts {
+                    assert_eq!(voters.each_ref().map(count), [105; 3]);
+                    drop(voters);
+                    voters = [N1, N2, N3].map(|id| launch(&nodes, id, 0));
+                }
+                let leader = voters[leader].handle();
+                wait_until("the chosen node leads", || {
+                    for voter in &voters {
+                        outcome(voter.handle().transfer_leader(leader.id()));
+                    }
+                    leader.status().core.role == StateRole::Leader
+                });
+                assert_eq!(voters.each_ref().map(count), [105; 3]);
+                let joiner = launch(&nodes, N4, 0);
+                join(&leader).into_result().unwrap();
+                assert_eq!(count(&joiner), 105);
+                assert_eq!(joiner.handle().status().counters.snapshots_created, 0);
+            });
+        }
+    }
+}
+
+#[test]
+fn joiner_that_is_added_during_the_initial_snapshot_gets_it() {
+    simulate(|| {
+        let mut nodes = Nodes::new(1);
+        let founder = Journal::default();
+        founder.snapshot_gate.close();
+        let leader = nodes.launch(N1, founder.clone());
+        founder.snapshot_gate.wait_until_it_blocks();
+        nodes.start_node(N2);
+        let added = leader.handle().change_membership(ConfChange::single(ChangeStep::AddVoter(N2)));
+        sleep(SECOND);
+        founder.snapshot_gate.open();
+        outcome(added).into_result().unwrap();
+        wait_until("n2 restores a snapshot", || nodes.status(N2).counters.snapshots_restored == 1);
+    });
+}
+
+#[test]
+fn old_log_uses_the_argument_until_its_first_snapshot() {
+    simulate(|| {
+        let nodes = old_log();
+        assert_eq!(count(&launch(&nodes, N1, 0)), 5);
+        assert_eq!(snapshot_index(&nodes, N1), LogIndex::ZERO, "the wrong argument must leave no trace");
+
+        let node = launch(&nodes, N1, 100);
+        assert_eq!(count(&node), 105);
+        outcome(node.handle().snapshot()).into_result().unwrap();
+        drop(node);
+        assert_eq!(count(&launch(&nodes, N1, 0)), 105);
+    });
+}
+
+#[test]
+fn learner_gets_an_old_snapshot_that_left_the_first_entry_in_the_log() {
+    simulate(|| {
+        let mut nodes = old_log();
+        let mut disk = nodes.disk(N1);
+        let last = EntryId::new(1, 2);
+        let write = Typed::new(Counter(105)).snapshot();
+        let snapshot = disk.snapshot_saver().save(last, Membership::of_voters([N1]), write).unwrap();
+        disk.compact(snapshot, 2).unwrap();
+
+        nodes.add_storage(N2, MemStorage::new());
+        let [leader, joiner] = [N1, N2].map(|id| launch(&nodes, id, 0));
+        assert_eq!(count(&leader), 105);
+        leader.handle().add_voter(N2, TIMEOUT).into_result().unwrap();
+        assert_eq!(count(&joiner), 105);
+    });
+}
+
+#[test]
+fn log_without_commands_is_new() {
+    simulate(|| {
+        let mut nodes = Nodes::new(1);
+        nodes.options.overrides.snapshot_initial_state = false;
+        assert_eq!(count(&launch(&nodes, N1, 100)), 100);
+        nodes.options = Options::default();
+        assert_eq!(add(&launch(&nodes, N1, 100), 5), 105);
+        assert_eq!(count(&launch(&nodes, N1, 0)), 105);
+    });
+}
+
+#[test]
+fn failed_initial_snapshot_is_retried_and_does_not_block_commands() {
+    for method in [Method::Save, Method::Compact] {
+        simulate(|| {
+            let nodes = Nodes::new(1);
+            nodes.disk(N1).fail_in(method, || StorageError::Full(std::io::ErrorKind::StorageFull.into()));
+            let node = launch(&nodes, N1, 100);
+            assert_eq!(takes(AT_ONCE, || add(&node, 5)), 105);
+            let conditions = || format!("{:?}", node.handle().status().conditions());
+            wait_until("the failure is reported", || conditions().contains("cannot create a snapshot"));
+
+            nodes.disk(N1).stop_failing();
+            wait_until("the snapshot is retried", || snapshot_index(&nodes, N1) > LogIndex::ZERO);
+            drop(node);
+            assert_eq!(count(&launch(&nodes, N1, 0)), 105);
+        });
+    }
+}
+
+#[test]
+fn graceful_stop_waits_for_the_initial_snapshot() {
+    simulate(|| {
+        let nodes = Nodes::new(1);
+        let journal = Journal::default();
+        journal.snapshot_gate.close();
+        let node = nodes.launch(N1, journal.clone());
+        journal.snapshot_gate.wait_until_it_blocks();
+        let stopped = spawn(move || node.stop());
+        sleep(2 * TICK);
+        journal.snapshot_gate.open();
+        takes(AT_ONCE, stopped).unwrap();
+        assert_eq!(snapshot_index(&nodes, N1), LogIndex(1));
+    });
+}
+
+#[test]
+fn node_without_automatic_snapshots_takes_no_initial_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::new(1);
+        nodes.options.compact_after_bytes = usize::MAX;
+        assert_eq!(add(&launch(&nodes, N1, 100), 5), 105);
+        assert_eq!(snapshot_index(&nodes, N1), LogIndex::ZERO);
+    });
+}
