@@ -51,5 +51,5 @@ fn node_resumes_from_its_storage_after_a_restart() {
         snapshots += node.handle().status().counters.snapshots_created;
         node.stop().unwrap();
     }
-    assert!(snapshots > 0, "the log was never compacted");
+    assert!(snapshots > 1, "the log was never compacted after the initial snapshot");
 }

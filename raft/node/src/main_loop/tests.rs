@@ -115,6 +115,9 @@ impl Bench {
         seed: u64,
     ) -> Self {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
+        let mut options = options.clone();
+        // Another thread would write that snapshot, and report it at an unpredictable time.
+        options.overrides.snapshot_initial_state = false;
         let (driver, applier) =
             Driver::open(config, options.clone(), Journal::default(), &storage, conditions, seed).unwrap();
         let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);

@@ -288,7 +288,8 @@ pub(crate) fn write_standalone_node(to: &Path) {
         for number in 1..=6 {
             propose(&node, &add(number));
         }
-        while node.handle().status().counters.snapshots_created == 0 {
+        // The first snapshot holds only the initial state.
+        while node.handle().status().counters.snapshots_created < 2 {
             propose(&node, &Command::Add { key: "key-1".into(), amount: 0, more: Vec::new() });
         }
         for number in 7..=12 {

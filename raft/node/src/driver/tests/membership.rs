@@ -139,7 +139,7 @@ fn membership_survives_snapshot_and_restart() {
     let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, ..options() });
     cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3)))).on_done(drop);
     cluster.settle();
-    while cluster.node(1).context.counters.snapshots_created == 0 {
+    while cluster.node(1).context.counters.snapshots_created < 2 {
         cluster.propose(1, "x").on_done(drop);
         cluster.settle();
         cluster.nodes[0].make_snapshot();
@@ -147,7 +147,7 @@ fn membership_survives_snapshot_and_restart() {
     let again = node(NodeId(1), &cluster.storages[0], &options());
     assert_eq!(again.driver.status().core.membership.to_string(), "voters=[n1 n2]");
 
-    // Node 2 has no snapshot, so it learns the membership from its log.
+    // Node 2 has only its initial snapshot, so it learns the membership from its log.
     let config = Config { applied: cluster.node(2).dispatch.applied, ..Config::new(NodeId(2)) };
     let durable = Member::with_seed(config, &cluster.storages[1], &options(), 7);
     assert_eq!(durable.driver.status().core.membership.to_string(), "voters=[n1 n2]");

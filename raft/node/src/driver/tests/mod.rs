@@ -171,7 +171,7 @@ impl Member {
         }
     }
 
-    /// Sends the node's messages and executes all of its jobs.
+    /// Sends the node's messages and executes all of its jobs. Leaves snapshots to the test, except the initial one.
     fn run(&mut self, outgoing: &mut Outgoing) {
         loop {
             self.write(outgoing);
@@ -180,6 +180,11 @@ impl Member {
                 return;
             }
             self.driver.on_applied(self.applier.run_all(jobs).unwrap());
+            if self.driver.snapshots.compaction.awaits_initial
+                && let Some(task) = self.driver.take_snapshot_task()
+            {
+                self.driver.make_snapshot(task);
+            }
         }
     }
 
@@ -395,7 +400,7 @@ fn panicked_snapshot_is_counted_and_retried() {
     assert!(cluster.node(1).take_snapshot_task().is_none());
     cluster.tick(1);
     assert!(cluster.nodes[0].make_snapshot());
-    assert_eq!(cluster.node(1).context.counters.snapshots_created, 1);
+    assert_eq!(cluster.node(1).context.counters.snapshots_created, 2, "the initial snapshot and the retry");
 }
 
 #[test]

@@ -245,7 +245,10 @@ fn entries_dispatched_before_a_snapshot_are_applied_before_the_restore() {
     node.write();
     node.handle_ready();
     let jobs: Vec<_> = node.driver.take_apply_jobs();
-    assert!(matches!(jobs[..], [ApplyJob::Apply { .. }, ApplyJob::Restore { .. }]));
+    assert!(matches!(
+        jobs[..],
+        [ApplyJob::Apply { .. }, ApplyJob::BeginSnapshot(_), ApplyJob::Restore { .. }]
+    ));
     let report = node.applier.run_all(jobs).unwrap();
     node.driver.on_applied(report);
     assert_eq!(node.lines(), ["a", "b"]);

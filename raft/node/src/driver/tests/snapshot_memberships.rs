@@ -43,7 +43,8 @@ fn snapshot_excludes_later_membership_change() {
 /// If this node became the leader, no follower would accept a snapshot without voters from it.
 #[test]
 fn node_with_empty_storage_makes_no_snapshot_until_it_knows_the_members() {
-    let mut cluster = Cluster::new(3, &options());
+    // The new node replays the log from its start only if the leader has no snapshot.
+    let mut cluster = Cluster::new(3, &Options { compact_after_bytes: usize::MAX, ..options() });
     cluster.propose_many(1);
     let storage = MemStorage::new();
     let mut config = Config::new(NodeId(4));

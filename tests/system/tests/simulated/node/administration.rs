@@ -100,7 +100,7 @@ fn new_voter_catches_up_by_snapshot_alone() {
         let options = Options { compact_after_bytes: 1, catch_up_log_bytes: 0, ..Options::default() };
         let mut nodes = Nodes::start_with(1, |nodes| nodes.options = options);
         members(nodes.handle(N1).add_learner(N2, TIMEOUT));
-        wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_created > 0);
+        wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_created > 1);
         nodes.start_node(N2);
         assert_eq!(members(nodes.handle(N1).add_voter(N2, TIMEOUT)), "voters=[n1 n2]");
         wait_until("it got a snapshot", || nodes.status(N2).counters.snapshots_restored > 0);

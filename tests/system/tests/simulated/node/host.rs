@@ -144,7 +144,7 @@ fn idle_group_pinning_old_segments_takes_snapshot() {
         write(&idle, 20);
         let has_snapshot = (0..100).any(|_| {
             write(&busy, 10);
-            idle.handle().status().counters.snapshots_created > 0
+            idle.handle().status().counters.snapshots_created > 1
         });
         assert!(has_snapshot, "{}", idle.handle().status());
     });

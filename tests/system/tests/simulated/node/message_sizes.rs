@@ -62,7 +62,8 @@ fn snapshot_without_its_data_is_dropped_until_the_transport_is_fixed() {
         let node = builder.start(journal.clone(), nodes.disk(N3), nodes.network.transport(N3)).unwrap();
         nodes.network.attach(N3, Encoded(node.handle()));
         sleep(10 * SECOND);
-        assert_eq!(nodes.disk(N3).reader().snapshot().unwrap(), None);
+        let stored = nodes.disk(N3).reader().snapshot().unwrap().unwrap();
+        assert_eq!(stored.last.index, LogIndex(1), "n3 must have only its initial snapshot");
         let rejected = usize::try_from(node.handle().status().counters.messages_rejected).unwrap();
         let warnings = log.count("the transport must deliver");
         assert!((1..rejected).contains(&warnings), "{warnings} warnings about {rejected} snapshots");

@@ -34,7 +34,7 @@ fn status_is_serialized_with_log_indexes_and_conditions() {
         let json = |handle: &Handle<Journal>| serde_json::to_value(handle.status()).unwrap();
         let leader = nodes.handle(N1);
         let status = json(&leader);
-        assert_eq!([&status["first_index"], &status["snapshot_index"]], [1, 0]);
+        assert_eq!([&status["first_index"], &status["snapshot_index"]], [2, 1]);
 
         nodes.network.isolate(N3);
         apply_until_compacted(&nodes);
@@ -43,7 +43,7 @@ fn status_is_serialized_with_log_indexes_and_conditions() {
         let status = json(&leader);
         assert_eq!(status["snapshot_index"], last.0);
         assert_eq!(status["first_index"], nodes.disk(N1).reader().first_index().unwrap().0);
-        assert_ne!(status["first_index"], 1);
+        assert_ne!(status["first_index"], 2);
         assert_eq!(status["core"]["role"], "leader");
         assert_eq!(status["conditions"][0]["server"], 3);
 
@@ -128,9 +128,9 @@ fn taking_snapshot_does_not_block_node() {
         sleep(20 * TICK);
         assert_eq!(takes(AT_ONCE, || nodes.apply(N1, "x")), 51);
         let counters = nodes.status(N1).counters;
-        assert_eq!((counters.ticks - ticks, counters.snapshots_created), (20, 0));
+        assert_eq!((counters.ticks - ticks, counters.snapshots_created), (20, 1));
         gate.open();
-        wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_created > 0);
+        wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_created > 1);
     });
 }
 
@@ -158,6 +158,7 @@ fn snapshot_on_demand_is_rejected_if_it_fails() {
     for method in [Method::Save, Method::Compact] {
         simulate(|| {
             let nodes = Nodes::start(1);
+            nodes.apply(N1, "x");
             let full = || quorate::consensus::StorageError::Full(io::ErrorKind::StorageFull.into());
             nodes.disk(N1).fail_in(method, full);
             let rejected = outcome(nodes.handle(N1).snapshot());

@@ -41,7 +41,7 @@ fn resource_exhaustion_is_retried() {
         simulate(|| {
             let nodes = fail_in(method, || StorageError::Full(io::ErrorKind::StorageFull.into()));
             nodes.disk(N1).stop_failing();
-            wait_until("the log is compacted", || nodes.status(N1).counters.snapshots_created > 0);
+            wait_until("the log is compacted", || nodes.status(N1).counters.snapshots_created > 1);
             nodes.apply_everywhere("later");
             assert_eq!(nodes.agree().len(), 2, "{method:?}");
         });
