@@ -168,8 +168,10 @@ fn initial_voter_that_starts_late_gets_the_snapshot() {
     });
 }
 
+type Join = fn(&Handle<Typed<Counter>>) -> Outcome<Membership>;
+
 /// The ways in which a leader can add node 4.
-const JOINS: [fn(&Handle<Typed<Counter>>) -> Outcome<Membership>; 4] = [
+const JOINS: [Join; 4] = [
     |leader| leader.add_learner(N4, TIMEOUT),
     |leader| leader.add_voter(N4, TIMEOUT),
     |leader| outcome(leader.change_membership(ConfChange::single(ChangeStep::AddVoter(N4)))),
@@ -194,7 +196,7 @@ fn joiner_ignores_its_argument() {
                 let leader = voters[leader].handle();
                 wait_until("the chosen node leads", || {
                     for voter in &voters {
-                        outcome(voter.handle().transfer_leader(leader.id()));
+                        let _rejected_by_followers = outcome(voter.handle().transfer_leader(leader.id()));
                     }
                     leader.status().core.role == StateRole::Leader
                 });

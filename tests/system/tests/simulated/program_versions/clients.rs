@@ -1,6 +1,6 @@
 //! Tests clients whose reply and answer types differ from those of the servers.
 
-use std::{cell::Cell, collections::HashMap, marker::PhantomData};
+use std::{cell::Cell, collections::HashMap, marker::PhantomData, time::Duration};
 
 use quorate::{Group, client::CallError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
