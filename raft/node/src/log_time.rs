@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     clock::Clock,
-    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
+    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Proposed, RawNode, Ready, StateRole, Term},
 };
 
 /// The minimum interval between an idle leader's periodic timestamps.
@@ -84,6 +84,8 @@ pub struct LogClock {
     /// See `Replicated::time_until_deadline`. Relative to the last
     /// applied command.
     time_until_deadline: Option<Duration>,
+    /// Whether the deadline has stayed due since this node last proposed a timestamp. Only ticks retry it then.
+    is_overdue: bool,
     /// The highest [epoch](crate::Options::epoch) that this node knows.
     epoch: u64,
 }
@@ -110,6 +112,7 @@ impl LogClock {
             term_begin: Duration::ZERO,
             last_request: Duration::ZERO,
             time_until_deadline: None,
+            is_overdue: false,
             epoch: 0,
         }
     }
@@ -140,6 +143,9 @@ impl LogClock {
 
     pub(crate) fn on_applied(&mut self, time_until_deadline: Option<Duration>) {
         self.time_until_deadline = time_until_deadline;
+        if time_until_deadline != Some(Duration::ZERO) {
+            self.is_overdue = false;
+        }
     }
 
     pub(crate) fn learn_epoch(&mut self, epoch: u64) {
@@ -184,6 +190,19 @@ impl LogClock {
         }
     }
 
+    /// Returns when, on the system's monotonic clock, a leader must append a timestamp for the state machine's deadline.
+    /// Returns `None` while the log has unapplied entries, which may change the deadline.
+    pub(crate) fn deadline(&self, raw: &RawNode, applied: LogIndex) -> Option<Duration> {
+        let wait = self.time_until_deadline?;
+        if self.is_overdue || applied < self.last_index || raw.role() != StateRole::Leader {
+            return None;
+        }
+        // Log time advances only by whole milliseconds.
+        let wait_ms = u64::try_from(wait.as_nanos().div_ceil(1_000_000).max(1)).ok()?;
+        let due = self.last_command.checked_add(Duration::from_millis(wait_ms))?;
+        self.read_at.checked_add(due.saturating_sub(self.now))
+    }
+
     /// On the leader, appends a timestamp if no command has arrived for long enough.
     pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Wait until the whole log is applied, because `time_until_deadline` may be out of date until then.
@@ -201,10 +220,14 @@ impl LogClock {
         }
     }
 
-    fn propose_time(&mut self, raw: &mut RawNode) {
+    pub(crate) fn propose_time(&mut self, raw: &mut RawNode) {
         if raw.role() == StateRole::Leader {
+            self.is_overdue = true;
             // If the proposal is rejected, the next timestamp will cover the elapsed time.
-            let _proposed = raw.propose(self.stamped(raw.hard_state().term, (self.time_command)()));
+            let command = self.stamped(raw.hard_state().term, (self.time_command)());
+            if let Ok(Proposed::Appended(id)) = raw.propose(command) {
+                self.last_index = id.index;
+            }
         }
     }
 

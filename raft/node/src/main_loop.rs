@@ -116,9 +116,10 @@ impl<C: Clock> MainLoop<C> {
     }
 
     fn drive(node: &mut RunningNode, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
-        // 3. Propose the admitted commands.
+        // 3. Propose the admitted commands, and a timestamp if the state machine's deadline has come.
         node.driver.advance_log_clock(now);
         node.driver.propose();
+        node.driver.propose_time_if_due(now);
 
         // 4. Tick, and request one read index for all queries that have arrived.
         node.update_awaited_voters()?;
@@ -128,7 +129,6 @@ impl<C: Clock> MainLoop<C> {
             node.driver.tick();
         }
         let driver = &mut node.driver;
-        driver.campaign_if_sole_voter();
         driver.ask_for_read_index();
 
         // 5. Take the `Ready`. A leader's appends need not wait for its own write (thesis §10.2.1), and the core
@@ -144,6 +144,7 @@ impl<C: Clock> MainLoop<C> {
             // 6. Advance without waiting. `Event::Written` and `Event::Applied` report the results later.
             driver.advance(&ready);
         }
+        driver.campaign_if_sole_voter();
         driver.begin_queries_and_snapshots(is_tick);
 
         // 7. Persist, send and apply. So far, the driver has only collected the jobs and messages.

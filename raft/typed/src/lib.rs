@@ -264,10 +264,12 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Returns the time **from now** until the state machine's next timer, such as a lease, expires. The
     /// result is a delay, not a point in time. The default is `None`, for state machines without timers.
     ///
-    /// The leader [advances time](Self::advance_time) when the deadline is reached, usually within a tenth of
-    /// a second, even if no command arrives. Without this method, a lease still expires before the next
-    /// command is applied, but reads may see the expired lease until then. The library calls this method
-    /// after each batch of commands, so it should be fast.
+    /// The leader [advances time](Self::advance_time) when the deadline is reached, even if no command arrives,
+    /// and reads see the effect one commit later. Each deadline costs a log entry, so round deadlines up if they are
+    /// frequent. A deadline that stays due is retried once per [tick](quorate_node::Options::tick).
+    ///
+    /// Without this method, a lease still expires before the next command is applied, but reads may see the expired
+    /// lease until then. The library calls this method after each batch of commands, so it should be fast.
     ///
     /// ```
     /// # use std::{collections::VecDeque, time::Duration};

@@ -43,8 +43,10 @@ use crate::{
     snapshotter::{SnapshotPlan, SnapshotTask},
     state_machine::extension::Report,
     status::failure::Failure,
-    util::oneshot::WakeUp,
-    util::{checked_write::checked_write, panics::panic_message, resource_errors::wait_for_descriptor},
+    util::{
+        checked_write::checked_write, oneshot::WakeUp, panics::panic_message,
+        resource_errors::wait_for_descriptor,
+    },
 };
 
 /// A job for the state machine.
@@ -101,8 +103,9 @@ pub(crate) struct ApplyReport {
 
 impl ApplyReport {
     /// Returns whether the run only applied entries and answered queries.
-    pub(crate) const fn is_routine(&self) -> bool {
+    pub(crate) fn is_routine(&self, near_deadline: Duration) -> bool {
         self.failure.is_none()
+            && self.status.time_until_deadline.is_none_or(|time| time > near_deadline)
             && !self.has_synced
             && self.restored == 0
             && self.snapshot_task.is_none()

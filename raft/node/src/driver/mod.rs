@@ -346,8 +346,8 @@ impl Driver {
             return;
         }
         if self.raw.membership().voters.nodes().eq([self.raw.id()]) {
-            // Campaigning can fail, for example while a membership change is unapplied. The next iteration
-            // retries.
+            // Campaigning can fail, for example until a `Ready` has dispatched a membership change. This is retried
+            // after each `Ready`.
             let _rejected = self.raw.campaign();
         }
     }
@@ -356,6 +356,20 @@ impl Driver {
     pub(super) fn advance_log_clock(&mut self, now: Duration) {
         if let Some(log_clock) = &mut self.log_clock {
             log_clock.advance(now);
+        }
+    }
+
+    /// Returns when the state machine's next deadline needs a timestamp in the log.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let log_clock = self.log_clock.as_ref()?;
+        if self.proposals.is_paused() { None } else { log_clock.deadline(&self.raw, self.dispatch.applied) }
+    }
+
+    pub(super) fn propose_time_if_due(&mut self, now: Duration) {
+        if self.deadline().is_some_and(|deadline| deadline <= now)
+            && let Some(log_clock) = &mut self.log_clock
+        {
+            log_clock.propose_time(&mut self.raw);
         }
     }
 
@@ -521,6 +535,7 @@ impl Driver {
     pub(crate) fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.reads.is_time_to_ask()
+            || self.snapshots.has_just_ended
             || self.proposals.has_next(&self.raw, &self.context)
     }
 

@@ -296,7 +296,7 @@ impl RunningNode {
     /// Records in `timers` when the node must run again even if nothing arrives.
     pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
         let tick = if self.quiescence.is_quiesced() { None } else { Some(self.ticker.next()) };
-        let next = [tick, self.notices.due()].into_iter().flatten().min();
+        let next = [tick, self.notices.due(), self.driver.deadline()].into_iter().flatten().min();
         if next == self.timer {
             return;
         }

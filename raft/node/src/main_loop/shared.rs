@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     /// overtake.
     open: Mutex<Weak<OpenProposal>>,
     max_open_commands: usize,
+    /// A report with a nearer deadline wakes the loop, because the next tick might find it too late.
+    near_deadline: Duration,
     pub(crate) messages: QueueLimit,
     checks: Checks,
     conditions: Conditions,
@@ -109,6 +111,7 @@ impl Shared {
             requests: QueueLimit::new(options.max_pending_requests),
             open: Mutex::default(),
             max_open_commands: options.overrides.max_events_per_iteration,
+            near_deadline: options.tick.saturating_mul(2),
             messages: QueueLimit::new(options.overrides.max_pending_messages),
             checks: driver.proposals.checks,
             conditions: driver.context.conditions.clone(),
@@ -269,7 +272,7 @@ impl Shared {
     pub(crate) fn applier_reporter(self: &Arc<Self>) -> Reporter<ApplyReport> {
         let shared = Arc::clone(self);
         Arc::new(move |result| match result {
-            Ok(report) if report.is_routine() => {
+            Ok(report) if report.is_routine(shared.near_deadline) => {
                 let LoopSender { node, events } = &shared.to_loop;
                 shared.report_wakeup.send(events, (*node, Event::Applied(Box::new(report))));
             }

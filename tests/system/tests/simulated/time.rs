@@ -57,7 +57,7 @@ impl Replicated for Tokens {
 
 const LIFETIME: Duration = Duration::from_secs(4);
 
-/// A leader looks at deadlines once in a tick, and then has to commit a timestamp.
+/// Allows for a failover, or for a tick and a commit.
 const DELAY: Duration = Duration::from_millis(75);
 
 /// Returns the number of tokens of a replica. This does not wake a sleeping group.
@@ -95,6 +95,68 @@ fn value_expires_without_commands_even_after_the_leader_fails() {
         let begin = add_token(&servers[0]);
         leader.stop().unwrap();
         assert_expires(begin, || servers.iter().map(|it| held(it)).sum(), 2 * DELAY);
+    });
+}
+
+#[test]
+fn value_expires_at_its_deadline_with_one_timestamp() {
+    simulate(|| {
+        let servers = abrupt_cluster();
+        let groups: Vec<_> =
+            servers.iter().map(|it| it.group("tokens").start(Tokens::default()).unwrap()).collect();
+        for group in [&servers[0], &servers[1], &groups[0]] {
+            // The last lifetime is long enough for the named group to quiesce.
+            for lifetime in [0, 3_500, 12_000, 47_000, 77_300, 160_000, 4_000_000].map(Duration::from_micros)
+            {
+                group.call(Duration::ZERO).unwrap();
+                sleep(200 * MILLISECOND);
+                let last_index = || group.status().unwrap().core.last_index.0;
+                let before = last_index();
+                let sent = Instant::now();
+                group.call(lifetime).unwrap();
+                if lifetime > 5 * MILLISECOND {
+                    sleep((lifetime - MILLISECOND).saturating_sub(sent.elapsed()));
+                    assert_eq!(held(group), 1, "{lifetime:?}");
+                }
+                sleep((lifetime + 5 * MILLISECOND).saturating_sub(sent.elapsed()));
+                assert_eq!(group.read(|tokens| tokens.ends.len()), Ok(0), "{lifetime:?}");
+                sleep(200 * MILLISECOND);
+                // A comparison of the replicas may add an entry.
+                assert!((2..=3).contains(&(last_index() - before)), "{lifetime:?}");
+            }
+        }
+    });
+}
+
+/// A state machine whose deadline is always due.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Overdue;
+
+impl Replicated for Overdue {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn time_until_deadline(&self) -> Option<Duration> {
+        Some(Duration::ZERO)
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn deadline_that_stays_due_is_retried_once_per_tick() {
+    simulate(|| {
+        let server = server("127.0.0.1:7000").start(Overdue).unwrap();
+        server.call(()).unwrap();
+        sleep(SECOND);
+        let last_index = || server.status().unwrap().core.last_index.0;
+        let before = last_index();
+        sleep(100 * quorate::node::Options::default().tick);
+        assert!((99..=103).contains(&(last_index() - before)), "{} entries", last_index() - before);
     });
 }
 

@@ -37,6 +37,9 @@ pub(crate) struct Snapshots {
     pub(crate) task: Option<Box<SnapshotTask>>,
     /// Whether the node has warned of a [slow copy](SLOW_COPY).
     has_warned: bool,
+    /// Whether the writer has finished with a snapshot since the last check for a due one. A write on the main loop
+    /// finishes after that check, and no event follows it.
+    pub(super) has_just_ended: bool,
     /// Pending snapshot requests, each with the index that the snapshot must cover.
     pub(crate) requests: Vec<(LogIndex, Completion<LogIndex>)>,
 }
@@ -48,7 +51,15 @@ impl Snapshots {
         copies: StreamedSnapshots,
     ) -> Self {
         let saver = Arc::new(Mutex::new(saver));
-        Self { compaction, saver, copies, task: None, has_warned: false, requests: Vec::new() }
+        Self {
+            compaction,
+            saver,
+            copies,
+            task: None,
+            has_warned: false,
+            has_just_ended: false,
+            requests: Vec::new(),
+        }
     }
 
     /// Makes the next snapshot remove the first entry, so that no new member replays the log onto its own initial
@@ -86,6 +97,7 @@ impl Snapshots {
     /// Starts a snapshot if the log has grown enough since the last one, or a streamed copy of the state if a
     /// follower needs a snapshot and the storage has none to send.
     pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
+        self.has_just_ended = false;
         // A node that joined with empty storage does not know the members until it applies the first
         // membership change. A snapshot taken before then would have no voters, and no follower would accept
         // it if this node became the leader.
@@ -212,6 +224,7 @@ impl Snapshots {
         context: &mut Context,
     ) {
         raw.release_entries(self.compaction.discarded);
+        self.has_just_ended = true;
         match installed {
             Ok(last) => {
                 self.compaction.on_installed(last);

@@ -150,6 +150,40 @@ fn reads_and_snapshots_wait_for_no_tick() {
 }
 
 #[test]
+fn snapshot_requested_during_another_waits_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            let leader = nodes.handle(N1);
+            // The first snapshot begins behind this command, and the next command is committed meanwhile.
+            let _slow = leader.propose_all(["x"; 50]);
+            sleep(10 * MILLISECOND);
+            let first = leader.snapshot();
+            let _later = leader.propose("y");
+            sleep(10 * MILLISECOND);
+            let second = leader.snapshot();
+            assert!(outcome(first).applied().unwrap() < outcome(second).applied().unwrap());
+        },
+    );
+}
+
+#[test]
+fn sole_voter_that_replays_a_membership_change_waits_for_no_tick() {
+    without_ticks(
+        |_| {},
+        |nodes| {
+            let steps = [N2, N3].map(ChangeStep::AddLearner);
+            outcome(nodes.handle(N1).change_membership(ConfChange::of(steps, Transition::Auto)))
+                .into_result()
+                .unwrap();
+            nodes.take(N1).stop().unwrap();
+            nodes.start_node(N1);
+            nodes.apply(N1, "x");
+        },
+    );
+}
+
+#[test]
 fn add_voter_waits_for_no_tick_and_keeps_its_timeout() {
     without_ticks(
         |_| {},
