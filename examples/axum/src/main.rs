@@ -7,6 +7,7 @@ use std::{
     env,
     error::Error,
     future::IntoFuture,
+    io,
     sync::Arc,
     time::Duration,
 };
@@ -152,17 +153,44 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Server::builder(format!("data/{}", address.replace(':', "-"))).listen(address).cluster(arguments);
     // `start` blocks while it waits for the other servers.
     let server = Arc::new(spawn_blocking(|| builder.start(Queue::default())).await??);
+    let starting = Arc::clone(&server);
+    spawn_blocking(move || starting.wait_ready(Duration::MAX)).await??;
 
-    let watched = Arc::clone(&server);
-    let stopping = Arc::clone(&server);
+    let signal = shutdown_signal()?;
     let listener = TcpListener::bind(http).await?;
+    let serve = axum::serve(listener, routes(Arc::clone(&server))).with_graceful_shutdown(signal);
+    let watched = Arc::clone(&server);
     tokio::select! {
-        served = axum::serve(listener, routes(server)).into_future() => served?,
+        served = serve.into_future() => served?,
         reason = spawn_blocking(move || watched.wait()) => return Err(reason?.into()),
-        _ = tokio::signal::ctrl_c() => {}
     }
-    spawn_blocking(move || stopping.stop()).await??;
+    // Stop the server only now that all HTTP requests have their responses.
+    spawn_blocking(move || server.stop()).await??;
     Ok(())
+}
+
+/// Returns a future that completes on SIGTERM or SIGINT.
+#[cfg(unix)]
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+/// Returns a future that completes on Ctrl-C.
+#[cfg(windows)]
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut ctrl_c = tokio::signal::windows::ctrl_c()?;
+    Ok(async move {
+        ctrl_c.recv().await;
+    })
 }
 
 #[cfg(test)]

@@ -42,7 +42,15 @@ mod startup;
 #[cfg(feature = "test-cluster")]
 mod test_cluster;
 
-use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
+use std::{
+    fmt, io,
+    ops::Deref,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    path::Path,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use slog::Logger;
 
@@ -56,7 +64,7 @@ pub use self::{
 };
 use crate::{
     admin::{Admin, GroupStatus, LocalServer, ServerStatus},
-    client::{ConnectionPool, Group, LocalGroup},
+    client::{CallError, ConnectionPool, Group, LocalGroup},
     cluster::{MetadataStore, Reporter},
     consensus::NodeId,
     env::{signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
@@ -66,6 +74,7 @@ use crate::{
     node::{Consistency, StopReason},
     replica::{ReplicaFactory, Replicas},
     state::State,
+    util::oneshot,
 };
 pub use crate::{
     error::{JoinError, ServerError},
@@ -210,6 +219,18 @@ impl<R: State> Server<R> {
         self.metrics.clone()
     }
 
+    /// Waits up to `timeout` until this server can serve the main group: a majority follows a leader, and this
+    /// server's replica has applied everything that was committed before the call. [`start`](ServerBuilder::start)
+    /// waits for neither after a restart, so call this before a front end opens its port.
+    ///
+    /// # Errors
+    /// [`CallError`] with the reason that the server is not ready. Call again to keep waiting, unless it has
+    /// [stopped](Self::stop_reason).
+    pub fn wait_ready(&self, timeout: Duration) -> Result<(), CallError> {
+        // Unlike a plain read, this never falls back on another server's replica.
+        self.main.with_consistency(Consistency::Linearizable).wait_until_async(|_| Some(())).wait(timeout)
+    }
+
     /// Returns why the server stopped on its own, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
@@ -253,6 +274,50 @@ impl<R: State> Server<R> {
     /// # Panics
     /// Like [`wait`](Self::wait).
     pub fn run_until_signal(&self) -> Result<(), ServerError> {
+        self.stop_after_signal(|_| Ok(()))
+    }
+
+    /// Like [`run_until_signal`](Self::run_until_signal), but calls `drain` after the signal, while the server still
+    /// serves requests. A front end uses this to stop accepting connections and to finish its requests.
+    ///
+    /// `drain` runs on its own thread. The server stops when `drain` returns, or without waiting for that if a second
+    /// signal arrives. If the server stops for another reason before the first signal, `drain` is not called.
+    ///
+    /// ```no_run
+    /// # fn example(server: quorate::Server<()>, close_connections: fn()) -> Result<(), Box<dyn std::error::Error>> {
+    /// server.run_until_signal_with(move || close_connections())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The same as for [`run_until_signal`](Self::run_until_signal).
+    ///
+    /// # Panics
+    /// Like [`wait`](Self::wait). A panic in `drain` is propagated once the server has stopped.
+    pub fn run_until_signal_with(&self, drain: impl FnOnce() + Send + 'static) -> Result<(), ServerError> {
+        let (on_drained, mut drained) = oneshot::channel();
+        let result = self.stop_after_signal(|signals| {
+            let cancel = signals.canceller();
+            thread::spawn("quorate-drain", move || {
+                on_drained.send(catch_unwind(AssertUnwindSafe(drain)));
+                cancel();
+            })?;
+            signals.wait();
+            Ok(())
+        });
+        if let Poll::Ready(Some(Err(panic))) = drained.try_recv() {
+            resume_unwind(panic);
+        }
+        result
+    }
+
+    /// Waits for a signal, calls `on_signal`, and stops the server. The wait of the [`Signals`] is canceled when the
+    /// server stops for another reason.
+    fn stop_after_signal(
+        &self,
+        on_signal: impl FnOnce(&mut Signals) -> io::Result<()>,
+    ) -> Result<(), ServerError> {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
         let cancel = signals.canceller();
@@ -262,13 +327,15 @@ impl<R: State> Server<R> {
             cancel();
         };
         let watcher = thread::spawn("quorate-signals", watch).map_err(ServerError::Thread)?;
+        let mut handled = Ok(());
         if signals.wait() {
+            handled = on_signal(&mut signals).map_err(ServerError::Thread);
             // `wait` reports the result.
             let _stopped = self.stop();
         }
         let reason = self.wait();
         let _panicked = watcher.join();
-        if matches!(reason, StopReason::Requested) { Ok(()) } else { Err(ServerError::Stopped(reason)) }
+        if matches!(reason, StopReason::Requested) { handled } else { Err(ServerError::Stopped(reason)) }
     }
 
     /// Shuts the server down gracefully and waits for it to finish. The server first transfers leadership of

@@ -59,6 +59,8 @@ fn wait_releases_the_port_of_a_removed_server() {
         drop(os::net::TcpListener::bind(&addresses[2]).unwrap());
         assert!(matches!(servers[2].stop(), Err(StopReason::Removed)));
         assert!(matches!(servers[2].run_until_signal(), Err(ServerError::Stopped(StopReason::Removed))));
+        let stopped = servers[2].run_until_signal_with(|| panic!("there was no signal"));
+        assert!(matches!(stopped, Err(ServerError::Stopped(StopReason::Removed))));
     });
 }
 

@@ -368,3 +368,23 @@ fn joiner_that_is_removed_while_its_leader_probes_it_gets_no_vote() {
         });
     }
 }
+
+#[test]
+fn restarted_server_is_ready_once_it_has_a_majority_and_has_caught_up() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [first, second, third] = cluster(&addresses);
+        drop(first);
+        second.call(add("a")).unwrap();
+        drop((second, third));
+
+        let first = start_one(server(&addresses[0])).with_consistency(quorate::Consistency::Local);
+        takes(3 * SECOND..3_001 * MILLISECOND, || first.wait_ready(3 * SECOND).unwrap_err());
+        let _second = start_one(server(&addresses[1]));
+        takes(Duration::ZERO..2 * SECOND, || first.wait_ready(TIMEOUT).unwrap());
+        assert_eq!(first.query(count("a")), Ok(1));
+
+        first.stop().unwrap();
+        takes(Duration::ZERO..MILLISECOND, || first.wait_ready(TIMEOUT).unwrap_err());
+    });
+}
