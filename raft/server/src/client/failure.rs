@@ -32,7 +32,7 @@ pub(crate) enum Failure {
     ReplicaStopped,
     /// The read needs the local replica, which a skip, a repair or a rebuild may be restarting.
     ReplicaNotRunning,
-    /// The change that the read waits for has not happened.
+    /// The attempt went well, but the change that the read waits for has not happened.
     Unchanged,
     /// No retry can succeed until the application or an operator acts.
     Permanent(CallError),

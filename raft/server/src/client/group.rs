@@ -248,7 +248,8 @@ impl<S: State> Group<S> {
     /// you must see every change, keep a history in the state, as the `watch` example does.
     ///
     /// Answers are compared as this client decodes them. Neither a field that only the server's version has nor
-    /// the order of a map or set counts as a change.
+    /// the order of a map or set counts as a change. The decoding runs on one of the library's threads and delays
+    /// other requests meanwhile, so keep watched answers small.
     ///
     /// # Errors
     /// [`CallError::WaitTimedOut`] if the answer does not change before the timeout; call again to keep

@@ -224,8 +224,10 @@ impl RequestQueue {
         let needs_leader =
             matches!(answers.results.first(), Some(Err(failure)) if failure.needs_new_leader());
         let mut results = answers.results.into_iter();
-        let outcomes =
-            batch.reads.iter().map(|(_, read)| ReadOutcome::of(read, results.next(), &*self.route));
+        let outcomes = batch
+            .reads
+            .iter()
+            .map(|(_, read)| ReadOutcome::of(read, batch.mode, results.next(), &*self.route));
         let outcomes = outcomes.collect();
         let ended = self.update(|state| {
             if is_answered {

@@ -1,5 +1,5 @@
 //! The caller's side of a read. The [queue](super::queue) sends and retries the read, and the caller's thread
-//! decodes the answer.
+//! decodes the answer. A watch is decoded by the thread that receives its answer, so that it can continue at once.
 //!
 //! A read closure runs on the local replica. Without a local replica, a server responds with a copy of the
 //! state, and the closure runs on the caller's thread.
@@ -23,14 +23,14 @@ use super::{
     failure::{Failure, read_timeout_error},
     pending::{Pending, Waitable},
     queue::RequestQueue,
-    read_table::ReadReceiver,
+    read_table::{QueuedRead, ReadReceiver},
     route::{Answer, Closure, ReadRequest},
 };
 use crate::{
     protocol::{Read, ReadResult},
     replica::ReadOptions,
     state::{self, EncodingError, State},
-    task::block_on_timeout,
+    task::{block_on, block_on_timeout},
 };
 
 /// Starts reads with a handle's options.
@@ -106,7 +106,7 @@ impl Reader<'_> {
     ) -> Pending<T> {
         let (number, result) = self.queue.push_read(request);
         let queue = Arc::clone(self.queue);
-        Pending::new(PendingRead { queue, number, preference: self.preference, result, decode: Ok(decode) })
+        Pending::new(ReadCall { queue, number, preference: self.preference, result, decode: Ok(decode) })
     }
 }
 
@@ -155,7 +155,7 @@ fn error_in(answer: Answer) -> CallError {
 }
 
 /// A read whose answer the caller has not collected yet. Dropping this cancels the read.
-struct PendingRead<F> {
+struct ReadCall<F> {
     queue: Arc<RequestQueue>,
     number: u64,
     preference: Preference,
@@ -164,11 +164,14 @@ struct PendingRead<F> {
     decode: Result<F, CallError>,
 }
 
-impl<T, F: FnOnce(Answer) -> Result<T, CallError> + Send> Waitable<T, CallError> for PendingRead<F> {
+impl<T, F: FnOnce(Answer) -> Result<T, CallError> + Send> Waitable<T, CallError> for ReadCall<F> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
         self.queue.check_may_wait(false)?;
         block_on_timeout(poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            let last = self.queue.update(|state| state.reads.on_timeout(self.number));
+            let last =
+                self.queue.update(|state| state.reads.get_mut(self.number).map(QueuedRead::on_timeout));
+            // If the read has just left the queue, its result is being delivered.
+            let Some(last) = last else { return block_on(poll_fn(|context| self.poll(context))) };
             Err(read_timeout_error(last, self.queue.route.diagnose_timeout(self.preference)))
         })
     }
@@ -185,7 +188,7 @@ impl<T, F: FnOnce(Answer) -> Result<T, CallError> + Send> Waitable<T, CallError>
     }
 }
 
-impl<F> Drop for PendingRead<F> {
+impl<F> Drop for ReadCall<F> {
     fn drop(&mut self) {
         if self.decode.is_ok() {
             self.queue.cancel_read(self.number);

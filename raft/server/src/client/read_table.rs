@@ -120,9 +120,21 @@ pub(super) enum ReadOutcome {
 }
 
 impl ReadOutcome {
-    /// Interprets the result of a read. This runs application code, so the queue must not be locked.
-    pub(super) fn of(read: &ReadRequest, result: Option<Result<Answer, Failure>>, route: &dyn Route) -> Self {
+    /// Interprets the result of a read that was sent in `mode`. This runs application code, so the queue must not be
+    /// locked.
+    pub(super) fn of(
+        read: &ReadRequest,
+        mode: Mode,
+        result: Option<Result<Answer, Failure>>,
+        route: &dyn Route,
+    ) -> Self {
         let waiting = || if route.mode(read) == Mode::Unlimited { Mode::Unlimited } else { Mode::LongPoll };
+        // A read that a batch had no room for is expensive. In another batch, it would probably be left over again,
+        // at the cost of a round trip.
+        let unbatched = || match route.mode(read) {
+            Mode::Batched => Mode::Alone,
+            mode => mode,
+        };
         match result {
             Some(Ok(Answer::Encoded(ReadResult::Unchanged))) if read.waits => Self::Unchanged(waiting()),
             Some(Ok(Answer::Encoded(ReadResult::Value(value)))) => match &read.decode_change {
@@ -133,14 +145,10 @@ impl ReadOutcome {
                 }
             },
             Some(Ok(answer)) => Self::Answered(answer),
+            Some(Err(failure)) if mode == Mode::Alone => Self::Failed(failure, unbatched()),
             // Do not retry as a long poll, which would leave the stale failure in place until it returns.
             Some(Err(failure)) => Self::Failed(failure, route.mode(read)),
-            // These reads are expensive, so batching gains nothing. In another batch, most would be left over
-            // again, costing a round trip each.
-            None => match route.mode(read) {
-                Mode::Batched => Self::NotExecuted(Mode::Alone),
-                mode => Self::NotExecuted(mode),
-            },
+            None => Self::NotExecuted(unbatched()),
         }
     }
 }
@@ -161,6 +169,16 @@ impl EndedRead {
 }
 
 impl QueuedRead {
+    /// Handles the caller's timeout. Returns the failure that explains it, if any.
+    pub(super) fn on_timeout(&mut self) -> Option<Failure> {
+        // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
+        // cluster was unavailable for the whole timeout.
+        if mem::take(&mut self.was_unchanged) {
+            return Some(Failure::Unchanged);
+        }
+        self.attempts.recent_failure().cloned()
+    }
+
     /// Prepares the attempt that follows one that found no change.
     fn recheck(&mut self) -> &mut ReadRequest {
         let request = Arc::make_mut(&mut self.request);
@@ -238,15 +256,8 @@ impl ReadTable {
         }
     }
 
-    /// Handles the caller's timeout. Returns the failure that explains it, if any.
-    pub(super) fn on_timeout(&mut self, number: u64) -> Option<Failure> {
-        let slot = self.slots.get_mut(&number)?;
-        // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
-        // cluster was unavailable for the whole timeout.
-        if mem::take(&mut slot.was_unchanged) {
-            return Some(Failure::Unchanged);
-        }
-        slot.attempts.recent_failure().cloned()
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut QueuedRead> {
+        self.slots.get_mut(&number)
     }
 
     /// Makes the paused reads ready, oldest first.

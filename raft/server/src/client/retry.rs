@@ -1,7 +1,8 @@
 //! The retry policy for commands and reads: whether a failed attempt is retried, and when.
 //!
-//! A request is retried only after an attempt fails, never because it is slow: a query that hangs would otherwise
-//! stall one server after another. The failed requests of a handle share one backoff, which an election ends early.
+//! A request is retried only after an attempt fails. A router gives up on a slow command if another server can take
+//! it, but never on a slow read: a query that hangs would stall one server after another. The failed requests of a
+//! handle share one backoff, which an election ends early.
 
 use std::time::Duration;
 
@@ -86,7 +87,10 @@ impl Attempts {
     }
 
     pub(super) const fn next(&self) -> Attempt {
-        if self.last.is_some() { Attempt::Retry } else { Attempt::First }
+        match self.last {
+            None | Some(FailedAttempt { failure: Failure::Unchanged, .. }) => Attempt::First,
+            Some(_) => Attempt::Retry,
+        }
     }
 
     /// Returns the last failure, if that attempt is known to have had no effect.

@@ -19,7 +19,8 @@ use crate::{
     node::{Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
         AWAIT_LEADER_TIMEOUT, BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read,
-        ReadReply, ReadResult, Reply, Response, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
+        ReadReply, ReadResult, Reply, Response, Rpc as _, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
+        rpc,
     },
     replica::{MetadataCache, ReadOptions, Replica, ReplicaRead, Replicas},
     sessions::SessionResponse,
@@ -48,7 +49,7 @@ pub(super) fn serve(
     let exists = |group| metadata.snapshot().groups.group(group).is_some();
     match (request, replicas.get(group)) {
         (GroupRequest::Topology, _) | (GroupRequest::AwaitLeader, None) => {
-            NextStep::Ready(Response::Topology(topology(metadata, replicas, group)))
+            NextStep::Ready(rpc::GetTopology::encode(Ok(topology(metadata, replicas, group))))
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let metadata = Arc::clone(metadata);
@@ -59,7 +60,7 @@ pub(super) fn serve(
                 // Claim leadership only if confirmed. For example, if this leader is shutting down, the
                 // client must keep waiting for its successor.
                 topology.leads &= is_confirmed == Some(true);
-                NextStep::Ready(Response::Topology(topology))
+                NextStep::Ready(rpc::AwaitLeader::encode(Ok(topology)))
             })
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
@@ -139,7 +140,7 @@ async fn propose(
             _ => break,
         }
     }
-    Response::Applied(replies)
+    rpc::Propose::encode(Ok(replies))
 }
 
 /// A batch of reads, or a watch. Each check of the state waits for its own permit.
@@ -217,7 +218,7 @@ impl PendingRead {
     }
 
     fn answer(&self, results: Vec<ReadResult>) -> NextStep {
-        NextStep::Ready(Response::Read(ReadReply { results, index: self.read.index() }))
+        NextStep::Ready(rpc::ReadState::encode(Ok(ReadReply { results, index: self.read.index() })))
     }
 }
 

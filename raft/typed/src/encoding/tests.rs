@@ -186,8 +186,13 @@ proptest! {
         let mut bytes = encode(&value).unwrap().to_vec();
         let length = bytes.len();
         changes.iter().for_each(|(at, byte)| bytes[at % length] = *byte);
-        let (whole, streamed) = (decode::<Any>(&bytes).ok(), read::<Any>(&mut &bytes[..]).ok());
-        prop_assert_eq!(format!("{whole:?}"), format!("{streamed:?}"));
+        let whole = decode::<Any>(&bytes).ok();
+        let streamed = read::<Any>(&mut &bytes[..]);
+        // Only a state is checked for lost fields, and a corrupt name loses its field.
+        let cause = streamed.as_ref().err().and_then(|error| error.get_ref()?.downcast_ref());
+        if !matches!(cause, Some(EncodingError::LostField(_))) {
+            prop_assert_eq!(format!("{whole:?}"), format!("{:?}", streamed.ok()));
+        }
         prop_assert!(decode_command::<Any>(&bytes).is_err() || whole.is_some());
     }
 }

@@ -71,7 +71,8 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
 /// full disk.
 #[test]
 fn deleted_data_directory_stops_server() {
-    let delete: fn(&Path) = |path| fs::remove_dir_all(path).unwrap();
+    // The deletion fails if the server creates a file meanwhile.
+    let delete: fn(&Path) = |path| eventually("it is deleted", || fs::remove_dir_all(path).ok());
     let replace: fn(&Path) = |path| {
         fs::rename(path.join("log"), path.join("old")).unwrap();
         files::copy(&path.join("old"), &path.join("log"));

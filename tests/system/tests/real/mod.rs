@@ -31,3 +31,4 @@ mod trace_page;
 #[cfg(feature = "tracing")]
 mod tracing;
 mod unauthenticated;
+mod watches;

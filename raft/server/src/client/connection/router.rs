@@ -630,11 +630,12 @@ impl RouterState {
     /// Returns the connections that have an overdue request matching `is_relevant`, keyed by address.
     fn stalled(&self, is_relevant: impl Fn(&InFlight) -> bool) -> BTreeMap<String, Arc<Connection>> {
         let now = Instant::now();
-        let is_busy =
+        let is_responding =
             self.current.as_ref().is_some_and(|current| current.has_responded_within(PONG_INTERVAL));
         let mut stalled = BTreeMap::new();
         for request @ InFlight { connection, expected_at, .. } in self.in_flight.values() {
-            let is_overdue = now >= *expected_at + PONG_INTERVAL && !(is_busy && self.is_current(connection));
+            let is_overdue =
+                now >= *expected_at + PONG_INTERVAL && !(is_responding && self.is_current(connection));
             if is_overdue && !stalled.contains_key(&connection.address) && is_relevant(request) {
                 stalled.insert(connection.address.clone(), Arc::clone(connection));
             }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::attempt::{Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
+use super::interface::{Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
 use crate::{
     client::{
         connection::{Attempt, Diagnosis, Preference},

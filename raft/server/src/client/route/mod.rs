@@ -1,7 +1,7 @@
 //! Makes one attempt of a request, on the [local] replica or on a [remote] one. The layers above see only the
 //! [`Route`] trait.
 
-mod attempt;
+mod interface;
 mod local;
 mod remote;
 
@@ -9,7 +9,7 @@ use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
-pub(super) use self::attempt::{
+pub(super) use self::interface::{
     Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route,
 };
 use self::{

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::attempt::{Answer, Answers, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
+use super::interface::{Answer, Answers, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
 use crate::{
     client::{
         connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Preference, Router},
@@ -52,8 +52,8 @@ impl Route for RemoteRoute {
     fn mode(&self, read: &ReadRequest) -> Mode {
         // Batch only where it adds no latency: on a leader that runs reads sequentially on the state machine
         // thread anyway.
-        let is_sequential = read.closure.is_none() && !read.options.in_background && !read.is_on_disk;
-        if read.preference == Preference::Leader && is_sequential { Mode::Batched } else { Mode::Alone }
+        let runs_on_applier = read.closure.is_none() && !read.options.in_background && !read.is_on_disk;
+        if read.preference == Preference::Leader && runs_on_applier { Mode::Batched } else { Mode::Alone }
     }
 
     fn read(&self, batch: Arc<ReadBatch>, on_answers: OnAnswers) -> Option<Arc<InlineTask>> {
