@@ -128,7 +128,7 @@ pub mod node {
 pub use self::server::TestCluster;
 pub use self::{
     admin::Admin,
-    client::{CallError, Client, Group, LocalGroup, Pending},
+    client::{CallError, Change, Client, Feed, FeedError, Group, LocalGroup, Pending},
     consensus::{LogIndex, NodeId},
     group_api::GroupApi,
     node::{

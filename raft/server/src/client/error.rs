@@ -101,8 +101,8 @@ pub enum CallError {
     #[error("{}", SessionRejection::ResponseDiscarded)]
     ReplyDiscarded,
     /// The closure needs a replica in this process, and there is none. This applies to
-    /// [`wait_until`](crate::LocalGroup::wait_until), and to [`read`](crate::Group::read) with an on-disk state
-    /// machine.
+    /// [`wait_until`](crate::LocalGroup::wait_until), to [`subscribe`](crate::LocalGroup::subscribe), and to
+    /// [`read`](crate::Group::read) with an on-disk state machine.
     #[error("cannot run this closure without a replica of the group in this process; use `query` or `watch`")]
     NoLocalReplica,
     /// The server could not serve the read. The string gives the reason.

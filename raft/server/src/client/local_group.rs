@@ -3,11 +3,12 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
-    connection::ConnectionPool, error::CallError, group::Group, leadership::GroupLeadership,
+    connection::ConnectionPool, error::CallError, feed::Feed, group::Group, leadership::GroupLeadership,
     pending::Pending, route::GroupRoute,
 };
 use crate::{
     consensus::NodeId,
+    env::sync::Mutex,
     node::{Consistency, NodeStatus},
     protocol::CALL_TIMEOUT,
     replica::ReplicaSlot,
@@ -102,6 +103,60 @@ impl<S: State> LocalGroup<S> {
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
         self.group.reader().run_closure::<S, T>(check, true)
+    }
+
+    /// Passes the state to `read`, and returns its result together with a [`Feed`] of all later changes to the
+    /// local replica. The feed starts exactly at the state that `read` saw, so no change is missed or seen twice.
+    ///
+    /// `read` runs as in [`read`](Group::read), with this handle's consistency. Unlike
+    /// [`wait_until`](Self::wait_until), a feed reports every command, and runs no query when the state changes.
+    ///
+    /// # Example: mirror the state
+    ///
+    /// ```no_run
+    /// # use quorate::{Change, Replicated, Server};
+    /// # fn example<R: Replicated>(server: &Server<R>, show: fn(&R)) -> Result<(), Box<dyn std::error::Error>> {
+    /// loop {
+    ///     let (mut mirror, feed) = server.subscribe(R::clone)?;
+    ///     for change in feed {
+    ///         match change? {
+    ///             Change::Applied { command, .. } => drop(mirror.apply(command)),
+    ///             Change::TimeAdvanced { passed, .. } => mirror.advance_time(passed),
+    ///             Change::VersionBegan { version, .. } => mirror.begin_version(version),
+    ///             Change::EpochBegan { epoch, .. } => mirror.begin_epoch(epoch),
+    ///             // After a gap, start again from the current state.
+    ///             _ => break,
+    ///         }
+    ///         show(&mirror);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`CallError::NoLocalReplica`] if this server has no replica of the group. Other errors are the same as for
+    /// [`read`](Group::read).
+    pub fn subscribe<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S::View) -> T + Send + 'static,
+    ) -> Result<(T, Feed<S>), CallError> {
+        self.subscribe_async(read).wait(self.timeout)
+    }
+
+    /// Like [`subscribe`](Self::subscribe), but does not block.
+    pub fn subscribe_async<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S::View) -> T + Send + 'static,
+    ) -> Pending<(T, Feed<S>)> {
+        let subscriber = Arc::default();
+        let registration = Arc::downgrade(&subscriber);
+        // A rejected attempt does not run the closure, so both are still available for the retry.
+        let unused = Mutex::new(Some((read, Feed::new(subscriber, Arc::clone(&self.slot)))));
+        let once = move |state: &S::View| {
+            let (read, feed) = unused.lock().take()?;
+            Some((read(state), feed))
+        };
+        self.group.reader().subscribe::<S, _>(once, registration)
     }
 
     /// Returns an iterator that yields when the local replica becomes the group's leader and when it steps

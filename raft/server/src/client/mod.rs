@@ -11,6 +11,7 @@ mod call;
 mod connection;
 mod error;
 mod failure;
+mod feed;
 mod group;
 mod leadership;
 mod local_group;
@@ -25,6 +26,7 @@ mod watermark;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
+pub use self::feed::{Change, Feed, FeedError};
 pub use self::{
     builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership,
     local_group::LocalGroup, pending::Pending,

@@ -9,7 +9,7 @@ use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     protocol::{Read, ReadResult},
-    replica::ReadOptions,
+    replica::{ReadOptions, Subscriber},
     state::{self, EncodingError, State},
     task::{block_on, block_on_timeout},
 };
@@ -72,12 +72,29 @@ impl Reader<'_> {
         closure: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
         waits: bool,
     ) -> Pending<T> {
+        self.send_closure::<S, T>(closure, ReadRequest { waits, ..self.request::<S>(Read::State) })
+    }
+
+    /// Runs `closure` on the local replica's state, at which the feed of `subscriber` starts.
+    pub(super) fn subscribe<S: State, T: Send + 'static>(
+        &self,
+        closure: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+        subscriber: Weak<Subscriber>,
+    ) -> Pending<T> {
+        let request = ReadRequest { subscriber: Some(subscriber), ..self.request::<S>(Read::State) };
+        self.send_closure::<S, T>(closure, request)
+    }
+
+    fn send_closure<S: State, T: Send + 'static>(
+        &self,
+        closure: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+        request: ReadRequest,
+    ) -> Pending<T> {
         let closure: Arc<Closure> = Arc::new(move |state| {
             let found = closure(state.downcast_ref()?)?;
             Some(Answer::Value(Ok(Box::new(found))))
         });
-        let request =
-            ReadRequest { closure: Some(Arc::downgrade(&closure)), waits, ..self.request::<S>(Read::State) };
+        let request = ReadRequest { closure: Some(Arc::downgrade(&closure)), ..request };
         self.send(request, move |answer| {
             let Answer::Encoded(ReadResult::Value(state)) = answer else { return value_in(answer) };
             let state = S::decode_view(&state).map_err(CallError::AnswerNotDecoded)?;
@@ -90,6 +107,7 @@ impl Reader<'_> {
             read,
             closure: None,
             decode_change: None,
+            subscriber: None,
             waits: false,
             is_recheck: false,
             is_on_disk: S::IS_ON_DISK,

@@ -11,7 +11,7 @@ use std::{
     io::{self, BufRead as _, BufReader, Read},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, Weak},
     time::Duration,
 };
 
@@ -20,7 +20,12 @@ use serde::{Deserialize, Serialize};
 use slog::{Logger, info};
 
 use super::{
-    digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
+    digests::Digests,
+    failure::ApplyGuard,
+    feed::{Event, Recorder, Subscriber},
+    state_type::StateType,
+    versions::Versions,
+    watchers::Watchers,
 };
 use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, Term, WriteSnapshotFn},
@@ -36,16 +41,16 @@ use crate::{
         SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
     state::{Commit, DatabaseError, InitialState, UserState},
-    util::codec,
+    util::{codec, oneshot},
 };
 
 /// Fallback deadline for when a state machine's `time_until_deadline` panics.
 const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A query that reads the application's state and can register for its next change.
+/// A query that reads the application's state and can register for its changes.
 pub(crate) struct ReplicaQuery(pub(super) Box<QueryFn>);
 
-type QueryFn = dyn FnOnce(&dyn UserState, &Watchers) + Send;
+type QueryFn = dyn FnOnce(&dyn UserState, &ReplicaMachine) + Send;
 
 pub(crate) struct ReplicaMachine {
     pub(super) sessions: SessionTable,
@@ -68,6 +73,7 @@ pub(super) struct GroupState {
     /// The state before the first entry, if one is recorded.
     pub(super) initial: Option<InitialState>,
     pub(super) guard: ApplyGuard,
+    pub(super) feed: Recorder,
     pub(super) conditions: Conditions,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
@@ -138,6 +144,18 @@ impl ReplicaMachine {
         }
     }
 
+    /// Registers a reader for the next change.
+    pub(super) fn watch(&self, watcher: oneshot::Sender<Duration>) {
+        self.watchers.add(watcher);
+    }
+
+    /// Makes a subscriber's feed start at the current state.
+    pub(super) fn subscribe(&self, subscriber: &Weak<Subscriber>) {
+        if let Some(subscriber) = subscriber.upgrade() {
+            self.state.feed.subscribe(&subscriber, self.applied.index);
+        }
+    }
+
     /// Runs `apply` for entry `id`, and halts the replica if the application's state machine fails.
     fn guarded<T>(
         &mut self,
@@ -158,6 +176,7 @@ impl ReplicaMachine {
             Ok(Err(error)) => Ok(error),
             Err(payload) => Err(payload),
         };
+        self.state.feed.discard();
         if self.state.guard.halt(self.journal.is_some(), &failed, || (self.state.state_type.show)(data)) {
             return Err("the replica has halted".into());
         }
@@ -176,7 +195,7 @@ impl ReplicaMachine {
                 return Ok(SessionResponse::Rejected(SessionRejection::NotUnderstood));
             }
         };
-        self.advance_time(timestamp)?;
+        self.advance_time(index, timestamp)?;
         let has_own_commit = self.needs_own_commit(&command);
         if has_own_commit && command.payload().is_some() {
             self.commit_earlier_changes(index, timestamp)?;
@@ -190,6 +209,7 @@ impl ReplicaMachine {
             && let Commit::Rejected(reply) = self.commit()?
         {
             self.commit_rejection(&command, &reply)?;
+            self.state.feed.replace_reply(index, &reply);
             response = SessionResponse::Applied(reply);
         }
         if self.state.is_digest_due {
@@ -198,13 +218,14 @@ impl ReplicaMachine {
         Ok(response)
     }
 
-    /// Advances the sessions and the application's state machine to the timestamp of an entry.
-    fn advance_time(&mut self, timestamp: Timestamp) -> Result<(), DatabaseError> {
+    /// Advances the sessions and the application's state machine to the timestamp of the entry at `index`.
+    fn advance_time(&mut self, index: LogIndex, timestamp: Timestamp) -> Result<(), DatabaseError> {
         self.state.is_changed = true;
-        self.state.notify_and_migrate()?;
+        self.state.notify_and_migrate(index)?;
         let passed = Duration::from_millis(self.sessions.advance_time(timestamp));
         if !passed.is_zero() {
             self.state.guard.call(Method::AdvanceTime, || self.state.user.advance_time(passed))?;
+            self.state.feed.record(|| Event::TimeAdvanced { index, passed });
         }
         Ok(())
     }
@@ -260,7 +281,7 @@ impl ReplicaMachine {
         }
         let must_migrate = self.state.system.migrated < self.state.system.version;
         if must_migrate {
-            self.state.notify_and_migrate()?;
+            self.state.notify_and_migrate(first.index)?;
         }
         if is_new || must_migrate {
             // Record the first entry as applied. A recovered log starts with a snapshot of the initial state
@@ -353,7 +374,11 @@ impl GroupState {
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Result<Reply, DatabaseError> {
         match SystemCommand::decode(command)? {
             None if self.guard.is_skipped(index)? => return Ok(Reply::Skipped),
-            None => return self.guard.call(Method::Apply, || self.user.apply(command)),
+            None => {
+                let reply = self.guard.call(Method::Apply, || self.user.apply(command))?;
+                self.feed.record(|| Event::Applied { index, command: command.into(), reply: reply.clone() });
+                return Ok(reply);
+            }
             Some(SystemCommand::Skipped) => return Ok(Reply::Skipped),
             Some(SystemCommand::BeginEpoch(at_least)) => {
                 self.system.epoch = self.system.epoch.saturating_add(1).max(at_least);
@@ -369,7 +394,7 @@ impl GroupState {
                 self.is_changed = !self.is_digest_due;
             }
         }
-        self.notify_and_migrate()?;
+        self.notify_and_migrate(index)?;
         Ok(Reply::Epoch(self.system.epoch))
     }
 
@@ -386,18 +411,20 @@ impl GroupState {
     }
 
     /// Notifies the application's state machine of a new epoch, and migrates it to the active version.
-    fn notify_and_migrate(&mut self) -> Result<(), DatabaseError> {
-        let Self { user, system, guard, .. } = self;
+    fn notify_and_migrate(&mut self, index: LogIndex) -> Result<(), DatabaseError> {
+        let Self { user, system, guard, feed, .. } = self;
         if !system.is_epoch_notified {
             system.is_epoch_notified = true;
             guard.call(Method::BeginEpoch, || {
                 user.begin_epoch(system.epoch);
                 Ok(())
             })?;
+            feed.record(|| Event::EpochBegan { index, epoch: system.epoch });
         }
         while system.migrated < system.version {
             guard.call(Method::BeginVersion, || user.begin_version(system.migrated + 1))?;
             system.migrated += 1;
+            feed.record(|| Event::VersionBegan { index, version: system.migrated });
             self.is_changed = true;
             self.versions.activate(self.group, system.version);
         }
@@ -461,7 +488,7 @@ impl StateMachine for ReplicaMachine {
 
     fn query(&self, query: ReplicaQuery) {
         if self.failure().is_none() {
-            (query.0)(&*self.state.user, &self.watchers);
+            (query.0)(&*self.state.user, self);
         }
     }
 
@@ -489,6 +516,7 @@ impl StateMachine for ReplicaMachine {
         }
         self.state.on_loaded();
         self.state.guard.on_restored(last.index);
+        self.state.feed.record(|| Event::Gap);
         self.watchers.notify();
         Ok(())
     }
@@ -502,6 +530,7 @@ impl StateMachine for ReplicaMachine {
         if mem::take(&mut self.state.is_changed) {
             self.state.digests.on_changed(self.state.group);
         }
+        self.state.feed.publish();
         self.watchers.notify();
         Ok(())
     }

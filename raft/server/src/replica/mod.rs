@@ -6,6 +6,7 @@ mod database;
 mod digests;
 mod factory;
 pub(crate) mod failure;
+mod feed;
 mod machine;
 mod metadata_cache;
 mod reads;
@@ -28,6 +29,7 @@ pub(crate) use self::{
     digests::Digests,
     factory::{ReplicaFactory, Stores},
     failure::Failures,
+    feed::{Event, FeedEnd, Subscriber},
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions, read_threads},
     replicas::{Replicas, Suspended},

@@ -9,13 +9,13 @@
 use std::{
     any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, Weak},
     task::Poll,
     time::Duration,
 };
 
 use super::{
-    Replica,
+    Replica, Subscriber,
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
@@ -82,11 +82,13 @@ pub(crate) fn read_threads() -> Arc<BlockingPool> {
 }
 
 impl Replica {
-    /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen.
+    /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen, and the
+    /// feed of `subscriber` starts exactly at the state that `read` sees.
     pub(super) async fn run_read<T: Send + 'static>(
         &self,
         options: ReadOptions,
         watcher: Option<oneshot::Sender<Duration>>,
+        subscriber: Option<Weak<Subscriber>>,
         read: impl FnOnce(&dyn Any) -> T + Send + 'static,
     ) -> Outcome<Result<T, ReadFailure>> {
         let rejection = || {
@@ -100,15 +102,18 @@ impl Replica {
         let job = Job { read, completion };
         let threads = Arc::clone(&self.read_threads);
         let node = self.node.clone();
-        let query = ReplicaQuery(Box::new(move |state, watchers| {
+        let query = ReplicaQuery(Box::new(move |state, machine| {
             // Register on the state machine thread, so that no change can slip in between the registration
             // and the read.
             if let Some(watcher) = watcher {
-                watchers.add(watcher);
+                machine.watch(watcher);
+            }
+            if let Some(subscriber) = &subscriber {
+                machine.subscribe(subscriber);
             }
             match state.borrow_view() {
                 Some(state) if !options.in_background => job.run(state),
-                _ => job.spawn(state, &threads, node),
+                _ => job.spawn(state, &threads, node, subscriber),
             }
         }));
         match self.node.query_uncounted(query, self.consistency_for(options)).await {
@@ -149,7 +154,13 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
     }
 
     /// Dispatches the read to the thread pool. Called on the state machine thread.
-    fn spawn(self, state: &dyn UserState, threads: &Arc<BlockingPool>, node: Handle<ReplicaMachine>) {
+    fn spawn(
+        self,
+        state: &dyn UserState,
+        threads: &Arc<BlockingPool>,
+        node: Handle<ReplicaMachine>,
+        subscriber: Option<Weak<Subscriber>>,
+    ) {
         let reads = threads.tasks();
         if reads >= BACKGROUND_READS_MAX {
             return self.completion.complete(Outcome::rejected(RejectionReason::Busy, None));
@@ -160,7 +171,7 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
             if self.completion.is_abandoned() {
                 return;
             }
-            match view.or_else(|| fetch_view(&node)) {
+            match view.or_else(|| fetch_view(&node, subscriber)) {
                 Some(Ok(view)) => self.run(&*view),
                 Some(Err(failure)) => self.completion.complete(Outcome::Applied(Err(failure))),
                 None => self.completion.complete(Outcome::rejected(RejectionReason::Busy, None)),
@@ -176,12 +187,17 @@ fn take_view(state: &dyn UserState) -> View {
 
 /// Requests a view from the state machine and waits for it. Returns `None` if the state machine is busy or
 /// has stopped.
-fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
+fn fetch_view(node: &Handle<ReplicaMachine>, subscriber: Option<Weak<Subscriber>>) -> Option<View> {
     let (sender, mut view) = oneshot::channel();
-    let query = ReplicaQuery(Box::new(|state, _| {
-        if !sender.is_abandoned() {
-            sender.send(take_view(state));
+    let query = ReplicaQuery(Box::new(|state, machine| {
+        if sender.is_abandoned() {
+            return;
         }
+        // This view includes the changes since the read was queued, so the feed must start again.
+        if let Some(subscriber) = subscriber {
+            machine.subscribe(&subscriber);
+        }
+        sender.send(take_view(state));
     }));
     // The state was fresh enough when the read was queued and never regresses, so this query may bypass
     // pending commands. Queued behind them, it could time out repeatedly.

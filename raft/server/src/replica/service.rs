@@ -4,14 +4,14 @@
 use std::{
     any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 
 use super::{
-    ReadFailure, ReadOptions, Replica,
+    ReadFailure, ReadOptions, Replica, Subscriber,
     state_type::{StateType, user_command},
     watchers::NextChange,
 };
@@ -97,6 +97,8 @@ impl Replica {
 pub(crate) struct ReplicaRead {
     pub(crate) replica: Arc<Replica>,
     pub(crate) options: ReadOptions,
+    /// The subscriber whose feed starts at the state that this read sees.
+    pub(crate) subscriber: Option<Weak<Subscriber>>,
     /// When a watch ends even if nothing has changed.
     watch_end: Option<Instant>,
     /// The first change that a watch's last check may not have seen.
@@ -107,7 +109,7 @@ impl ReplicaRead {
     /// Creates a read, which is a watch if it has a `watch_time`.
     pub(crate) fn new(replica: Arc<Replica>, options: ReadOptions, watch_time: Option<Duration>) -> Self {
         let watch_end = watch_time.map(|time| Instant::now() + time);
-        Self { replica, options, watch_end, change: None }
+        Self { replica, options, subscriber: None, watch_end, change: None }
     }
 
     pub(crate) const fn is_watch(&self) -> bool {
@@ -121,7 +123,7 @@ impl ReplicaRead {
     ) -> Outcome<Result<T, ReadFailure>> {
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
         self.change = change;
-        self.replica.run_read(self.options, watcher, read).await
+        self.replica.run_read(self.options, watcher, self.subscriber.clone(), read).await
     }
 
     /// Returns a log index after which no command was visible to any check so far.

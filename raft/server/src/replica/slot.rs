@@ -20,11 +20,17 @@ use std::{
 };
 
 use super::{
-    GroupConfig, MetadataCache, Replica, machine::ReplicaMachine, metadata_cache::ReplicaSpec,
+    GroupConfig, MetadataCache, Replica,
+    feed::{FeedEnd, Publisher},
+    machine::ReplicaMachine,
+    metadata_cache::ReplicaSpec,
     state_type::StateType,
 };
 use crate::{
-    env::sync::{Condvar, Mutex, MutexGuard, unlocked},
+    env::{
+        sync::{Condvar, Mutex, MutexGuard, unlocked},
+        thread_role::ThreadRole,
+    },
     error::ServerError,
     group::{GroupId, METADATA_NAME},
     node::{
@@ -52,6 +58,7 @@ pub(crate) struct ReplicaSlot {
     pub(super) open: Mutex<Box<OpenState>>,
     /// Whether the next start must replace the [lost database](super::database).
     pub(super) is_database_lost: AtomicBool,
+    pub(super) feed: Arc<Publisher>,
     status: Mutex<SlotStatus>,
     changed: Condvar,
 }
@@ -72,6 +79,25 @@ struct SlotStatus {
     closed: Option<CloseReason>,
     /// The most recent metadata or main replica, kept so that a stopped server can still report its status.
     latest: Option<Arc<Replica>>,
+}
+
+impl SlotStatus {
+    /// Returns why the group's feeds must end, unless a replica is running or will start.
+    fn feed_end(&self) -> Option<FeedEnd> {
+        if let Some(reason) = self.closed {
+            return Some(FeedEnd::Closed(reason));
+        }
+        if !self.is_listed {
+            return Some(FeedEnd::NoReplica);
+        }
+        let has_stopped =
+            matches!(&self.state, SlotState::Running(it) if it.replica.node.stop_reason().is_some());
+        if has_stopped || matches!(self.state, SlotState::Failed(_)) {
+            Some(FeedEnd::ReplicaFailed)
+        } else {
+            None
+        }
+    }
 }
 
 #[derive(Default)]
@@ -133,6 +159,7 @@ impl ReplicaSlot {
             config,
             open: Mutex::new(open),
             is_database_lost: AtomicBool::new(false),
+            feed: Arc::default(),
             status: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -165,6 +192,11 @@ impl ReplicaSlot {
         self.changed.wait_while_for(&mut self.status.lock(), must_wait, timeout);
     }
 
+    /// Returns whether the current thread may be needed to apply the group's commands.
+    pub(crate) fn would_deadlock(&self) -> bool {
+        self.replica().map_or_else(ThreadRole::is_any, |replica| replica.node.would_deadlock())
+    }
+
     /// Returns the current or most recent replica. Always `None` for a named group.
     pub(crate) fn latest(&self) -> Option<Arc<Replica>> {
         self.status.lock().latest.clone()
@@ -194,6 +226,20 @@ impl ReplicaSlot {
         start: impl Fn(&ReplicaSpec) -> Result<Option<RunningReplica>, ServerError>,
     ) -> Result<(), ServerError> {
         let mut status = self.settle(Duration::MAX);
+        let result = self.follow_placement(&mut status, metadata, start);
+        // End the feeds under the lock, before another replica can start and register new subscribers.
+        let subscribers = status.feed_end().map(|end| self.feed.end(end));
+        drop(status);
+        drop(subscribers);
+        result
+    }
+
+    fn follow_placement(
+        &self,
+        status: &mut MutexGuard<'_, SlotStatus>,
+        metadata: &MetadataCache,
+        start: impl Fn(&ReplicaSpec) -> Result<Option<RunningReplica>, ServerError>,
+    ) -> Result<(), ServerError> {
         while status.closed.is_none() {
             // The metadata may have changed during the last step.
             let spec = metadata.spec(self.group);
@@ -201,9 +247,9 @@ impl ReplicaSlot {
             match (&status.state, spec) {
                 (SlotState::Running(running), Some(spec)) if running.replica.id() == spec.node => break,
                 // Ignore the stop reason: if the node had stopped by itself, it has already logged why.
-                (SlotState::Running(_), _) => drop(self.stop(&mut status, true)),
+                (SlotState::Running(_), _) => drop(self.stop(status, true)),
                 (SlotState::Absent, Some(spec)) => {
-                    self.start(&mut status, || start(&spec))?;
+                    self.start(status, || start(&spec))?;
                     if matches!(status.state, SlotState::Absent) {
                         break;
                     }
@@ -241,8 +287,9 @@ impl ReplicaSlot {
     /// Rejects all further requests with `reason`, and tells the replica to stop.
     pub(super) fn close(&self, reason: CloseReason) {
         let is_removed = matches!(reason, CloseReason::GroupRemoved);
-        self.status.lock().closed.get_or_insert(reason);
+        let first_reason = *self.status.lock().closed.get_or_insert(reason);
         self.changed.notify_all();
+        drop(self.feed.end(FeedEnd::Closed(first_reason)));
         match self.replica() {
             // The group was removed, so there is no replica to transfer leadership to.
             Some(replica) if is_removed => replica.node.fail(StopReason::Requested),
@@ -288,6 +335,7 @@ impl ReplicaSlot {
                     status.latest = Some(Arc::clone(&running.replica));
                 }
                 status.state = SlotState::Running(running);
+                self.feed.expect_replica(true);
                 if status.closed.is_some() {
                     // Stop the replica here, because the thread that closed the slot may have given up
                     // waiting.
@@ -316,6 +364,7 @@ impl ReplicaSlot {
             return Ok(());
         };
         status.state = SlotState::Stopping(Arc::clone(&replica));
+        self.feed.expect_replica(false);
         let stopped = unlocked(status, || {
             // A stopping leader transfers leadership, so it must keep receiving messages until it has
             // stopped.

@@ -14,7 +14,7 @@ use crate::{
     },
     env::{Instant, thread},
     protocol::{Read, ReadResult, Replies},
-    replica::ReadOptions,
+    replica::{ReadOptions, Subscriber},
     task::InlineTask,
     util::oneshot,
 };
@@ -62,6 +62,8 @@ pub(crate) struct ReadRequest {
     /// internal client thread.
     pub(crate) closure: Option<Weak<Closure>>,
     pub(crate) decode_change: Option<Arc<DecodeChange>>,
+    /// The subscriber whose feed starts at the state that the closure sees.
+    pub(crate) subscriber: Option<Weak<Subscriber>>,
     /// Whether the read waits for a state change.
     pub(crate) waits: bool,
     /// Whether an earlier attempt has found no change.

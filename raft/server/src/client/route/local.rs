@@ -56,6 +56,7 @@ impl Route for LocalRoute {
         }
         let watch_time = if batch.first().waits { Some(LOCAL_WATCH_TIMEOUT) } else { None };
         let mut read = ReplicaRead::new(Arc::clone(&self.replica), batch.options, watch_time);
+        read.subscriber.clone_from(&batch.first().subscriber);
         let slot = Arc::clone(&self.slot);
         Some(spawn_inline(async move {
             on_answers(match serve(&mut read, &batch).await {

@@ -94,8 +94,9 @@ impl Route for GroupRoute {
 
     fn read(&self, batch: Arc<ReadBatch>, on_answers: OnAnswers) -> Option<Arc<InlineTask>> {
         let read = batch.first();
-        // A closure cannot wait on a copy of the state, and an on-disk state cannot be copied.
-        let needs_replica = read.closure.is_some() && (read.waits || read.is_on_disk);
+        // A closure cannot wait on or subscribe to a copy of the state, and an on-disk state cannot be copied.
+        let needs_replica =
+            read.closure.is_some() && (read.waits || read.subscriber.is_some() || read.is_on_disk);
         let failure = match self.choose() {
             Ok(Chosen::Remote(_)) if needs_replica => {
                 let is_placed_here = self.slot.as_ref().is_some_and(|slot| slot.is_listed());

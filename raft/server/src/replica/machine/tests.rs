@@ -46,6 +46,7 @@ impl Host {
             system: SystemState::new(53, 1),
             initial: S::IS_ON_DISK.then(|| InitialState::on_disk(None)),
             guard: ApplyGuard::new(&self.failures, group, "orders", LogIndex::ZERO),
+            feed: Recorder::new(Arc::default()),
             conditions: Conditions::new(logging::discard()),
             versions: Arc::default(),
             digests: Digests::new(None),
