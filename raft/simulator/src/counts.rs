@@ -95,6 +95,8 @@ counts! {
     DatabasesChecked = "databases of a workload whose contract was checked",
     DatabasesNotChecked = "databases of a workload that no digest or query could check",
     ChangesDelivered = "changes delivered to watching clients",
+    FeedChanges = "changes checked in change feeds",
+    FeedGaps = "gaps in change feeds",
 }
 
 /// How many times each [`Count`] event occurred, and how many times each action kind was executed or skipped.

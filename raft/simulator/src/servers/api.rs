@@ -14,6 +14,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{
+    checks::feed::{Subscription, Summary},
     database::Database,
     ledger::{Argument, Command, Contents, LATEST, Ledger, Query, View},
     shared::{Context, group_name},
@@ -179,6 +180,9 @@ pub(super) trait Handle: Send + Sync {
     /// Returns `None` for a remote handle.
     fn leadership(&self) -> Option<GroupLeadership>;
 
+    /// Subscribes to the replica on this server, at whatever state it has.
+    fn subscribe(&self) -> Result<Subscription, CallError>;
+
     /// Returns the status of the replica on this server, if there is one.
     fn status(&self) -> Option<NodeStatus>;
 
@@ -206,7 +210,7 @@ pub(super) trait AnyServer: Send + Sync {
 /// A ledger of any version, in memory or on disk.
 trait AnyLedger:
     State<
-        Command: TryFrom<Command> + Send,
+        Command: TryFrom<Command> + Into<Command> + Send,
         Reply = View,
         Query: TryFrom<Query>,
         Answer = View,
@@ -217,7 +221,7 @@ trait AnyLedger:
 
 impl<
     S: State<
-            Command: TryFrom<Command> + Send,
+            Command: TryFrom<Command> + Into<Command> + Send,
             Reply = View,
             Query: TryFrom<Query>,
             Answer = View,
@@ -565,6 +569,13 @@ impl<S: AnyLedger> Handle for TypedHandle<S> {
 
     fn leadership(&self) -> Option<GroupLeadership> {
         self.local.as_ref().map(LocalGroup::leadership)
+    }
+
+    fn subscribe(&self) -> Result<Subscription, CallError> {
+        let local =
+            self.local.as_ref().ok_or(CallError::NoLocalReplica)?.with_consistency(Consistency::Local);
+        let (start, feed) = local.subscribe(|state| Summary::of(state.as_ref()))?;
+        Ok(Subscription::new(start, feed))
     }
 
     fn status(&self) -> Option<NodeStatus> {

@@ -39,7 +39,7 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// Identifies the group's initial state. It is mixed into the digest of every reply.
     #[serde(default)]
-    seed: u64,
+    pub(super) seed: u64,
     /// The position of each applied command, keyed by command number.
     pub(super) positions: BTreeMap<u64, u64>,
     /// Whether a [nondeterministic](divergence) command made this replica diverge. Replies do not reveal
@@ -94,6 +94,17 @@ pub(super) struct View {
     pub(super) broken_rule: Option<String>,
     /// The reply from the user's state machine.
     pub(super) user_reply: Option<Bytes>,
+}
+
+impl View {
+    /// Counts the command `number`, applied at log time `clock` in a ledger with this `seed`.
+    pub(super) fn append(&mut self, number: u64, seed: u64, clock: Duration) {
+        self.position += 1;
+        self.time = clock;
+        for word in [seed, number, self.upgrades.into(), clock.subsec_millis().into()] {
+            self.digest = (self.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        }
+    }
 }
 
 /// The initial state that an application passes to `start`.
@@ -274,11 +285,7 @@ impl Contents {
         }
         self.is_marked |= divergence::is_planted(number);
         view.origin.get_or_insert(number);
-        view.position += 1;
-        view.time = self.clock;
-        for word in [self.seed, number, view.upgrades.into(), self.clock.subsec_millis().into()] {
-            view.digest = (view.digest ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        }
+        view.append(number, self.seed, self.clock);
         if self.positions.insert(number, view.position).is_some() {
             view.broken_rule = Some(format!("{command:?} was applied twice"));
         }

@@ -11,7 +11,7 @@
 //! | `injector`, `network` | long-lasting faults, connection resets, and servers of other clusters |
 //! | `operators` | administrative operations, and operator responses to errors |
 //! | `program`, `clients` | the server and client applications |
-//! | `checks` | liveness, repairs and log size |
+//! | `checks` | liveness, repairs, log size and change feeds |
 //! | `scenarios` | the actions of a plan |
 //! | `api` | wrappers for the library's server and client API |
 //! | `ledger`, `load`, `history` | the state machine, its artificial delays and padding, and reply checks |

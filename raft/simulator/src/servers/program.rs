@@ -19,7 +19,7 @@ use quorate::{
 
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
-    checks::counters::Counters,
+    checks::{counters::Counters, feed},
     clients,
     history::{check_initial_state, check_rules},
     ledger::Contents,
@@ -139,13 +139,20 @@ impl Program {
         self.groups.lock().clone()
     }
 
-    /// Stores a group's handle. The first time, also spawns the group's leader-only threads if the plan has
-    /// them.
+    /// Stores a group's handle. The first time, also spawns the group's subscriber and leader-only threads if
+    /// the plan has them.
     fn add_group(&self, context: &Context, group: usize, started: StartedGroup, output: &Arc<Mutex<Output>>) {
         let context = context.clone();
         let handle = Arc::clone(&started.1);
         let output = Arc::clone(output);
         let earlier = self.groups.lock().insert(group, started);
+        // A named group is added once per incarnation, and the main group repeatedly.
+        if (earlier.is_none() || group > 0) && feed::has_subscribers(&context, self.host) {
+            let context = context.clone();
+            let handle = Arc::clone(&handle);
+            let host = self.host;
+            os::spawn("subscriber", move || feed::run(&context, host, group, &*handle));
+        }
         let keeps_guard =
             if group == 0 { context.plan.keeps_guard } else { context.plan.groups[group - 1].keeps_guard };
         if earlier.is_none()

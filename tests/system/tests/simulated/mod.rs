@@ -36,6 +36,7 @@ mod digests;
 mod dns;
 mod ending;
 mod failures;
+mod feed;
 mod fencing_tokens;
 mod groups;
 mod guest;

@@ -3,6 +3,7 @@
 
 pub(super) mod copies;
 pub(super) mod counters;
+pub(super) mod feed;
 pub(super) mod growth;
 pub(super) mod liveness;
 pub(super) mod repairs;
