@@ -424,12 +424,8 @@ fn halted_batch_is_a_gap_and_the_restart_publishes_neither_skipped_nor_seen_comm
 #[test]
 fn batch_whose_commit_fails_is_a_gap() {
     simulate(|| {
-        let after = halt_and_skip(&on_disk(), Order::FailCommit);
-        // Whether the restart applies the second command again depends on whether the database was synced.
-        assert!(
-            matches!(after[..], [None, Some(Push(3))] | [None, Some(Push(2)), Some(Push(3))]),
-            "{after:?}"
-        );
+        // The retry commits the earlier command, but in a batch that halts again, so a gap covers it.
+        assert_eq!(halt_and_skip(&on_disk(), Order::FailCommit), [None, Some(Push(3))]);
     });
 }
 

@@ -85,7 +85,9 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
 /// Returns the profile's expected coverage: the events that must occur at least once, given enough seeds.
 pub(super) fn expected(profile: Profile) -> Vec<Count> {
     let own: &[Count] = match profile {
-        Profile::Mixed => &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards],
+        Profile::Mixed => {
+            &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards, Count::FeedChanges, Count::FeedGaps]
+        }
         Profile::Heavy => &[Count::SnapshotsInstalled, Count::CommandsTimed],
         Profile::Bootstrap => &[Count::AdviceTaken],
         Profile::Membership => &[
