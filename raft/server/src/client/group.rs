@@ -245,7 +245,8 @@ impl<S: State> Group<S> {
     ///
     /// Unless the consistency level is [`Local`](Consistency::Local), the answer is never older than one that
     /// this handle returned earlier, even if it comes from another server. Rapid changes are coalesced. If
-    /// you must see every change, keep a history in the state, as the `watch` example does.
+    /// you must see every change, [`subscribe`](super::LocalGroup::subscribe) on a server, or keep a history in the
+    /// state, as the `watch` example does.
     ///
     /// Answers are compared as this client decodes them. Neither a field that only the server's version has nor
     /// the order of a map or set counts as a change. The decoding runs on one of the library's threads and delays

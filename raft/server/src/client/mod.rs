@@ -26,10 +26,14 @@ mod watermark;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-pub use self::feed::{Change, Feed, FeedError};
 pub use self::{
-    builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership,
-    local_group::LocalGroup, pending::Pending,
+    builder::ClientBuilder,
+    error::CallError,
+    feed::{Change, Feed, FeedError},
+    group::Group,
+    leadership::GroupLeadership,
+    local_group::LocalGroup,
+    pending::Pending,
 };
 pub(crate) use self::{
     connection::{
