@@ -314,7 +314,7 @@ impl UnknownCommand {
 #[derive(thiserror::Error)]
 #[error(
     "the state machine cannot read or write its data ({}), but no acknowledged command is lost; \
-     check for a full or failing disk before restarting the node",
+     fix that cause, which may be a full or failing disk, before restarting the node",
     quote(reason)
 )]
 pub struct StateError {

@@ -59,7 +59,7 @@ impl Incarnations {
             Some(before) if *before == incarnation => Ok(()),
             Some(before) => Err(ConnectionRefusal::Incarnation.error(format!(
                 "{node} has lost its data (its incarnation is {incarnation:016x}, but was {before:016x}); \
-                 remove it from the cluster and add it under a new ID"
+                 remove it from the cluster and add it under a new ID, or recover the cluster if it has no majority"
             ))),
             // Do not record unknown callers, because they could claim any number of IDs.
             None if !is_peer => Ok(()),

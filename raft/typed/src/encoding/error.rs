@@ -31,8 +31,8 @@ pub enum EncodingError {
     UnknownField(Arc<str>),
     /// A stored state has data in this field, which its type [would lose](crate::Replicated::REMOVED_FIELDS).
     #[error(
-        "the stored state has data in the field `{0}`, which this build would lose; run a build that has the field, \
-         or to discard the data, add {0:?} to `Replicated::REMOVED_FIELDS`"
+        "the stored state has data in the field `{0}`, which this build would lose; keep the field, with \
+         `#[serde(rename)]` if it has a new name, or to discard the data, add {0:?} to `Replicated::REMOVED_FIELDS`"
     )]
     LostField(Arc<str>),
     /// The value is [nested too deeply](crate#which-types).
