@@ -3,7 +3,7 @@
 use std::{borrow::Borrow, sync::Arc, time::Duration};
 
 use crate::{
-    client::{CallError, Client, Group, LocalGroup},
+    client::{CallError, Client, Group, LocalGroup, Pending},
     env,
     node::Consistency,
     server::Server,
@@ -32,7 +32,7 @@ pub trait Sealed {}
 /// }
 /// ```
 pub trait GroupApi<S: State>: Sealed {
-    /// The handle that the `with_*` methods return.
+    /// The handle that `ordered` and the `with_*` methods return.
     type Owned: GroupApi<S> + Clone + 'static;
 
     /// See [`Group::call`].
@@ -52,6 +52,19 @@ pub trait GroupApi<S: State>: Sealed {
     /// # Errors
     /// [`CallError`].
     fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>;
+
+    /// See [`Group::call_async`].
+    fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply>;
+
+    /// See [`Group::query_async`].
+    fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer>;
+
+    /// See [`Group::watch_async`].
+    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>;
+
+    /// See [`Group::ordered`].
+    #[must_use]
+    fn ordered(&self) -> Self::Owned;
 
     /// See [`Group::with_timeout`].
     #[must_use]
@@ -87,6 +100,22 @@ macro_rules! impl_group_api {
 
             fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
                 Group::<S>::watch(self, query, seen)
+            }
+
+            fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+                Group::<S>::call_async(self, command)
+            }
+
+            fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
+                Group::<S>::query_async(self, query)
+            }
+
+            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+                Group::<S>::watch_async(self, query, seen)
+            }
+
+            fn ordered(&self) -> Self {
+                Self::ordered(self)
             }
 
             fn with_timeout(&self, timeout: Duration) -> Self {
@@ -131,6 +160,22 @@ macro_rules! forward_group_api {
 
             fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
                 T::watch(self, query, seen)
+            }
+
+            fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+                T::call_async(self, command)
+            }
+
+            fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
+                T::query_async(self, query)
+            }
+
+            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+                T::watch_async(self, query, seen)
+            }
+
+            fn ordered(&self) -> T::Owned {
+                T::ordered(self)
             }
 
             fn with_timeout(&self, timeout: Duration) -> T::Owned {

@@ -4,15 +4,17 @@
 mod raw_client;
 
 pub use self::raw_client::{Load, RawClient, Verdict};
+use crate::{
+    client::Pending,
+    metrics::Metrics,
+    server::{Server, ServerConfig},
+};
 pub use crate::{
+    client::Waitable,
     group_api::Sealed,
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
     state::on_disk::snapshot::{encode_snapshot, restore_snapshot},
     util::{panics::panic_message, text::escape},
-};
-use crate::{
-    metrics::Metrics,
-    server::{Server, ServerConfig},
 };
 pub use quorate_consensus::debug_with_message;
 
@@ -26,6 +28,11 @@ pub fn set_session_limits(config: &mut ServerConfig, limits: Option<(usize, u64)
 /// a run.
 pub const fn unobserved_metrics<S>(server: &Server<S>) -> &Metrics {
     server.unobserved_metrics()
+}
+
+/// Wraps a request of the simulator's client.
+pub fn pending<T, E>(request: impl Waitable<T, E> + 'static) -> Pending<T, E> {
+    Pending::new(request)
 }
 
 /// Session commands, for tests that send them as raw bytes.

@@ -85,6 +85,7 @@ counts! {
     ConnectionsBroken = "client connections broken",
     GreedyClients = "greedy clients that caused session evictions",
     Pipelines = "request pipelines completed in time",
+    OrderedRequests = "requests checked on ordered handles",
     Comparisons = "groups whose digests were compared",
     DifferencesFound = "nondeterministic commands detected",
     Rebuilds = "diverged replicas rebuilt",

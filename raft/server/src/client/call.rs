@@ -13,10 +13,10 @@ use std::{
 use super::{
     error::CallError,
     pending::Waitable,
-    queue::RequestQueue,
-    session::{Command, CommandResult, Sequence},
+    queue::{CommandReceiver, RequestQueue},
+    session::{Command, CommandId, CommandResult},
 };
-use crate::{protocol::Reply, task::block_on_timeout, util::oneshot};
+use crate::{protocol::Reply, task::block_on_timeout};
 
 /// Sends commands with at-most-once semantics. The session is closed once this is dropped and all of its
 /// commands have completed.
@@ -27,26 +27,24 @@ pub(super) struct Session {
 /// A command whose reply the caller has not collected yet. Dropping this stops retries.
 pub(super) struct Call<T> {
     queue: Arc<RequestQueue>,
-    sequence: Sequence,
+    id: CommandId,
     stage: Stage,
     decode: fn(Reply) -> Result<T, CallError>,
 }
 
 enum Stage {
-    Queued(oneshot::Receiver<CommandResult>),
-    /// The caller has seen a rejection. Waiting again re-enqueues the command.
-    Rejected(Command),
+    Queued(CommandReceiver),
+    /// The caller has seen this error. Waiting again retries the command, if that keeps it in order.
+    Rejected(CallError, Command),
     /// The caller has seen the result, and gets this error from now on.
     Ended(CallError),
 }
 
 impl Session {
     /// Sends a command and retries it until there is a reply. Does not block.
-    pub(super) fn call<T>(&self, payload: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Call<T> {
-        let command = Command::new(payload);
-        let sequence = command.sequence.clone();
-        let stage = Stage::Queued(self.queue.push_command(command));
-        Call { queue: Arc::clone(&self.queue), sequence, stage, decode }
+    pub(super) fn call<T>(&self, command: Command, decode: fn(Reply) -> Result<T, CallError>) -> Call<T> {
+        let (id, result) = self.queue.push_command(command);
+        Call { queue: Arc::clone(&self.queue), id, stage: Stage::Queued(result), decode }
     }
 }
 
@@ -63,9 +61,6 @@ impl<T> Call<T> {
 
     fn finish(&mut self, result: Result<Reply, CallError>) -> Result<T, CallError> {
         self.stage = Stage::Ended(result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned));
-        if matches!(result, Ok(_) | Err(CallError::ReplyDiscarded)) {
-            self.queue.watermark.record_write();
-        }
         match result? {
             Reply::Skipped => Err(CallError::Skipped),
             Reply::NotEncoded(reason) => Err(CallError::ReplyNotEncoded(reason.into())),
@@ -81,9 +76,9 @@ impl<T> Waitable<T, CallError> for Call<T> {
         if let Poll::Ready(result) = self.try_result() {
             return result;
         }
-        self.queue.update(|state| state.session.on_wait(&self.sequence, timeout));
+        self.queue.update(|state| state.session.on_wait(&self.id, timeout));
         block_on_timeout(poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            self.queue.update(|state| state.session.on_timeout(&self.sequence));
+            self.queue.update(|state| state.session.on_timeout(&self.id));
             let Poll::Ready(result) = self.try_result() else { return Err(CallError::TimedOut) };
             result
         })
@@ -93,8 +88,9 @@ impl<T> Waitable<T, CallError> for Call<T> {
         let end = match &mut self.stage {
             Stage::Queued(result) => ready!(Pin::new(result).poll(context)),
             Stage::Ended(error) => return Poll::Ready(Err(error.clone())),
-            Stage::Rejected(command) => {
-                self.stage = Stage::Queued(self.queue.push_command(mem::take(command)));
+            Stage::Rejected(error, command) => {
+                let retry = self.queue.retry_command(mem::take(command));
+                self.stage = retry.map_or_else(|| Stage::Ended(error.clone()), Stage::Queued);
                 return self.poll(context);
             }
         };
@@ -102,7 +98,7 @@ impl<T> Waitable<T, CallError> for Call<T> {
             CommandResult::Final(result) => self.finish(result),
             CommandResult::Rejected(failure, command) => {
                 let error = if command.is_in_doubt { failure.error_in_doubt() } else { failure.into_error() };
-                self.stage = Stage::Rejected(command);
+                self.stage = Stage::Rejected(error.clone(), command);
                 Err(error)
             }
         })
@@ -112,7 +108,7 @@ impl<T> Waitable<T, CallError> for Call<T> {
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
         if let Stage::Queued(_) = self.stage {
-            self.queue.update(|state| state.session.cancel(&self.sequence));
+            self.queue.update(|state| state.session.cancel(&self.id));
         }
     }
 }

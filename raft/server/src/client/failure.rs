@@ -26,8 +26,10 @@ pub(crate) enum Failure {
     /// Another server could not reach a leader.
     NoLeader(Diagnosis),
     Rejected(Rejection),
-    /// Another server does not recognize the request. Unlike this process, it may yet be upgraded.
+    /// Another server's application does not recognize the request. Unlike this process, it may yet be upgraded.
     NotUnderstood,
+    /// The server does not accept [ordered commands](crate::sessions#order) yet, or cannot decode the request at all.
+    Unsupported,
     /// The local replica has stopped, but the group continues: the replica is restarting, or moving elsewhere.
     ReplicaStopped,
     /// The read needs the local replica, which a skip, a repair or a rebuild may be restarting.
@@ -60,9 +62,8 @@ impl Failure {
                 ErrorResponse::Rejected { reason: NoLeader | NotLeader | ReadTimeout, .. } => {
                     Self::NoLeader(diagnose())
                 }
-                ErrorResponse::Rejected { reason: UnknownCommand, .. } | ErrorResponse::NotUnderstood => {
-                    Self::NotUnderstood
-                }
+                ErrorResponse::Rejected { reason: UnknownCommand, .. } => Self::NotUnderstood,
+                ErrorResponse::NotUnderstood => Self::Unsupported,
                 ErrorResponse::Rejected { reason, .. } => Self::Rejected(Rejection { reason, leader: None }),
                 ErrorResponse::GroupRemoved => Self::Permanent(CallError::GroupRemoved),
                 ErrorResponse::Forbidden(needs) => Self::Permanent(CallError::Forbidden { needs }),
@@ -76,7 +77,7 @@ impl Failure {
         matches!(self, Self::NoResponse(_) | Self::Undecided(_))
     }
 
-    /// Returns the failure of a command that was not sent, because this failure kept its session from opening.
+    /// Returns the failure of a command that was not sent, because of this failure of an earlier request.
     pub(super) fn before_sending(self) -> Self {
         match self {
             Self::NoResponse(diagnosis) | Self::Undecided(diagnosis) => Self::Unreachable(diagnosis),
@@ -95,7 +96,7 @@ impl Failure {
             Self::NoResponse(_) | Self::Undecided(_) => CallError::UNDECIDED,
             Self::Unreachable(diagnosis) | Self::NoLeader(diagnosis) => unavailable(diagnosis),
             Self::Rejected(rejection) => CallError::Rejected(rejection),
-            Self::NotUnderstood => CallError::rejected(RejectionReason::UnknownCommand),
+            Self::NotUnderstood | Self::Unsupported => CallError::rejected(RejectionReason::UnknownCommand),
             Self::ReplicaStopped => CallError::STOPPED,
             Self::ReplicaNotRunning => CallError::ReadTimedOut("this server's replica is not running".into()),
             Self::Unchanged => CallError::WaitTimedOut,

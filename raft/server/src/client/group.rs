@@ -6,10 +6,12 @@ use super::{
     call::Session,
     connection::{ConnectionPool, GroupRef, Preference},
     error::CallError,
+    fifo::FifoId,
     pending::Pending,
     queue::{CloseBarrier, RequestQueue},
     read::Reader,
     route::GroupRoute,
+    session::Command,
 };
 use crate::{
     env::{self, sync::Mutex},
@@ -35,7 +37,9 @@ use crate::{
 /// | wait until the answer to a query changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
 /// | read it with a closure | [`read`](Self::read) | [`read_async`](Self::read_async) |
 ///
-/// All reads are linearizable unless you choose [another consistency level](Self::with_consistency).
+/// All reads are linearizable unless you choose [another consistency level](Self::with_consistency). The commands
+/// of a handle and its clones are applied in the order of submission. On an [`ordered`](Self::ordered) handle, reads
+/// keep their place too.
 ///
 /// Closures run in this process, so without a local replica a server **sends the entire state** for each
 /// read. That is fine for small states and for tools. For a query, the server sends only the answer.
@@ -53,6 +57,8 @@ pub struct Group<S> {
     reads: ReadOptions,
     /// Whether all reads go to the first responding server instead of the leader.
     reads_from_followers: bool,
+    /// Set if the handle is [ordered](Self::ordered).
+    fifo: Option<FifoId>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -67,6 +73,7 @@ impl<S: State> Group<S> {
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
             reads_from_followers: false,
+            fifo: None,
             state: PhantomData,
         }
     }
@@ -74,18 +81,26 @@ impl<S: State> Group<S> {
     /// Returns a handle to the named group `name`, which uses the same connections and options.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::of_client(GroupRef::new(name, None), Arc::clone(self.pool()));
-        Group {
+        let group = Group {
             reads: self.reads,
             reads_from_followers: self.reads_from_followers,
             ..Group::new(route, self.timeout, self.barrier.clone())
-        }
+        };
+        if self.fifo.is_some() { group.ordered() } else { group }
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
+        let consistency = match self.reads.consistency {
+            Consistency::Local if self.fifo.is_some() => Consistency::Sequential,
+            // A read has only one level, and this one implies both `AtLeast` and `Sequential`.
+            Consistency::AtLeast(_) if self.fifo.is_some() => Consistency::Linearizable,
+            consistency => consistency,
+        };
+        let options = ReadOptions { consistency, ..self.reads };
         // A read that any replica can serve goes to the nearest one.
-        let prefers_leader = self.reads.needs_leader() && !self.reads_from_followers;
+        let prefers_leader = options.needs_leader() && !self.reads_from_followers;
         let preference = if prefers_leader { Preference::Leader } else { Preference::First };
-        Reader { queue: &self.session.queue, options: self.reads, preference }
+        Reader { queue: &self.session.queue, options, preference, fifo: self.fifo }
     }
 
     pub(crate) fn pool(&self) -> &Arc<ConnectionPool> {
@@ -153,6 +168,33 @@ impl<S: State> Group<S> {
         Self { reads_from_followers: true, ..self.clone() }
     }
 
+    /// Returns a handle on which reads keep their place among commands. A read sees every earlier command of the
+    /// handle that succeeded, none of its later ones, and no older state than the read before it.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate::{CallError, Group, Replicated};
+    /// # fn example<R: Replicated>(group: &Group<R>, increment: R::Command, get: R::Query) -> Result<(), CallError> {
+    /// let connection = group.ordered();
+    /// let mut incremented = connection.call_async(increment);
+    /// let mut value = connection.query_async(get); // sees the increment
+    /// incremented.wait(Duration::from_secs(10))?;
+    /// value.wait(Duration::from_secs(10))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The handle is cheap, because it shares this one's session: make one for each connection of a front end. Its
+    /// clones and `with_*` copies share its order, and each call to `ordered` starts a new one.
+    ///
+    /// Consecutive commands are pipelined. A read waits for all earlier requests, and delays later ones until it
+    /// completes or is dropped. It delays no other handle. A watch or a `wait_until` also waits for earlier
+    /// requests, but then delays nothing. Reads are at least [`Sequential`](Consistency::Sequential).
+    #[must_use]
+    pub fn ordered(&self) -> Self {
+        Self { fifo: Some(self.session.queue.new_fifo()), ..self.clone() }
+    }
+
     /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect
     /// exactly once, even if it is retried because of leader changes (thesis §6.3).
     ///
@@ -161,23 +203,32 @@ impl<S: State> Group<S> {
     /// command may have been applied or may still be.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         self.session.queue.check_may_wait(false)?;
-        self.call_async(command).wait(self.timeout)
+        self.send(command.borrow(), true).wait(self.timeout)
     }
 
     /// Like [`call`](Self::call), but does not block. Up to 1,024 commands can be in flight, and the rest are
     /// queued locally. Commands from a handle and its clones are sent in batches, including commands from
     /// threads blocked in `call`.
     ///
+    /// They are applied in the order of submission, also across retries and leader changes. A command that fails is
+    /// applied in its place or never, and later commands still run.
+    ///
     /// You can collect the replies in any order and at any time. Keep each [`Pending`] until you have its
     /// reply, because **dropping it cancels the command if it is still queued locally** behind 1,024 others,
     /// or needs a retry. The guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+        self.send(command.borrow(), false)
+    }
+
+    fn send(&self, command: &S::Command, is_blocking: bool) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => state::decode(&reply).map_err(CallError::ReplyNotDecoded),
             _ => Err(CallError::TypeMismatch),
         };
-        match state::encode_new_command::<S::Command>(command.borrow()) {
-            Ok(command) => Pending::new(self.session.call(command, decode)),
+        match state::encode_new_command::<S::Command>(command) {
+            Ok(payload) => {
+                Pending::new(self.session.call(Command::new(payload, self.fifo, is_blocking), decode))
+            }
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -322,7 +373,8 @@ impl<S: State> Group<S> {
             Reply::Epoch(epoch) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
-        Pending::new(self.session.call(command.into(), decode)).wait(self.timeout)
+        Pending::new(self.session.call(Command::new(command.into(), self.fifo, true), decode))
+            .wait(self.timeout)
     }
 
     /// Returns the name of the group. The main group is called `main`.

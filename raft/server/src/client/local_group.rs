@@ -63,6 +63,12 @@ impl<S: State> LocalGroup<S> {
         Self { group: self.group.with_follower_reads(), slot: Arc::clone(&self.slot) }
     }
 
+    /// Like [`Group::ordered`], but returns a `LocalGroup`.
+    #[must_use]
+    pub fn ordered(&self) -> Self {
+        Self { group: self.group.ordered(), slot: Arc::clone(&self.slot) }
+    }
+
     /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can
     /// wait for a job:
     ///

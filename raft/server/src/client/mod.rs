@@ -12,6 +12,7 @@ mod connection;
 mod error;
 mod failure;
 mod feed;
+mod fifo;
 mod group;
 mod leadership;
 mod local_group;
@@ -23,9 +24,16 @@ mod retry;
 mod route;
 mod session;
 mod watermark;
+mod window;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
+pub(crate) use self::connection::{
+    ClusterPin, Connection, ConnectionPool, Diagnosis, Download, Forwarder, GroupRef, Outage, Preference,
+    Router, expand_seed, expand_seeds,
+};
+#[doc(hidden)]
+pub use self::pending::Waitable;
 pub use self::{
     builder::ClientBuilder,
     error::CallError,
@@ -34,13 +42,6 @@ pub use self::{
     leadership::GroupLeadership,
     local_group::LocalGroup,
     pending::Pending,
-};
-pub(crate) use self::{
-    connection::{
-        ClusterPin, Connection, ConnectionPool, Diagnosis, Download, Forwarder, GroupRef, Outage, Preference,
-        Router, expand_seed, expand_seeds,
-    },
-    pending::Waitable,
 };
 use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
@@ -126,8 +127,14 @@ impl<S: State> Client<S> {
         Self { main: self.main.with_follower_reads() }
     }
 
+    /// Like [`Group::ordered`], but returns a client.
+    #[must_use]
+    pub fn ordered(&self) -> Self {
+        Self { main: self.main.ordered() }
+    }
+
     /// Returns a handle to the [group](crate::Server::group) with this name. The handle inherits the options
-    /// set by the `with_*` methods.
+    /// set by the `with_*` methods and by [`ordered`](Self::ordered). There is no order between groups.
     ///
     /// The handle resolves the name on its first request. If the group is removed after serving a request,
     /// all further requests fail, even if a new group is created with the same name.

@@ -23,7 +23,7 @@ use crate::task::retry_spawn;
 ///
 /// | request | while the `Pending` is alive | after it is dropped |
 /// |---|---|---|
-/// | [`call_async`](super::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it, so it takes effect at most once |
+/// | [`call_async`](super::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it or an [ordered](super::Group::ordered) handle still holds it, so it takes effect at most once |
 /// | a read or a watch | Sent and retried; the answer is stored here | Canceled |
 /// | an operation | Continues | Continues |
 #[must_use = "dropping a `Pending` may cancel the request; wait for its result"]
@@ -31,8 +31,14 @@ pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
 /// An in-flight request. Blocking waits are separate from polling because they have a timeout, and can use it
 /// to decide whether there is time for another attempt.
-pub(crate) trait Waitable<T, E>: Send {
+pub trait Waitable<T, E>: Send {
+    /// See [`Pending::wait`].
+    ///
+    /// # Errors
+    /// The request's error.
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
+
+    /// See [`Future::poll`].
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
 }
 
@@ -56,8 +62,9 @@ impl<T, E> Pending<T, E> {
     ///
     /// # Errors
     /// The request's error, or an error explaining why there was no result within `timeout`. You can wait
-    /// again after a timeout. Waiting again on a rejected command retries it, and it still takes effect at
-    /// most once. A reply is returned only once; later calls fail with [`CallError::AlreadyReturned`].
+    /// again after a timeout. Waiting again on a rejected command retries it only if that keeps it in
+    /// order: its handle must not have submitted a later command, nor an ordered handle a later read. It still takes
+    /// effect at most once. A reply is returned only once; later calls fail with [`CallError::AlreadyReturned`].
     pub fn wait(&mut self, timeout: Duration) -> Result<T, E> {
         // Without the timer thread, this wait still ends at its timeout.
         retry_spawn();

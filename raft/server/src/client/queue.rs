@@ -3,9 +3,10 @@
 //! The queue sends and retries a request until it completes or its caller drops it, so progress never depends
 //! on how the caller waits. Each request goes through these states:
 //!
-//! 1. **Ready**: waiting for space in the window, or until a [batch is due](crate::protocol::is_batch_due).
-//! 2. **In flight**: sent individually or in a batch.
-//! 3. Completed, or **paused** until the backoff ends if the [policy](super::retry) is to retry it.
+//! 1. **Held**, if its handle is [ordered](super::fifo): waiting for earlier requests of that handle.
+//! 2. **Ready**: waiting for space in the window, or until a [batch is due](crate::protocol::is_batch_due).
+//! 3. **In flight**: sent individually or in a batch.
+//! 4. Completed, or **paused** until the backoff ends if the [policy](super::retry) is to retry it.
 //!
 //! Two tables decide what to send and how to interpret responses: the [session](super::session) for commands,
 //! which need exactly-once semantics, and the [read table](super::read_table). This module provides the lock
@@ -27,10 +28,11 @@ use super::{
     connection::{Attempt, Preference},
     error::CallError,
     failure::Failure,
+    fifo::{FifoId, FifoTable, Released, RequestKind},
     read_table::{EndedRead, ReadOutcome, ReadReceiver, ReadTable},
     retry::SharedBackoff,
     route::{Answers, ReadBatch, ReadRequest, Route},
-    session::{Command, CommandBatch, CommandResult, SessionState},
+    session::{Command, CommandBatch, CommandId, CommandResult, SessionState},
     watermark::{OpenRead, ReadWatermark},
 };
 use crate::{
@@ -40,7 +42,7 @@ use crate::{
         thread_role::ThreadRole,
     },
     protocol::Replies,
-    sessions::{SessionCommand, SessionOptions},
+    sessions::{SessionCommand, SessionOptions, SessionResponse},
     task::{InlineTask, TimerGuard, sleep},
     util::{
         latch::{Latch, LatchGuard},
@@ -51,10 +53,12 @@ use crate::{
 /// How long dropping a [`CloseBarrier`] waits for an unresponsive cluster.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+pub(super) type CommandReceiver = oneshot::Receiver<CommandResult>;
+
 /// Sends requests to one group and retries them until they complete.
 pub(super) struct RequestQueue {
     pub(super) route: Arc<dyn Route>,
-    pub(super) watermark: ReadWatermark,
+    watermark: ReadWatermark,
     /// See [`CloseBarrier`].
     barrier: Weak<LatchGuard>,
     state: Mutex<QueueState>,
@@ -65,7 +69,12 @@ pub(super) struct RequestQueue {
 pub(super) struct QueueState {
     pub(super) session: SessionState,
     pub(super) reads: ReadTable,
+    fifos: FifoTable,
     pub(super) backoff: SharedBackoff,
+    /// The last number given to a request or a FIFO.
+    last_number: u64,
+    /// The number of the last request that no earlier command may follow.
+    last_in_order: u64,
     /// Whether a thread is sending. Allowing only one sender keeps commands in order, and prevents recursion
     /// when a request fails synchronously.
     is_sending: bool,
@@ -82,7 +91,10 @@ impl RequestQueue {
         let state = Mutex::new(QueueState {
             session: SessionState::new(options),
             reads: ReadTable::default(),
+            fifos: FifoTable::default(),
             backoff: SharedBackoff::default(),
+            last_number: 0,
+            last_in_order: 0,
             is_sending: false,
             timer: None,
         });
@@ -101,15 +113,22 @@ impl RequestQueue {
         if self.route.would_deadlock() { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 
-    pub(super) fn push_command(self: &Arc<Self>, command: Command) -> oneshot::Receiver<CommandResult> {
-        let (caller, result) = oneshot::channel();
+    pub(super) fn new_fifo(&self) -> FifoId {
+        FifoId(self.state.lock().assign_number())
+    }
+
+    pub(super) fn push_command(self: &Arc<Self>, mut command: Command) -> (CommandId, CommandReceiver) {
         self.update(|state| {
-            if state.session.is_empty() {
-                state.reset_backoff();
-            }
-            state.session.push(command, caller);
-        });
-        result
+            command.id.number = state.assign_number();
+            (command.id.clone(), state.push_command(command))
+        })
+    }
+
+    /// Enqueues a rejected command again, unless it would then follow a later request.
+    pub(super) fn retry_command(self: &Arc<Self>, command: Command) -> Option<CommandReceiver> {
+        self.update(|state| {
+            if command.id.number == state.last_in_order { Some(state.push_command(command)) } else { None }
+        })
     }
 
     /// Returns the read's number, and the receiver for its result.
@@ -120,7 +139,16 @@ impl RequestQueue {
             if state.reads.is_empty() {
                 state.reset_backoff();
             }
-            state.reads.push(request, mode)
+            let number = state.assign_number();
+            if let Some(fifo) = request.fifo {
+                state.last_in_order = number;
+                state.fifos.push(
+                    fifo,
+                    number,
+                    if request.waits { RequestKind::Watch } else { RequestKind::Read },
+                );
+            }
+            (number, state.reads.push(number, request, mode))
         })
     }
 
@@ -141,11 +169,13 @@ impl RequestQueue {
 
     fn do_due_work(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
         let mut timer = None;
+        state.release_held();
         // A thread that is already sending will see the change.
         if !state.is_sending {
             state.is_sending = true;
             loop {
-                if let Some(caller) = state.session.unblock_window() {
+                if let Some(caller) = state.session.step_aside() {
+                    state.release_held();
                     unlocked(&mut state, || drop(caller));
                 } else if let Some((batch, commands)) = state.session.take_batch() {
                     unlocked(&mut state, || self.send_commands(batch, commands));
@@ -186,6 +216,9 @@ impl RequestQueue {
     }
 
     fn on_replies(self: &Arc<Self>, batch: &CommandBatch, outcome: Result<Replies, Failure>) {
+        if outcome.iter().flatten().flatten().any(SessionResponse::was_applied) {
+            self.watermark.record_write();
+        }
         let needs_leader = outcome.as_ref().is_err_and(Failure::needs_new_leader);
         let callers = self.update(|state| {
             match &outcome {
@@ -259,6 +292,39 @@ impl RequestQueue {
 }
 
 impl QueueState {
+    const fn assign_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn push_command(&mut self, command: Command) -> CommandReceiver {
+        if self.session.is_empty() {
+            self.reset_backoff();
+        }
+        self.last_in_order = command.id.number;
+        if let Some(fifo) = command.fifo {
+            self.fifos.push(fifo, command.id.number, RequestKind::Command);
+        }
+        let (caller, result) = oneshot::channel();
+        self.session.push(command, caller);
+        result
+    }
+
+    /// Makes the held requests ready whose turn has come.
+    fn release_held(&mut self) {
+        for ended in self.session.ended.drain(..).chain(self.reads.ended.drain(..)) {
+            self.fifos.on_ended(&ended);
+        }
+        while let Some(Released { number, kind, is_confirmed }) =
+            self.fifos.release(self.session.is_ordered())
+        {
+            match kind {
+                RequestKind::Command => self.session.release(number),
+                RequestKind::Read | RequestKind::Watch => self.reads.release(number, is_confirmed),
+            }
+        }
+    }
+
     pub(super) fn on_leader(&mut self, is_elected: bool) {
         self.backoff.end_leader_wait(is_elected);
         if is_elected {

@@ -21,6 +21,7 @@ use super::{
     connection::Preference,
     error::CallError,
     failure::{Failure, read_timeout_error},
+    fifo::FifoId,
     pending::{Pending, Waitable},
     queue::RequestQueue,
     read_table::{QueuedRead, ReadReceiver},
@@ -38,6 +39,7 @@ pub(super) struct Reader<'a> {
     pub(super) queue: &'a Arc<RequestQueue>,
     pub(super) options: ReadOptions,
     pub(super) preference: Preference,
+    pub(super) fifo: Option<FifoId>,
 }
 
 impl Reader<'_> {
@@ -113,6 +115,7 @@ impl Reader<'_> {
             is_on_disk: S::IS_ON_DISK,
             options: self.options,
             preference: self.preference,
+            fifo: self.fifo,
         }
     }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::{
     failure::Failure,
+    fifo::Ended,
     retry::Attempts,
     route::{Answer, Mode, ReadBatch, ReadRequest, Route},
 };
@@ -50,7 +51,6 @@ pub(super) type ReadReceiver = oneshot::Receiver<Result<Answer, Failure>>;
 
 #[derive(Default)]
 pub(super) struct ReadTable {
-    next_number: u64,
     /// All outstanding reads, keyed by number. The lists below may still contain the numbers of dropped
     /// reads.
     slots: BTreeMap<u64, QueuedRead>,
@@ -73,6 +73,8 @@ pub(super) struct ReadTable {
     batch_deadline: Option<Instant>,
     /// Memory used by in-flight long polls, counted against [`LONG_POLL_BYTES_MAX`].
     long_poll_bytes: usize,
+    /// The reads that have ended since their [FIFOs](super::fifo) were last told.
+    pub(super) ended: Vec<Ended>,
 }
 
 /// Unbatched reads that share a [`WINDOW`].
@@ -212,32 +214,54 @@ impl ReadTable {
         !self.paused.is_empty()
     }
 
-    /// Adds a read. Returns its number, and the receiver for its result.
-    pub(super) fn push(&mut self, request: Arc<ReadRequest>, mode: Mode) -> (u64, ReadReceiver) {
+    /// Adds a read. One that has a FIFO is held until it is [released](Self::release).
+    pub(super) fn push(&mut self, number: u64, request: Arc<ReadRequest>, mode: Mode) -> ReadReceiver {
         let (caller, result) = oneshot::channel();
-        let number = self.next_number;
-        self.next_number += 1;
+        let is_held = request.fifo.is_some();
         let attempts = Attempts::default();
         let slot =
             QueuedRead { request, caller, mode, attempts, task: None, was_unchanged: false, rewatch: None };
         self.slots.insert(number, slot);
+        if !is_held {
+            self.make_ready(number);
+        }
+        result
+    }
+
+    /// Makes a held read ready. One that [is confirmed](super::fifo::Released::is_confirmed) needs no round trip
+    /// between the servers.
+    pub(super) fn release(&mut self, number: u64, is_confirmed: bool) {
+        if let Some(slot) = self.slots.get_mut(&number)
+            && is_confirmed
+            && slot.request.options.consistency == Consistency::Linearizable
+        {
+            Arc::make_mut(&mut slot.request).options.consistency = Consistency::Sequential;
+        }
         self.make_ready(number);
-        (number, result)
     }
 
     /// Removes a read that its caller dropped. The caller must cancel its task. An attempt that cannot be canceled
     /// keeps its window slot until it completes, so that the window also limits abandoned reads.
     pub(super) fn remove(&mut self, number: u64) -> Option<QueuedRead> {
         self.paused.remove(&number);
-        let slot = self.slots.remove(&number)?;
+        let slot = self.end(number, false)?;
         if slot.task.is_some() {
-            self.release(number);
+            self.free_slot(number);
+        }
+        Some(slot)
+    }
+
+    fn end(&mut self, number: u64, is_answered: bool) -> Option<QueuedRead> {
+        let slot = self.slots.remove(&number)?;
+        if let Some(fifo) = slot.request.fifo {
+            let saw_latest = is_answered && slot.request.options.consistency == Consistency::Linearizable;
+            self.ended.push(Ended { fifo, number, saw_latest });
         }
         Some(slot)
     }
 
     /// Frees the window slot of an unbatched read.
-    fn release(&mut self, number: u64) {
+    fn free_slot(&mut self, number: u64) {
         self.foreground.in_flight.remove(&number);
         self.background.in_flight.remove(&number);
     }
@@ -349,7 +373,7 @@ impl ReadTable {
                 self.batched_in_flight -= batch.reads.len();
                 self.awaited = self.awaited.saturating_sub(batch.reads.len());
             }
-            Mode::Alone => self.release(batch.reads[0].0),
+            Mode::Alone => self.free_slot(batch.reads[0].0),
             Mode::LongPoll => self.long_poll_bytes -= long_poll_bytes(batch),
             Mode::Unlimited => {}
         }
@@ -363,11 +387,11 @@ impl ReadTable {
     fn on_outcome(&mut self, number: u64, outcome: ReadOutcome, sent_at: Instant) -> Option<EndedRead> {
         match outcome {
             ReadOutcome::Answered(answer) => {
-                return Some(EndedRead { slot: self.slots.remove(&number), result: Ok(answer) });
+                return Some(EndedRead { slot: self.end(number, true), result: Ok(answer) });
             }
             ReadOutcome::Failed(failure, mode) => {
                 if let Err(failure) = self.continue_as(number, mode)?.attempts.retry(failure, sent_at) {
-                    return Some(EndedRead { slot: self.slots.remove(&number), result: Err(failure) });
+                    return Some(EndedRead { slot: self.end(number, false), result: Err(failure) });
                 }
                 self.paused.insert(number);
             }

@@ -93,9 +93,13 @@ impl Attempts {
         }
     }
 
+    pub(super) fn last_failure(&self) -> Option<&Failure> {
+        Some(&self.last.as_ref()?.failure)
+    }
+
     /// Returns the last failure, if that attempt is known to have had no effect.
     pub(super) fn rejection(&self) -> Option<&Failure> {
-        let failure = &self.last.as_ref()?.failure;
+        let failure = self.last_failure()?;
         if failure.may_have_taken_effect() { None } else { Some(failure) }
     }
 

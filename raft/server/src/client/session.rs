@@ -1,13 +1,13 @@
 //! The client side of a [session](crate::sessions), which tracks the commands in a [queue](super::queue).
 //!
-//! Each command has a sequence number, which it keeps across retries. A command is sent once the session is
-//! open and its number is within the window. A rejected command that blocks the window is
-//! [renumbered](SessionState::unblock_window).
+//! Each command gets a sequence number in the [window](super::window), and keeps it across retries. A failure that
+//! concerns the group pauses the command, and with it all later ones. A command whose failure concerns only itself
+//! [steps aside](SessionState::step_aside).
 //!
 //! The first command opens the session. If the cluster expires the session, the next command opens a new one.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     mem,
     sync::{
         Arc,
@@ -22,7 +22,9 @@ use super::{
     connection::{Attempt, Diagnosis},
     error::CallError,
     failure::Failure,
+    fifo::{Ended, FifoId},
     retry::Attempts,
+    window::Window,
 };
 use crate::{
     env::{Instant, random_u64},
@@ -32,6 +34,13 @@ use crate::{
     util::oneshot::{self, WakeUp},
 };
 
+/// How long a session sends unordered commands after a server has refused ordered ones.
+const ORDER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A follower is not told why the leader rejects a command. The reason is taken to concern only that command once the
+/// leader has accepted its successor this many times.
+const OVERTAKEN_MAX: u8 = 3;
+
 /// The result of a command that was removed from the queue.
 pub(super) enum CommandResult {
     Final(Result<Reply, CallError>),
@@ -39,24 +48,36 @@ pub(super) enum CommandResult {
     Rejected(Failure, Command),
 }
 
-#[derive(Default)]
 pub(super) struct SessionState {
     options: SessionOptions,
     /// The session for new commands. It may have expired without this client's knowledge.
     id: Option<SessionId>,
+    /// An earlier session, which must be closed before the next one applies anything.
+    abandoned: Option<SessionId>,
     /// When the last command was added.
     used_at: Option<Instant>,
     is_opening: bool,
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
+    order: OrderSupport,
     /// Whether the [`Session`](super::call::Session) was dropped.
     pub(super) is_dropped: bool,
-    next_sequence: u64,
-    /// All outstanding commands, keyed by sequence number. The window starts at the first one.
-    slots: BTreeMap<u64, QueuedCommand>,
-    ready: BTreeSet<u64>,
-    paused: BTreeSet<u64>,
-    in_flight: usize,
+    window: Window<QueuedCommand>,
+    /// The commands that their [FIFOs](super::fifo) hold, by number.
+    held: BTreeMap<u64, QueuedCommand>,
+    /// The commands that have [stepped aside](Self::step_aside) until the backoff ends, by number.
+    parked: BTreeMap<u64, QueuedCommand>,
+    /// The commands that have ended since their FIFOs were last told.
+    pub(super) ended: Vec<Ended>,
+}
+
+/// Whether the servers accept ordered commands, which they do only once all of them have been upgraded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OrderSupport {
+    Unknown,
+    RefusedAt(Instant),
+    /// An ordered command was committed. A server that still refuses them is about to switch.
+    Confirmed,
 }
 
 /// A command in the queue.
@@ -69,40 +90,67 @@ struct QueuedCommand {
     /// Whether the command must be sent individually, because its batch was rejected for a reason that may
     /// apply to only one command.
     is_alone: bool,
+    /// See [`OVERTAKEN_MAX`].
+    overtaken: u8,
 }
 
 #[derive(Default)]
 pub(super) struct Command {
     payload: Vec<u8>,
-    pub(super) sequence: Sequence,
+    pub(super) id: CommandId,
+    pub(super) fifo: Option<FifoId>,
+    /// Whether the caller blocks until the command ends, so that no later command can depend on its place.
+    is_blocking: bool,
     /// The session used by earlier attempts.
     session: Option<SessionId>,
     /// Whether an earlier attempt may have been applied.
     pub(super) is_in_doubt: bool,
 }
 
-/// A command's current sequence number, by which its caller finds it. Accessed only while the queue is locked.
+/// Lets a caller find its command in the queue.
 #[derive(Clone, Default)]
-pub(super) struct Sequence(Arc<AtomicU64>);
-
-impl Command {
-    pub(super) fn new(payload: Vec<u8>) -> Self {
-        Self { payload, ..Self::default() }
-    }
-}
-
-impl Sequence {
-    fn get(&self) -> u64 {
-        self.0.load(Relaxed)
-    }
+pub(super) struct CommandId {
+    /// The command's position among all requests of the queue.
+    pub(super) number: u64,
+    /// The command's latest sequence number. Accessed only while the queue is locked.
+    sequence: Arc<AtomicU64>,
 }
 
 /// The commands that are sent in one request.
 pub(super) struct CommandBatch {
     /// Empty if the request opens a session.
     sequences: Vec<u64>,
+    is_ordered: bool,
     pub(super) attempt: Attempt,
     sent_at: Instant,
+}
+
+impl Command {
+    pub(super) fn new(payload: Vec<u8>, fifo: Option<FifoId>, is_blocking: bool) -> Self {
+        Self { payload, fifo, is_blocking, ..Self::default() }
+    }
+}
+
+impl CommandId {
+    fn sequence(&self) -> u64 {
+        self.sequence.load(Relaxed)
+    }
+}
+
+impl QueuedCommand {
+    /// Returns whether a retry could outlast the caller's timeout, which would turn a definite rejection into an
+    /// unknown outcome.
+    fn is_too_late(&self) -> bool {
+        let may_outlast = |(since, timeout): (Instant, Duration)| {
+            self.attempts.may_outlast(timeout.saturating_sub(since.elapsed()))
+        };
+        !self.command.is_in_doubt && self.wait.is_some_and(may_outlast)
+    }
+
+    fn was_rejected_by_leader(&self) -> bool {
+        let reason = self.attempts.rejection().and_then(Failure::rejection_reason);
+        reason == Some(RejectionReason::RejectedByLeader)
+    }
 }
 
 /// Returns [`Attempt::First`] if any of the commands is being sent for the first time.
@@ -114,138 +162,219 @@ fn attempt_of<'a>(slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
 
 impl SessionState {
     pub(super) fn new(options: SessionOptions) -> Self {
-        Self { options, next_sequence: 1, ..Self::default() }
+        Self {
+            options,
+            id: None,
+            abandoned: None,
+            used_at: None,
+            is_opening: false,
+            nonce: None,
+            order: OrderSupport::Unknown,
+            is_dropped: false,
+            window: Window::new(options.window),
+            held: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            ended: Vec::new(),
+        }
     }
 
     pub(super) fn has_paused(&self) -> bool {
-        !self.paused.is_empty()
+        self.window.first_paused().is_some() || !self.parked.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.window.is_empty() && self.held.is_empty() && self.parked.is_empty()
     }
 
+    /// Returns whether the servers are known to keep this session's commands in order.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.order == OrderSupport::Confirmed
+    }
+
+    /// Adds a command. One that has a FIFO is held until it is [released](Self::release).
     pub(super) fn push(&mut self, command: Command, caller: oneshot::Sender<CommandResult>) {
-        if self.slots.is_empty() {
+        let attempts = Attempts::default();
+        let slot = QueuedCommand { command, caller, attempts, wait: None, is_alone: false, overtaken: 0 };
+        if slot.command.fifo.is_some() {
+            self.held.insert(slot.command.id.number, slot);
+        } else {
+            self.enter_window(slot);
+        }
+    }
+
+    pub(super) fn release(&mut self, number: u64) {
+        if let Some(slot) = self.held.remove(&number) {
+            self.enter_window(slot);
+        }
+    }
+
+    fn enter_window(&mut self, slot: QueuedCommand) {
+        if self.window.is_empty() {
             self.abandon_if_idle();
         }
         self.used_at = Some(Instant::now());
         // Servers deduplicate by sequence number, so a command that may have been applied must keep its
         // number.
-        let sequence =
-            if command.is_in_doubt { command.sequence.get() } else { self.assign_sequence(&command) };
-        let slot =
-            QueuedCommand { command, caller, attempts: Attempts::default(), wait: None, is_alone: false };
-        self.slots.insert(sequence, slot);
-        self.ready.insert(sequence);
-    }
-
-    /// Records that a command's caller has started waiting with the given `timeout`.
-    pub(super) fn on_wait(&mut self, sequence: &Sequence, timeout: Duration) {
-        if let Some(slot) = self.slots.get_mut(&sequence.get()) {
-            slot.wait = Some((Instant::now(), timeout));
+        if !slot.command.is_in_doubt {
+            slot.command.id.sequence.store(self.window.assign_sequence(), Relaxed);
         }
-    }
-
-    /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
-    /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
-    pub(super) fn cancel(&mut self, sequence: &Sequence) {
-        let sequence = sequence.get();
-        let is_beyond_window = sequence >= self.window_end();
-        if self.paused.remove(&sequence) || (is_beyond_window && self.ready.remove(&sequence)) {
-            self.slots.remove(&sequence);
-        }
-    }
-
-    /// Returns the session to close once no command can use it anymore.
-    pub(super) fn take_unused(&mut self) -> Option<SessionId> {
-        if self.is_dropped && self.slots.is_empty() { self.id.take() } else { None }
+        self.window.insert(slot.command.id.sequence(), slot);
     }
 
     /// Makes the next command open a new session if the current one may expire soon. A connection that has
     /// been idle this long may be broken and lose the command. If the session then expired before the retry,
     /// the command's outcome could never be determined.
     fn abandon_if_idle(&mut self) {
-        if self.used_at.is_some_and(|used_at| used_at.elapsed() >= self.options.timeout / 2) {
-            self.id = None;
+        if self.id.is_some() && self.used_at.is_some_and(|at| at.elapsed() >= self.options.timeout / 2) {
+            self.abandoned = self.id.take();
         }
     }
 
-    /// Returns the first sequence number after the window.
-    fn window_end(&self) -> u64 {
-        self.slots
-            .first_key_value()
-            .map_or(u64::MAX, |(first, _)| first.saturating_add(self.options.window.max(1)))
+    /// Returns the session to close once no command can use it anymore.
+    pub(super) fn take_unused(&mut self) -> Option<SessionId> {
+        if self.is_dropped && self.is_empty() { self.id.take() } else { None }
     }
 
-    /// Assigns the next sequence number to a command that is known not to have been applied.
-    fn assign_sequence(&mut self, command: &Command) -> u64 {
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
-        command.sequence.0.store(sequence, Relaxed);
-        sequence
+    fn find(&mut self, id: &CommandId) -> Option<&mut QueuedCommand> {
+        let unnumbered = self.held.get_mut(&id.number).or_else(|| self.parked.get_mut(&id.number));
+        unnumbered.or_else(|| self.window.get_mut(id.sequence()))
     }
 
-    /// Moves rejected commands from the front of the window to the back of the queue while others are waiting
-    /// for a slot. A command that may have been applied cannot be renumbered. It fails with an unknown
-    /// outcome instead, and this method returns its caller to wake.
-    pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
-        while *self.ready.last()? >= self.window_end() {
-            let (&first, slot) = self.slots.first_key_value()?;
-            let rejection = slot.attempts.rejection()?.clone();
-            // Unless the rejection may be specific to this command, renumber it only once half the window has
-            // completed. If the cluster rejects all commands, the window must still limit how many are sent.
-            let remaining = self.slots.range(..self.window_end()).count() as u64;
-            let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
-            if !(rejection.may_concern_one() || is_overtaken) || !self.paused.remove(&first) {
-                break;
-            }
-            if slot.command.is_in_doubt {
-                return self.end(first, |command| CommandResult::Rejected(rejection, command));
-            }
-            let slot = self.slots.remove(&first)?;
-            let sequence = self.assign_sequence(&slot.command);
-            self.slots.insert(sequence, slot);
-            self.paused.insert(sequence);
+    /// Records that a command's caller has started waiting with the given `timeout`.
+    pub(super) fn on_wait(&mut self, id: &CommandId, timeout: Duration) {
+        if let Some(slot) = self.find(id) {
+            slot.wait = Some((Instant::now(), timeout));
         }
-        None
+    }
+
+    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. Returns no
+    /// caller to wake, because the caller is the current thread.
+    pub(super) fn on_timeout(&mut self, id: &CommandId) {
+        let sequence = id.sequence();
+        let is_waiting = self.window.is_paused(sequence)
+            || self.window.is_ready(sequence)
+            || self.parked.contains_key(&id.number);
+        let blocker = self.blocker_of(sequence);
+        let Some(slot) = self.find(id) else { return };
+        slot.wait = None;
+        if is_waiting
+            && !slot.command.is_in_doubt
+            && let Some(rejection) = slot.attempts.rejection().cloned().or(blocker)
+        {
+            let slot = self.parked.remove(&id.number).or_else(|| self.window.remove(sequence, false));
+            drop(slot.map(|slot| self.reject(slot, rejection)));
+        }
+    }
+
+    /// Returns the failure of an earlier command, if only that keeps this one from being sent.
+    fn blocker_of(&self, sequence: u64) -> Option<Failure> {
+        let paused = self.window.first_paused()?;
+        let failure = self.window.get(paused)?.attempts.last_failure()?;
+        if (paused..self.window.end()).contains(&sequence) {
+            Some(failure.clone().before_sending())
+        } else {
+            None
+        }
+    }
+
+    /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
+    /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
+    pub(super) fn cancel(&mut self, id: &CommandId) {
+        let sequence = id.sequence();
+        let mut slot = self.held.remove(&id.number).or_else(|| self.parked.remove(&id.number));
+        if self.window.is_paused(sequence)
+            || (sequence >= self.window.end() && self.window.is_ready(sequence))
+        {
+            slot = self.window.remove(sequence, false);
+        }
+        if let Some(slot) = slot {
+            self.record_end(&slot.command);
+        }
+    }
+
+    /// Removes the first paused command from the window if it holds up others, and the group is not to blame. A
+    /// blocking call is retried later with a new sequence number, unless it may have been applied. Any other
+    /// command fails, and this method returns its caller to wake.
+    pub(super) fn step_aside(&mut self) -> Option<WakeUp> {
+        loop {
+            let sequence = self.window.first_paused()?;
+            let slot = self.window.get(sequence)?;
+            let rejection = slot.attempts.rejection()?;
+            let is_to_blame =
+                rejection.may_concern_one() || slot.overtaken >= OVERTAKEN_MAX || slot.is_too_late();
+            if !is_to_blame || self.window.is_last(sequence) {
+                return None;
+            }
+            let rejection = rejection.clone();
+            let mut slot = self.window.remove(sequence, false)?;
+            if !slot.command.is_blocking || slot.command.is_in_doubt {
+                return Some(self.reject(slot, rejection));
+            }
+            slot.is_alone = true;
+            self.parked.insert(slot.command.id.number, slot);
+        }
+    }
+
+    /// Makes the paused commands ready.
+    pub(super) fn resume(&mut self) {
+        self.window.resume(|slot| !slot.is_too_late());
+        for (number, slot) in mem::take(&mut self.parked) {
+            if slot.is_too_late() {
+                self.parked.insert(number, slot);
+            } else {
+                self.enter_window(slot);
+            }
+        }
     }
 
     /// Returns the next batch and its encoded commands, if one is due.
     pub(super) fn take_batch(&mut self) -> Option<(CommandBatch, Vec<Bytes>)> {
-        let first_outstanding = *self.slots.first_key_value()?.0;
-        let window = ..self.window_end();
-        let mut ready = self.ready.range(window).filter_map(|sequence| self.slots.get(sequence)).peekable();
-        let first = *ready.peek()?;
+        let first = self.window.sendable().next()?;
         if first.command.session.or(self.id).is_none() {
-            if self.is_opening {
-                return None;
-            }
-            self.is_opening = true;
-            let nonce = *self.nonce.get_or_insert_with(random_u64);
-            let open = SessionCommand::Open { nonce, options: self.options };
-            let batch =
-                CommandBatch { sequences: Vec::new(), attempt: attempt_of(ready), sent_at: Instant::now() };
-            return Some((batch, vec![open.encode()]));
+            return self.open();
         }
-        if !is_batch_due(self.ready.len(), first.command.payload.len(), self.in_flight) {
+        if !is_batch_due(self.window.ready_count(), first.command.payload.len(), self.window.in_flight()) {
             return None;
         }
-        let together = ready.take_while(|slot| !slot.is_alone && slot.command.session.or(self.id).is_some());
-        let count = batch_len(together.map(|slot| slot.command.payload.len()), BATCH_BYTES).max(1);
-        let mut sequences = Vec::with_capacity(count);
+        let may_share = |slot: &&QueuedCommand| !slot.is_alone && slot.command.session.or(self.id).is_some();
+        let sizes = self.window.sendable().take_while(may_share).map(|slot| slot.command.payload.len());
+        let count = batch_len(sizes, BATCH_BYTES).max(1);
+        let first_outstanding = self.window.first()?;
+        let is_ordered =
+            !matches!(self.order, OrderSupport::RefusedAt(at) if at.elapsed() < ORDER_RETRY_INTERVAL);
+        let sequences = self.window.send(count);
         let mut commands = Vec::with_capacity(count);
-        for _ in 0..count {
-            let sequence = self.ready.pop_first()?;
-            let Command { payload, session, .. } = &mut self.slots.get_mut(&sequence)?.command;
+        for &sequence in &sequences {
+            let Command { payload, session, .. } = &mut self.window.get_mut(sequence)?.command;
             *session = session.or(self.id);
-            commands.push(SessionCommand::encode_apply((*session)?, sequence, first_outstanding, payload));
-            sequences.push(sequence);
+            commands.push(SessionCommand::encode_apply(
+                (*session)?,
+                sequence,
+                first_outstanding,
+                is_ordered,
+                payload,
+            ));
         }
-        self.in_flight += count;
-        let slots = sequences.iter().filter_map(|sequence| self.slots.get(sequence));
-        let attempt = attempt_of(slots);
-        Some((CommandBatch { sequences, attempt, sent_at: Instant::now() }, commands))
+        let attempt = attempt_of(sequences.iter().filter_map(|sequence| self.window.get(*sequence)));
+        Some((CommandBatch { sequences, is_ordered, attempt, sent_at: Instant::now() }, commands))
+    }
+
+    /// Returns the request that opens a session, unless one is in flight.
+    fn open(&mut self) -> Option<(CommandBatch, Vec<Bytes>)> {
+        if self.is_opening {
+            return None;
+        }
+        self.is_opening = true;
+        let nonce = *self.nonce.get_or_insert_with(random_u64);
+        let open = SessionCommand::Open { nonce, options: self.options };
+        // A command of the abandoned session may still be on its way, and must not follow later ones.
+        let close = self.abandoned.map(SessionCommand::Close);
+        let commands = close.iter().chain([&open]).map(SessionCommand::encode).collect();
+        let attempt = attempt_of(self.window.sendable());
+        Some((
+            CommandBatch { sequences: Vec::new(), is_ordered: false, attempt, sent_at: Instant::now() },
+            commands,
+        ))
     }
 
     /// Handles the outcome of a request. Returns the callers to wake.
@@ -257,57 +386,70 @@ impl SessionState {
         if batch.sequences.is_empty() {
             return self.on_opened(batch, outcome);
         }
-        self.in_flight -= batch.sequences.len();
         let sequences = batch.sequences.iter().copied();
-        match outcome {
+        let callers = match outcome {
+            Err(Failure::Unsupported) if batch.is_ordered && !self.is_ordered() => {
+                self.order = OrderSupport::RefusedAt(Instant::now());
+                for sequence in sequences {
+                    self.window.resend(sequence);
+                }
+                Vec::new()
+            }
             Err(failure) => {
                 sequences.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
             }
             Ok(responses) => {
+                if batch.is_ordered && responses.iter().any(Option::is_some) {
+                    self.order = OrderSupport::Confirmed;
+                }
                 let mut responses = responses.into_iter();
                 sequences
                     .filter_map(|sequence| self.on_response(sequence, responses.next().flatten(), batch))
                     .collect()
             }
-        }
+        };
+        self.window.on_attempt_ended(batch.sequences.len());
+        callers
     }
 
     /// Handles the outcome of opening a session. A failure counts as a failed attempt for each waiting
     /// command. If the session was opened after all, the next attempt replaces it.
     fn on_opened(&mut self, batch: &CommandBatch, outcome: Result<Replies, Failure>) -> Vec<WakeUp> {
+        use SessionResponse::{Closed, Opened};
         self.is_opening = false;
-        let failure = match outcome.map(|mut responses| responses.pop().flatten()) {
-            Ok(Some(SessionResponse::Opened(id))) => {
-                self.id = Some(id);
+        let failure = match outcome.as_deref() {
+            Ok([Some(Opened(id))] | [Some(Closed), Some(Opened(id))]) => {
+                self.id = Some(*id);
+                self.abandoned = None;
                 self.nonce = None;
                 return Vec::new();
             }
             Ok(_) => Failure::Unreachable(Diagnosis::of("no response to the request to open a session")),
-            Err(failure) => failure.before_sending(),
+            Err(failure) => failure.clone().before_sending(),
         };
-        let later = self.ready.split_off(&self.window_end());
-        let waiting = mem::replace(&mut self.ready, later).into_iter();
+        let waiting = self.window.take_ready().into_iter();
         waiting.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
     }
 
     /// Arranges for a retry, or ends the command and returns its caller to wake.
     fn on_failure(&mut self, sequence: u64, failure: Failure, batch: &CommandBatch) -> Option<WakeUp> {
-        let slot = self.slots.get_mut(&sequence)?;
+        let slot = self.window.get_mut(sequence)?;
         slot.command.is_in_doubt |= failure.may_have_taken_effect();
         let is_rejected_again = failure.rejection_reason() == Some(RejectionReason::RejectedByLeader)
             && slot.attempts.rejection().is_some();
         if batch.sequences.len() > 1 && (failure.may_concern_one() || is_rejected_again) {
             slot.is_alone = true;
-            self.ready.insert(sequence);
+            self.window.resend(sequence);
         } else if let Err(failure) = slot.attempts.retry(failure, batch.sent_at) {
-            return self.end(sequence, |command| CommandResult::Rejected(failure, command));
+            let slot = self.window.remove(sequence, false)?;
+            return Some(self.reject(slot, failure));
         } else {
-            self.paused.insert(sequence);
+            self.pause(sequence);
         }
         None
     }
 
-    /// Completes a command or pauses it for a retry, depending on `response`, which is `None` if the outcome
+    /// Completes a command or arranges for a retry, depending on `response`, which is `None` if the outcome
     /// is unknown. Returns the caller to wake if the command has completed.
     fn on_response(
         &mut self,
@@ -315,77 +457,77 @@ impl SessionState {
         response: Option<SessionResponse>,
         batch: &CommandBatch,
     ) -> Option<WakeUp> {
-        use SessionRejection::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
-        let command = &mut self.slots.get_mut(&sequence)?.command;
-        let end = match response {
-            Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
-            Some(SessionResponse::Rejected(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
+        use SessionRejection::{Acknowledged, Expired, OutOfOrder, ResponseDiscarded, WindowFull};
+        let Some(response) = response else {
+            let failure = Failure::Undecided(Diagnosis::of("the server dropped the reply"));
+            return self.on_failure(sequence, failure, batch);
+        };
+        let was_applied = response.was_applied();
+        let command = &mut self.window.get_mut(sequence)?.command;
+        let result = match response {
+            SessionResponse::Applied(reply) => Ok(reply),
+            SessionResponse::Rejected(ResponseDiscarded) => Err(CallError::ReplyDiscarded),
             // The servers no longer know whether they applied the command. Retrying in a new session could
             // apply it twice.
-            Some(SessionResponse::Rejected(Expired | Acknowledged)) if command.is_in_doubt => {
-                Some(Err(CallError::UNDECIDED))
+            SessionResponse::Rejected(Expired | Acknowledged) if command.is_in_doubt => {
+                Err(CallError::UNDECIDED)
             }
-            Some(SessionResponse::Rejected(Expired)) => {
+            SessionResponse::Rejected(Expired) => {
                 if self.id == command.session {
                     self.id = None;
                 }
                 command.session = None;
-                None
+                self.pause(sequence);
+                return None;
             }
-            Some(SessionResponse::Rejected(WindowFull)) => None,
-            Some(_) => Some(Err(CallError::TypeMismatch)),
-            None => {
-                let failure = Failure::Undecided(Diagnosis::of("the server dropped the reply"));
-                return self.on_failure(sequence, failure, batch);
+            SessionResponse::Rejected(WindowFull) => {
+                self.pause(sequence);
+                return None;
             }
+            SessionResponse::Rejected(OutOfOrder) => {
+                self.on_out_of_order(sequence);
+                return None;
+            }
+            _ => Err(CallError::TypeMismatch),
         };
-        let Some(end) = end else {
-            self.paused.insert(sequence);
-            return None;
-        };
-        self.end(sequence, |_| CommandResult::Final(end))
+        let slot = self.window.remove(sequence, was_applied)?;
+        self.record_end(&slot.command);
+        Some(slot.caller.send_deferred(CommandResult::Final(result)))
     }
 
-    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. Returns no
-    /// caller to wake, because the caller is the current thread.
-    pub(super) fn on_timeout(&mut self, sequence: &Sequence) {
-        let sequence = sequence.get();
-        let Some(slot) = self.slots.get_mut(&sequence) else { return };
-        slot.wait = None;
-        if let Some(rejection) = slot.attempts.rejection().cloned()
-            && !slot.command.is_in_doubt
-            && (self.paused.remove(&sequence) || self.ready.remove(&sequence))
+    /// Handles a command that was committed, but not applied because its predecessor was missing.
+    fn on_out_of_order(&mut self, sequence: u64) {
+        if let Some(predecessor) = self.window.get_mut(sequence - 1)
+            && predecessor.was_rejected_by_leader()
         {
-            drop(self.end(sequence, |command| CommandResult::Rejected(rejection, command)));
+            predecessor.overtaken = predecessor.overtaken.saturating_add(1);
+        }
+        if let Some(slot) = self.window.get_mut(sequence) {
+            // The leader has accepted the command, so its earlier failures are over.
+            slot.attempts = Attempts::default();
+            slot.overtaken = 0;
+        }
+        self.window.resend(sequence);
+    }
+
+    /// Pauses a command until the backoff ends, unless its caller has dropped it.
+    fn pause(&mut self, sequence: u64) {
+        if self.window.get(sequence).is_some_and(|slot| !slot.caller.is_abandoned()) {
+            self.window.pause(sequence);
+        } else if let Some(slot) = self.window.remove(sequence, false) {
+            self.record_end(&slot.command);
         }
     }
 
-    /// Removes a command from the queue and passes the result to its caller.
-    fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> CommandResult) -> Option<WakeUp> {
-        let QueuedCommand { command, caller, .. } = self.slots.remove(&sequence)?;
-        Some(caller.send_deferred(end(command)))
+    /// Returns a command that has left the queue to its caller.
+    fn reject(&mut self, slot: QueuedCommand, failure: Failure) -> WakeUp {
+        self.record_end(&slot.command);
+        slot.caller.send_deferred(CommandResult::Rejected(failure, slot.command))
     }
 
-    /// Makes the paused commands ready, except abandoned ones.
-    pub(super) fn resume(&mut self) {
-        for sequence in mem::take(&mut self.paused) {
-            let Some(QueuedCommand { command, caller, attempts, wait, .. }) = self.slots.get(&sequence)
-            else {
-                continue;
-            };
-            // Skip a retry that could outlast the caller's timeout, which would turn a definite rejection
-            // into an unknown outcome.
-            let is_too_late = !command.is_in_doubt
-                && wait.is_some_and(|(since, timeout)| {
-                    attempts.may_outlast(timeout.saturating_sub(since.elapsed()))
-                });
-            if caller.is_abandoned() {
-                self.slots.remove(&sequence);
-            } else if is_too_late {
-                self.paused.insert(sequence);
-            } else {
-                self.ready.insert(sequence);
-            }
+    fn record_end(&mut self, command: &Command) {
+        if let Some(fifo) = command.fifo {
+            self.ended.push(Ended { fifo, number: command.id.number, saw_latest: false });
         }
     }
 }

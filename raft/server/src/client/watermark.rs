@@ -47,7 +47,7 @@ impl ReadWatermark {
         mark.index = mark.index.max(index);
     }
 
-    /// Records the reply to a command. Call this before the reply is returned to the application.
+    /// Records the reply to a command. Call this before the command ends.
     pub(super) fn record_write(&self) {
         self.0.lock().unindexed += 1;
     }

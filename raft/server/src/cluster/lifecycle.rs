@@ -1,14 +1,15 @@
-//! Keeps the `identity` file up to date, and stops a server that was removed or cannot continue.
+//! Keeps the data directory up to date, and stops a server that was removed or cannot continue.
 
 use std::sync::Arc;
 
 use super::{MetadataStore, Peers, Services, reconciler::Ticker};
 use crate::{
     data_dir::{DataDir, Stage},
+    error::ServerError,
     health::{Conditions, Kind},
     metadata::MemberInfo,
     node::StopReason,
-    replica::Replicas,
+    replica::{Replicas, Versions},
     task::until,
 };
 
@@ -17,16 +18,23 @@ pub(crate) struct Lifecycle {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    versions: Arc<Versions>,
     conditions: Conditions,
     directory: DataDir,
 }
 
 impl Lifecycle {
-    pub(crate) fn new(services: &Services, conditions: &Conditions, directory: DataDir) -> Self {
+    pub(crate) fn new(
+        services: &Services,
+        versions: &Arc<Versions>,
+        conditions: &Conditions,
+        directory: DataDir,
+    ) -> Self {
         Self {
             metadata: Arc::clone(&services.metadata),
             replicas: Arc::clone(&services.replicas),
             peers: Arc::clone(&services.peers),
+            versions: Arc::clone(versions),
             conditions: conditions.clone(),
             directory,
         }
@@ -36,7 +44,8 @@ impl Lifecycle {
     /// Then stops the server.
     pub(crate) async fn run(&mut self, ticker: &Ticker, removed: impl Future<Output = ()>) {
         until(removed, self.update_directory(ticker)).await;
-        self.store_stage(Stage::Removed);
+        let stored = self.directory.set_stage(Stage::Removed);
+        self.report(stored);
         self.stop_server(&StopReason::Removed);
     }
 
@@ -47,7 +56,7 @@ impl Lifecycle {
         self.peers.pool.close();
     }
 
-    /// Persists peer addresses whenever they change, and stops the server if its replica of the metadata
+    /// Persists peer addresses and the switch to ordered commands, and stops the server if its replica of the metadata
     /// group or the main group stops. Returns once the metadata shows that this server was removed.
     async fn update_directory(&mut self, ticker: &Ticker) {
         let mut has_failed = false;
@@ -59,27 +68,27 @@ impl Lifecycle {
                 has_failed = true;
                 self.stop_server(&reason);
             }
-            self.store_addresses();
+            let stored = self.store_changes();
+            self.report(stored);
             ticker.tick().await;
         }
     }
 
-    fn store_addresses(&mut self) {
-        let Stage::Member { info, log } = &self.directory.identity().stage else { return };
+    fn store_changes(&mut self) -> Result<(), ServerError> {
+        self.directory.set_ordered(self.versions.accepts_ordered())?;
+        let Stage::Member { info, log } = &self.directory.identity().stage else { return Ok(()) };
         let addresses = self.metadata.latest_addresses();
         if addresses == info.addresses {
-            self.conditions.clear(Kind::DirectoryUnwritable);
-            return;
+            return Ok(());
         }
         let has_had_peers = info.has_had_peers || addresses.len() > 1;
         let info = MemberInfo { addresses, has_had_peers, ..info.clone() };
-        self.store_stage(Stage::Member { info, log: *log });
+        self.directory.set_stage(Stage::Member { info, log: *log })
     }
 
-    fn store_stage(&mut self, stage: Stage) {
-        let error = self.directory.set_stage(stage).err();
+    fn report(&self, stored: Result<(), ServerError>) {
         let message =
             |error| format!("cannot persist a cluster change in the data directory (will retry): {error}");
-        self.conditions.set(Kind::DirectoryUnwritable, error.map(message));
+        self.conditions.set(Kind::DirectoryUnwritable, stored.err().map(message));
     }
 }

@@ -14,6 +14,7 @@ mod lifecycle;
 mod membership;
 mod metadata_store;
 mod operations;
+mod order;
 mod peers;
 mod placement;
 pub(crate) mod reconciler;
@@ -44,6 +45,7 @@ pub(crate) use self::{
     membership::MembershipController,
     metadata_store::MetadataStore,
     operations::Operations,
+    order::OrderSwitch,
     peers::Peers,
     placement::PlacementController,
     registration::Registrar,

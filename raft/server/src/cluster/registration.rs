@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker, startup::check_clocks};
+use super::{
+    MetadataStore, Peers, RESPONSE_TIMEOUT, Services, order::predates_order, reconciler::Ticker,
+    startup::check_clocks,
+};
 use crate::{
     group::GroupId,
     health::{Conditions, Kind, event},
@@ -14,6 +17,7 @@ use crate::{
     },
     node::RejectionReason,
     protocol::ErrorResponse,
+    replica::Versions,
     task::{sleep, timeout},
     util::backoff::BackoffRange,
 };
@@ -26,16 +30,23 @@ const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: D
 pub(crate) struct Registrar {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
+    versions: Arc<Versions>,
     conditions: Conditions,
     /// Whether this server's settings would make it create a cluster by itself if its directory were empty.
     creates_alone: bool,
 }
 
 impl Registrar {
-    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
+    pub(crate) fn new(
+        services: &Services,
+        versions: &Arc<Versions>,
+        conditions: &Conditions,
+        creates_alone: bool,
+    ) -> Self {
         Self {
             metadata: Arc::clone(&services.metadata),
             peers: Arc::clone(&services.peers),
+            versions: Arc::clone(versions),
             conditions: conditions.clone(),
             creates_alone,
         }
@@ -76,12 +87,21 @@ impl Registrar {
         }
     }
 
-    /// [Registers](Self::register) a joining server, unless its clock skew is too large.
+    /// [Registers](Self::register) a joining server, unless its release is too old or its clock skew too large.
     pub(crate) async fn serve_join(
         &self,
         new_member: NewMember,
         clock_ms: u64,
     ) -> Result<MemberInfo, ErrorResponse> {
+        if let Some(address) = new_member.address.get()
+            && self.versions.accepts_ordered()
+            && predates_order(&self.peers.pool, address).await
+        {
+            return Err(ErrorResponse::Failed(
+                "the cluster uses ordered commands, which this release of Quorate cannot apply; upgrade this server"
+                    .to_owned(),
+            ));
+        }
         match check_clocks(clock_ms) {
             Ok(()) => self.register(new_member).await,
             Err(apart) => Err(ErrorResponse::Failed(format!(

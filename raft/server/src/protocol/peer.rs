@@ -61,6 +61,9 @@ pub(crate) enum PeerRequest {
     /// Announces that the group's removal is committed. The server responds once it has applied the removal
     /// and stopped its replica, or has given up waiting for that.
     StopRemoved(GroupId),
+    /// Returns whether the server accepts [ordered commands](crate::sessions#order). A server that understands this
+    /// request can apply them.
+    AcceptsOrdered,
 }
 
 /// A replica's progress. All fields have default values if the replica is not running.

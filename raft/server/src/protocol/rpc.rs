@@ -104,6 +104,7 @@ rpcs! {
     Announce { server: ServerId, address: OptionalAddress } -> AnnounceReply as Value =
         PeerRequest::Announce { server, address };
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> as Value = PeerRequest::Versions(groups);
+    AcceptsOrdered -> bool as Value = PeerRequest::AcceptsOrdered;
     GetProgress { groups: Vec<GroupId> } -> Vec<ReplicaProgress> as Value = PeerRequest::Progress(groups);
     GetSummaries { groups: Vec<GroupId> } -> LogSummaries as Value = PeerRequest::Summaries(groups);
     GetEntries { group: GroupId, first: u64, last: u64 } -> Vec<Bytes> as Entries =

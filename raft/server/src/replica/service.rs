@@ -23,22 +23,29 @@ use crate::{
         internals::{HandleExt as _, Outcomes},
     },
     protocol::{Read, ReadResult, Replies},
+    sessions::SessionCommand,
     state::EncodingError,
     task::{timeout, until},
     util::text::quote,
 };
 
+/// A command is [ordered](crate::sessions#order), but the cluster may still have a server that cannot apply it.
+pub(crate) struct OrderPending;
+
 impl Replica {
-    /// Proposes session commands, unless servers running an older application version could not apply one of
-    /// them.
-    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
+    /// Proposes session commands, unless servers running an older release or application version could not apply
+    /// one of them.
+    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Result<Ticket<Replies>, OrderPending> {
+        if !self.versions.accepts_ordered() && commands.iter().any(|it| SessionCommand::is_ordered(it)) {
+            return Err(OrderPending);
+        }
         if let Some(index) = self.failed_at() {
-            return Ticket::rejected(RejectionReason::StateMachineFailed { index });
+            return Ok(Ticket::rejected(RejectionReason::StateMachineFailed { index }));
         }
         if self.is_version_pending(&commands) {
-            return Ticket::rejected(RejectionReason::VersionPending);
+            return Ok(Ticket::rejected(RejectionReason::VersionPending));
         }
-        self.node.propose_batch(commands, None, Outcomes::each)
+        Ok(self.node.propose_batch(commands, None, Outcomes::each))
     }
 
     /// Returns whether any command requires a newer state machine version than the active one. Commands are

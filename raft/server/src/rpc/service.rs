@@ -240,6 +240,7 @@ impl Dispatcher {
                 rpc::Join::encode(self.registrar.serve_join(new_member, clock_ms).await)
             }
             PeerRequest::Versions(groups) => rpc::GetVersions::encode(Ok(self.versions.support(&groups))),
+            PeerRequest::AcceptsOrdered => rpc::AcceptsOrdered::encode(Ok(self.versions.accepts_ordered())),
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => {
                 rpc::TransferLeader::encode(self.operations.transfer_from(group, to).await)

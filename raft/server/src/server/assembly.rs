@@ -19,7 +19,7 @@ use crate::{
     repair::Repairer,
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Replicas,
-        Resources, Runtime, Stores, read_threads,
+        Resources, Runtime, Stores, Versions, read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
     state::State,
@@ -194,8 +194,12 @@ impl StartingServer {
         let failures = Arc::new(Failures::open(directory, &skips, &settings.logger)?);
         // The main replica starts before the metadata is up to date, so it needs the skips from the join.
         skips.learn(GroupId::MAIN, 0, &info.skipped);
+        let versions = Arc::new(Versions::default());
+        if directory.is_ordered() {
+            versions.accept_ordered();
+        }
         Ok(Stores {
-            versions: Arc::default(),
+            versions,
             digests: Digests::new(settings.config.verify_interval),
             failures,
             skips,

@@ -126,6 +126,7 @@ fn requests(nonce: Nonce) -> Vec<Request> {
     requests.extend(operations().into_iter().map(|command| AdminRequest::Execute { id: 7, command }.into()));
     requests.push(PeerRequest::Progress(vec![GROUP]).into());
     requests.push(PeerRequest::StopRemoved(GROUP).into());
+    requests.push(PeerRequest::AcceptsOrdered.into());
     requests
 }
 
@@ -280,6 +281,7 @@ fn responses(nonce: Nonce) -> Vec<Response> {
         crate::admin::RejectionCause::UnknownGroup,
         "there is no group orders".to_owned(),
     ));
+    responses.push(Response::Applied(vec![Some(SessionResponse::Rejected(SessionRejection::OutOfOrder))]));
     responses
 }
 

@@ -152,6 +152,11 @@ impl<R: State> Server<R> {
         Self { main: self.main.with_follower_reads(), ..self.clone() }
     }
 
+    /// Like [`Group::ordered`], but returns a clone of the server.
+    pub fn ordered(&self) -> Self {
+        Self { main: self.main.ordered(), ..self.clone() }
+    }
+
     /// Returns an [`Admin`] that uses this handle's timeout and executes operations on this server.
     #[must_use]
     pub fn admin(&self) -> Admin {

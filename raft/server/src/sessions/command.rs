@@ -73,6 +73,7 @@ impl Default for SessionOptions {
 /// | `0x32` apply | session, sequence number, sequence number minus the first outstanding, the command |
 /// | `0x33` close | session |
 /// | `0x34` advance time | nothing |
+/// | `0x42` apply in order | as for `0x32` |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -96,6 +97,8 @@ pub enum SessionCommand {
         /// The lowest sequence number whose response the client is still waiting for. It is at most
         /// `sequence`. For lower numbers, nodes discard the stored responses and reject the commands.
         first_outstanding: u64,
+        /// Whether the command is applied only [in its place](super#order).
+        is_ordered: bool,
         /// The command for the state machine.
         command: Bytes,
     },
@@ -111,6 +114,7 @@ const OPEN: u8 = 0x31;
 const APPLY: u8 = 0x32;
 const CLOSE: u8 = 0x33;
 const ADVANCE_TIME: u8 = 0x34;
+const APPLY_ORDERED: u8 = 0x42;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the
 /// command.
@@ -128,6 +132,11 @@ impl SessionCommand {
         }
     }
 
+    /// Returns whether `encoded` is an ordered [`Apply`](Self::Apply).
+    pub(crate) fn is_ordered(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&APPLY_ORDERED)
+    }
+
     /// Encodes the command, with an empty timestamp.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -137,8 +146,8 @@ impl SessionCommand {
                 let numbers = [*nonce, milliseconds(options.timeout), options.window];
                 encode(OPEN, &numbers, b"")
             }
-            Self::Apply { session, sequence, first_outstanding, command } => {
-                Self::encode_apply(*session, *sequence, *first_outstanding, command)
+            Self::Apply { session, sequence, first_outstanding, is_ordered, command } => {
+                Self::encode_apply(*session, *sequence, *first_outstanding, *is_ordered, command)
             }
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
             Self::AdvanceTime => encode(ADVANCE_TIME, &[], b""),
@@ -150,11 +159,13 @@ impl SessionCommand {
         session: SessionId,
         sequence: u64,
         first_outstanding: u64,
+        is_ordered: bool,
         command: &[u8],
     ) -> Bytes {
         // `first_outstanding` never exceeds `sequence`, because this command is itself outstanding.
         let behind = sequence.saturating_sub(first_outstanding);
-        encode(APPLY, &[session.index.0, session.nonce, sequence, behind], command)
+        let kind = if is_ordered { APPLY_ORDERED } else { APPLY };
+        encode(kind, &[session.index.0, session.nonce, sequence, behind], command)
     }
 
     /// Decodes a command without copying its payload, which shares memory with `bytes`.
@@ -169,7 +180,7 @@ impl SessionCommand {
     pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().map_err(|_| FormatError::Corrupt)?;
-        if !(PLAIN..=ADVANCE_TIME).contains(&kind) {
+        if !matches!(kind, PLAIN..=ADVANCE_TIME | APPLY_ORDERED) {
             return Err(FormatError::UnknownFormat(kind));
         }
         let decoded = Self::decode_fields(kind, &mut rest);
@@ -194,11 +205,12 @@ impl SessionCommand {
                 let window = number(rest)?;
                 Self::Open { nonce, options: SessionOptions { timeout, window } }
             }
-            APPLY => {
+            APPLY | APPLY_ORDERED => {
                 let session = session(rest)?;
                 let sequence = number(rest)?;
                 let first_outstanding = sequence.checked_sub(number(rest)?)?;
-                Self::Apply { session, sequence, first_outstanding, command: mem::take(rest) }
+                let is_ordered = kind == APPLY_ORDERED;
+                Self::Apply { session, sequence, first_outstanding, is_ordered, command: mem::take(rest) }
             }
             CLOSE => Self::Close(session(rest)?),
             ADVANCE_TIME => Self::AdvanceTime,
@@ -249,19 +261,18 @@ mod tests {
         let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
         let command = || Bytes::from("do");
         // 300 is 44 + 2 · 128.
-        let commands: [(SessionCommand, u8, &[u8]); 5] = [
+        let apply = |is_ordered| SessionCommand::Apply {
+            session: SESSION,
+            sequence: 7,
+            first_outstanding: 5,
+            is_ordered,
+            command: command(),
+        };
+        let commands: [(SessionCommand, u8, &[u8]); 6] = [
             (SessionCommand::Plain(command()), 0x30, b"do"),
             (SessionCommand::Open { nonce: 9, options }, 0x31, &[9, 1, 2]),
-            (
-                SessionCommand::Apply {
-                    session: SESSION,
-                    sequence: 7,
-                    first_outstanding: 5,
-                    command: command(),
-                },
-                0x32,
-                &[128 + 44, 2, 9, 7, 2, b'd', b'o'],
-            ),
+            (apply(false), 0x32, &[128 + 44, 2, 9, 7, 2, b'd', b'o']),
+            (apply(true), 0x42, &[128 + 44, 2, 9, 7, 2, b'd', b'o']),
             (SessionCommand::Close(SESSION), 0x33, &[128 + 44, 2, 9]),
             (SessionCommand::AdvanceTime, 0x34, &[]),
         ];
@@ -280,6 +291,7 @@ mod tests {
             session,
             sequence: u64::MAX,
             first_outstanding: 0,
+            is_ordered: true,
             command: Bytes::new(),
         };
         assert_eq!(apply.encode().len(), HEAD_BYTES);
@@ -309,7 +321,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_round_trip_or_fail_to_decode(kind in 0x2fu8..0x37, tail in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_round_trip_or_fail_to_decode(kind in prop_oneof![0x2fu8..0x37, 0x41u8..0x44], tail in prop::collection::vec(any::<u8>(), 0..60)) {
             let bytes = Bytes::from([&[kind][..], &tail].concat());
             if let Ok(command) = SessionCommand::decode(&bytes) {
                 prop_assert_eq!(SessionCommand::decode(&command.encode()), Ok(command));

@@ -10,6 +10,11 @@
 //! Each group has a [`SessionTable`]. The responses are part of the replicated state, so they survive leader
 //! changes, restarts and snapshots.
 //!
+//! # Order
+//! An **ordered** command is applied only if its predecessor was, or if the client has acknowledged all lower
+//! sequence numbers, so that none of them can be applied anymore. Otherwise it leaves no trace, and the client
+//! retries from the gap. Each command is therefore applied in its place or never.
+//!
 //! # When a session ends
 //! A session ends at the same log entry on all nodes, for one of three reasons:
 //!

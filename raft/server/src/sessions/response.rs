@@ -21,6 +21,13 @@ pub(crate) enum SessionResponse {
     Rejected(SessionRejection),
 }
 
+impl SessionResponse {
+    /// Returns whether the state machine has applied the command, on this attempt or an earlier one.
+    pub(crate) const fn was_applied(&self) -> bool {
+        matches!(self, Self::Applied(_) | Self::Rejected(SessionRejection::ResponseDiscarded))
+    }
+}
+
 /// The reason why a committed command was not passed to the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -47,10 +54,13 @@ pub(crate) enum SessionRejection {
          results from a query instead"
     )]
     ResponseDiscarded,
+    /// The command is [ordered](super#order), and its predecessor has not been applied.
+    #[error("the previous command of the session has not been applied; retry from that command")]
+    OutOfOrder,
 }
 
 quorate_consensus::debug_with_message! {
-    SessionRejection: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded
+    SessionRejection: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded, OutOfOrder
 }
 
 /// The reply to an applied command, as stored in a session.

@@ -174,8 +174,9 @@ impl SessionTable {
             SessionCommand::Open { nonce, options } => {
                 SessionResponse::Opened(self.open(index, nonce, options))
             }
-            SessionCommand::Apply { session, sequence, first_outstanding, ref command } => {
-                match self.touch(session, index, first_outstanding).and_then(|state| state.stored(sequence)) {
+            SessionCommand::Apply { session, sequence, first_outstanding, is_ordered, ref command } => {
+                let state = self.touch(session, index, first_outstanding);
+                match state.and_then(|state| state.stored(sequence, is_ordered)) {
                     Ok(Some(reply)) => SessionResponse::Applied(reply),
                     Ok(None) => {
                         let reply = apply(command)?;
@@ -327,14 +328,21 @@ fn large_bytes(response: &Option<Reply>) -> Option<u64> {
 
 impl SessionState {
     /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
-    fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRejection> {
+    fn stored(&self, sequence: u64, is_ordered: bool) -> Result<Option<Reply>, SessionRejection> {
         match self.responses.get(&sequence) {
             // Responses below `first_outstanding` were discarded, so their commands would otherwise look new.
             _ if sequence < self.first_outstanding => Err(SessionRejection::Acknowledged),
             Some(response) => response.clone().map(Some).ok_or(SessionRejection::ResponseDiscarded),
             None if sequence - self.first_outstanding >= self.window => Err(SessionRejection::WindowFull),
+            None if is_ordered && !self.is_next(sequence) => Err(SessionRejection::OutOfOrder),
             None => Ok(None),
         }
+    }
+
+    /// Returns whether no earlier command can be applied anymore. This depends only on records, so it is the same
+    /// on all replicas.
+    fn is_next(&self, sequence: u64) -> bool {
+        sequence == self.first_outstanding || self.responses.contains_key(&(sequence - 1))
     }
 
     /// Returns the log time after which the session expires.

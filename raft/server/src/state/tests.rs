@@ -177,7 +177,7 @@ fn sessions_keep_replies_and_report_unknown_commands() {
     let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() }.encode();
     let Ok(Some(SessionResponse::Opened(session))) = machine.apply_next(open.clone()) else { panic!() };
     let apply = |sequence, command| {
-        SessionCommand::Apply { session, sequence, first_outstanding: 1, command }.encode()
+        SessionCommand::Apply { session, sequence, first_outstanding: 1, is_ordered: true, command }.encode()
     };
     let replied = |before: Option<Name>| {
         Some(SessionResponse::Applied(Reply::User(encode(&Ok::<_, String>(before)).unwrap())))

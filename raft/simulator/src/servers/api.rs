@@ -135,6 +135,13 @@ pub(super) enum Request {
     WatchQuery(Consistency, Query),
 }
 
+impl Request {
+    /// Returns the number of the command that this request sends, if the ledger counts it.
+    pub(super) const fn command_number(&self) -> Option<u64> {
+        if let Self::Call(command) = self { command.number() } else { None }
+    }
+}
+
 /// An administrative operation. Servers are given by their addresses.
 #[derive(Clone, Debug)]
 pub(super) enum AdminRequest {
@@ -174,6 +181,9 @@ pub(super) trait Handle: Send + Sync {
 
     /// Sends a command and returns its type-erased pending result.
     fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
+
+    /// See [`Group::ordered`].
+    fn ordered(&self) -> Arc<dyn Handle>;
 
     fn id(&self) -> Option<GroupId>;
 
@@ -561,6 +571,13 @@ impl<S: AnyLedger> Handle for TypedHandle<S> {
 
     fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
         Box::new(known::<S::Command>(command).map(|command| self.group.call_async(command)))
+    }
+
+    fn ordered(&self) -> Arc<dyn Handle> {
+        match &self.local {
+            Some(local) => local_handle(local.ordered()),
+            None => Arc::new(Self { group: self.group.ordered(), local: None }),
+        }
     }
 
     fn id(&self) -> Option<GroupId> {

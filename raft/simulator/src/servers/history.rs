@@ -13,6 +13,7 @@ use crate::violation::{BrokenGuarantee, Violation, ensure};
 pub(super) const LINEARIZABILITY: &str = "linearizability";
 pub(super) const MONOTONIC_READS: &str = "monotonic reads";
 pub(super) const LOG_TIME: &str = "log time accuracy";
+pub(super) const ORDER: &str = "order of a handle's requests";
 const EXACTLY_ONCE: &str = "exactly-once execution";
 const DURABILITY: &str = "durability of acknowledged commands";
 
@@ -42,6 +43,32 @@ pub(super) struct History {
     time_samples: Vec<TimeSample>,
     /// The commands that must never be applied, because they were rejected or sent to an earlier cluster.
     pub(super) rejected: BTreeSet<u64>,
+    /// The commands of each handle, in the order in which their submissions ended.
+    pub(super) submissions: BTreeMap<u64, Vec<Submission>>,
+}
+
+/// A command that was passed to a handle.
+#[derive(Clone, Copy)]
+pub(super) struct Submission {
+    pub(super) number: u64,
+    /// How many of the handle's submissions had ended when this one began. Several threads may submit at once.
+    pub(super) earlier: usize,
+}
+
+/// Checks that no command of a handle was applied before one that was submitted earlier.
+fn check_order(submissions: &[Submission], contents: &Contents) -> Result<(), BrokenGuarantee> {
+    // The position and number of the last applied command in each prefix of `submissions`.
+    let mut latest = vec![None];
+    for Submission { number, earlier } in submissions {
+        let applied = contents.positions.get(number).map(|position| (*position, *number));
+        if let (Some((position, _)), Some((other_position, other))) = (applied, latest[*earlier]) {
+            ensure(position > other_position, ORDER, || {
+                format!("command {number} was submitted after command {other}, but applied before it")
+            })?;
+        }
+        latest.push(applied.max(latest[latest.len() - 1]));
+    }
+    Ok(())
 }
 
 /// Returns an error if the state machine detected a violation of its contract.
@@ -122,7 +149,7 @@ impl History {
         kept
     }
 
-    /// Checks that a fully caught-up replica has every acknowledged command and no rejected one.
+    /// Checks that a fully caught-up replica has every acknowledged command and no rejected one, in order.
     pub(super) fn check_end(&self, contents: &Contents) -> Result<(), BrokenGuarantee> {
         for (number, position) in &self.acknowledged {
             let found = contents.positions.get(number);
@@ -135,7 +162,7 @@ impl History {
                 format!("command {number} was applied although it was rejected or sent to another cluster")
             })?;
         }
-        Ok(())
+        self.submissions.values().try_for_each(|submissions| check_order(submissions, contents))
     }
 }
 
@@ -163,6 +190,12 @@ mod tests {
         assert_eq!(broken(history.check_end(&contents)), Some(DURABILITY));
         assert_eq!(broken(history.truncated(1).check_end(&contents)), None);
         contents.positions.extend([(7, 2), (8, 3)]);
+        assert_eq!(broken(history.check_end(&contents)), None);
+        let submitted =
+            |earlier| vec![Submission { number: 8, earlier: 0 }, Submission { number: 7, earlier }];
+        history.submissions.insert(1, submitted(1));
+        assert_eq!(broken(history.check_end(&contents)), Some(ORDER));
+        history.submissions.insert(1, submitted(0));
         assert_eq!(broken(history.check_end(&contents)), None);
         history.rejected.insert(8);
         assert_eq!(broken(history.check_end(&contents)), Some(EXACTLY_ONCE));

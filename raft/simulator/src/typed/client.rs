@@ -5,12 +5,19 @@ use std::{
     borrow::Borrow,
     fmt,
     marker::PhantomData,
+    pin::Pin,
     rc::Rc,
+    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use quorate::{Consistency, GroupApi, client::CallError, internals::Sealed, state::State};
+use quorate::{
+    Consistency, GroupApi, Pending,
+    client::CallError,
+    internals::{Sealed, Waitable, pending},
+    state::State,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::erased::{decoded, encoded, encoded_command};
@@ -28,15 +35,24 @@ pub(crate) enum Release {
 /// [`GroupApi`], so application code can accept it in place of a [`Group`](quorate::Group).
 ///
 /// Its methods block while the other clients and the servers run. Consecutive requests are usually a few
-/// milliseconds apart, but the gap is sometimes much longer, as on a busy machine.
+/// milliseconds apart, but the gap is sometimes much longer, as on a busy machine. The `*_async` methods leave no
+/// gap. Collect their results with [`Pending::wait`], in the task that sent them.
 pub struct SimulatedClient<S> {
     thread: Rc<dyn ClientThread>,
-    group: usize,
-    release: Release,
+    handle: UserHandle,
     consistency: Consistency,
     /// `None` lets the simulator choose the timeout of each request.
     timeout: Option<Duration>,
     state: PhantomData<fn() -> S>,
+}
+
+/// Identifies the handle through which a workload sends a request.
+#[derive(Clone, Copy)]
+pub(crate) struct UserHandle {
+    pub(crate) group: usize,
+    pub(crate) release: Release,
+    /// Set if the handle is [ordered](SimulatedClient::ordered).
+    pub(crate) order: Option<u64>,
 }
 
 /// An encoded request from a workload.
@@ -54,11 +70,14 @@ pub(crate) trait ClientThread {
     fn sleep(&self, time: Duration);
     fn send(
         &self,
-        group: usize,
-        release: Release,
+        handle: UserHandle,
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<Bytes, CallError>;
+    /// Sends a request without waiting for its result.
+    fn begin(&self, handle: UserHandle, request: UserRequest) -> Pending<Bytes>;
+    /// Returns the number of a new ordered handle.
+    fn new_order(&self) -> u64;
     /// Returns the application release, if any, in which `group` uses the state machine type `state`.
     fn release_of(&self, group: usize, state: TypeId) -> Option<Release>;
 }
@@ -74,8 +93,7 @@ impl<S: State> SimulatedClient<S> {
         };
         Self {
             thread,
-            group,
-            release,
+            handle: UserHandle { group, release, order: None },
             consistency: Consistency::Linearizable,
             timeout: None,
             state: PhantomData,
@@ -109,6 +127,28 @@ impl<S: State> SimulatedClient<S> {
         self.send(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
     }
 
+    /// Like [`call`](Self::call), but does not block.
+    pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+        self.begin(UserRequest::Call(encoded_command(command.borrow())))
+    }
+
+    /// Like [`query`](Self::query), but does not block.
+    pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
+        self.begin(UserRequest::Query { query: encoded(query.borrow()), consistency: self.consistency })
+    }
+
+    /// Like [`watch`](Self::watch), but does not block.
+    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+        let query = encoded(query.borrow());
+        self.begin(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
+    }
+
+    /// Returns a handle whose reads keep their place, like [`Group::ordered`](quorate::Group::ordered).
+    #[must_use]
+    pub fn ordered(&self) -> Self {
+        Self { handle: UserHandle { order: Some(self.thread.new_order()), ..self.handle }, ..self.clone() }
+    }
+
     /// Returns a handle whose requests have this timeout. By default, the simulator chooses timeouts between a
     /// millisecond and ten seconds.
     #[must_use]
@@ -129,11 +169,12 @@ impl<S: State> SimulatedClient<S> {
     #[must_use]
     #[track_caller]
     pub fn group<T: State>(&self, number: usize) -> SimulatedClient<T> {
-        SimulatedClient {
+        let group = SimulatedClient {
             timeout: self.timeout,
             consistency: self.consistency,
             ..SimulatedClient::new(Rc::clone(&self.thread), number)
-        }
+        };
+        if self.handle.order.is_some() { group.ordered() } else { group }
     }
 
     /// Returns this client's ID. Clients are numbered from 0, starting with the first group's clients.
@@ -155,8 +196,25 @@ impl<S: State> SimulatedClient<S> {
     }
 
     fn send<T: DeserializeOwned>(&self, request: UserRequest) -> Result<T, CallError> {
-        let reply = self.thread.send(self.group, self.release, request, self.timeout)?;
+        let reply = self.thread.send(self.handle, request, self.timeout)?;
         Ok(decoded(&reply))
+    }
+
+    fn begin<T: DeserializeOwned>(&self, request: UserRequest) -> Pending<T> {
+        pending(Decoding(self.thread.begin(self.handle, request)))
+    }
+}
+
+/// Decodes the result of a request.
+struct Decoding(Pending<Bytes>);
+
+impl<T: DeserializeOwned> Waitable<T, CallError> for Decoding {
+    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        Ok(decoded(&self.0.wait(timeout)?))
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        Pin::new(&mut self.0).poll(context).map_ok(|reply| decoded(&reply))
     }
 }
 
@@ -175,6 +233,22 @@ impl<S: State> GroupApi<S> for SimulatedClient<S> {
 
     fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
         Self::watch(self, query, seen)
+    }
+
+    fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
+        Self::call_async(self, command)
+    }
+
+    fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
+        Self::query_async(self, query)
+    }
+
+    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+        Self::watch_async(self, query, seen)
+    }
+
+    fn ordered(&self) -> Self {
+        Self::ordered(self)
     }
 
     fn with_timeout(&self, timeout: Duration) -> Self {

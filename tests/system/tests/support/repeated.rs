@@ -34,7 +34,8 @@ impl Repeated {
             opened.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap();
         let session = SessionId { index: LogIndex(index), nonce: 7 };
         let command = quorate::state::encode(command).unwrap();
-        let command = SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command };
+        let command =
+            SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, is_ordered: false, command };
         let response = commit(addresses, &options, group, &command.encode());
         assert!(response.starts_with("Applied([Some(Applied("), "{response}");
         Self { options, command, response }

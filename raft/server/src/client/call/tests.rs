@@ -16,6 +16,7 @@ use crate::{
     protocol::{BATCH_MAX, Replies},
     sessions::{SessionCommand, SessionOptions, SessionResponse, tests::Replica},
     task::{InlineTask, block_on},
+    util::oneshot,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,6 +40,10 @@ enum Event {
     NoLeader,
     /// The command needs a newer state machine version.
     VersionPending,
+    /// The leader rejects the forwarded command, without saying why.
+    RejectedByLeader,
+    /// The server is of an earlier release.
+    Unsupported,
     /// The request is delivered normally.
     Delivered,
 }
@@ -56,6 +61,8 @@ struct Remote {
     held: Mutex<Option<Vec<Held>>>,
     /// The number of commands in each request so far.
     requests: Mutex<Vec<usize>>,
+    /// Whether each command so far was ordered.
+    kinds: Mutex<Vec<bool>>,
     /// Clients waiting for a leader.
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
 }
@@ -67,6 +74,9 @@ impl Remote {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
             return Err(failure(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry }));
         }
+        if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "disliked")) {
+            return Err(failure(RejectionReason::RejectedByLeader));
+        }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
@@ -74,6 +84,8 @@ impl Remote {
             (Event::OtherCluster, _) => return Err(Failure::Permanent(OTHER_CLUSTER)),
             (Event::NoLeader, _) => return Err(failure(RejectionReason::NoLeader)),
             (Event::VersionPending, _) => return Err(failure(RejectionReason::VersionPending)),
+            (Event::RejectedByLeader, _) => return Err(failure(RejectionReason::RejectedByLeader)),
+            (Event::Unsupported, _) => return Err(Failure::Unsupported),
             (Event::Stopped, _) => return Err(failure(RejectionReason::Stopped)),
             (Event::RequestLost, _) => return Err(Failure::NoResponse(Diagnosis::of("down"))),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
@@ -107,6 +119,7 @@ impl Remote {
 impl Route for Remote {
     fn propose(&self, commands: Vec<Bytes>, _: Attempt, on_replies: OnReplies) {
         self.requests.lock().push(commands.len());
+        self.kinds.lock().extend(commands.iter().map(|command| SessionCommand::is_ordered(command)));
         let commands: Vec<_> =
             commands.iter().map(|command| SessionCommand::decode(command).unwrap()).collect();
         let outcome = self.outcome(&commands);
@@ -162,8 +175,16 @@ fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
     Ok(str::from_utf8(&count).unwrap().parse().unwrap())
 }
 
+fn begin(session: &Session, command: &str, is_blocking: bool) -> Call<Reply> {
+    session.call(Command::new(command.into(), None, is_blocking), Ok)
+}
+
+fn call_async(session: &Session, command: &str) -> Call<Reply> {
+    begin(session, command, false)
+}
+
 fn call(session: &Session, command: &str) -> Result<u64, CallError> {
-    count(session.call(command.into(), Ok).wait(TIMEOUT))
+    count(begin(session, command, true).wait(TIMEOUT))
 }
 
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
@@ -191,7 +212,7 @@ fn live_through(events: &[Event], is_task: bool) {
     let remote = Arc::new(Remote::default());
     remote.events.lock().extend(events);
     let session = session(&remote, 1_024);
-    let mut one = session.call("one".into(), Ok);
+    let mut one = call_async(&session, "one");
     let end = if is_task { block_on(poll_fn(|context| one.poll(context))) } else { one.wait(TIMEOUT) };
 
     let times = remote.replica.lock().times("one");
@@ -242,7 +263,7 @@ fn commands_queued_while_the_session_opens_are_sent_in_one_request() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
-    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into(), Ok));
+    let mut calls = ["one", "two", "three"].map(|command| call_async(&session, command));
     assert_eq!([remote.release(), remote.release()], [1, 1]);
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Ok(2), Ok(3)]);
 }
@@ -253,7 +274,7 @@ fn queued_commands_retry_after_session_open_fails() {
     remote.hold();
     let session = session(&remote, 2);
     remote.events.lock().push_back(Event::Unreachable);
-    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into(), Ok));
+    let mut calls = ["one", "two", "three"].map(|command| call_async(&session, command));
     assert_eq!(remote.release(), 1);
     remote.stop_holding();
     assert_eq!(calls.each_mut().map(|call| count(call.wait(TIMEOUT))), [Ok(1), Ok(2), Ok(3)]);
@@ -263,7 +284,7 @@ fn queued_commands_retry_after_session_open_fails() {
 fn commands_are_batched_in_order_only_under_load() {
     let (remote, session) = open(1_024);
     remote.hold();
-    let calls: Vec<_> = (0..1_000).map(|_| session.call("command".into(), Ok)).collect();
+    let calls: Vec<_> = (0..1_000).map(|_| call_async(&session, "command")).collect();
     remote.stop_holding();
     let requests = remote.requests.lock().clone();
     assert_eq!(requests[..7], [1, 1, 1, 1, 1, 2, 2]);
@@ -276,7 +297,7 @@ fn rejected_command_does_not_fail_its_batch() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
-    let mut calls = ["one", "large", "two"].map(|command| session.call(command.into(), Ok));
+    let mut calls = ["one", "large", "two"].map(|command| call_async(&session, command));
     remote.stop_holding();
     let too_large = rejected(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry });
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Err(too_large), Ok(2)]);
@@ -286,7 +307,7 @@ fn rejected_command_does_not_fail_its_batch() {
 fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
     let (remote, session) = open(2);
     remote.hold();
-    let calls = [(); 5].map(|()| session.call("command".into(), Ok));
+    let calls = [(); 5].map(|()| call_async(&session, "command"));
     assert_eq!([(); 4].map(|()| remote.release()), [2, 2, 1, 0], "nobody waits for the commands");
     assert!(calls.into_iter().map(|mut call| count(call.wait(Duration::ZERO)).unwrap()).eq(2..=6));
 }
@@ -295,8 +316,8 @@ fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
 fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
     let (remote, session) = open(2);
     remote.hold();
-    drop([(); 10].map(|()| session.call("dropped".into(), Ok)));
-    let mut later = session.call("later".into(), Ok);
+    drop([(); 10].map(|()| call_async(&session, "dropped")));
+    let mut later = call_async(&session, "later");
     assert_eq!([(); 3].map(|()| remote.release()), [2, 1, 0]);
     assert_eq!(count(later.wait(Duration::ZERO)), Ok(4));
 }
@@ -305,7 +326,7 @@ fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
 fn synchronous_responses_do_not_overflow_stack() {
     let (remote, session) = open(2);
     remote.hold();
-    let mut calls: Vec<_> = (0..20_000).map(|_| session.call("command".into(), Ok)).collect();
+    let mut calls: Vec<_> = (0..20_000).map(|_| call_async(&session, "command")).collect();
     remote.stop_holding();
     assert!(calls.iter_mut().all(|call| call.wait(Duration::ZERO).is_ok()));
 }
@@ -319,27 +340,35 @@ fn unawaited_command_does_not_block_later_commands() {
         (&[RequestLost], &[Ok(())]),
         (&[AnswerLost], &[Ok(()), Err(CallError::AlreadyReturned)]),
         (&[AnswerLost, SessionEnded], &[Err(UNDECIDED)]),
-        (&[Stopped], &[Err(rejected(RejectionReason::Stopped)), Ok(())]),
+        (&[Stopped], &[Err(rejected(RejectionReason::Stopped)), Err(rejected(RejectionReason::Stopped))]),
         (&[AnswerLost, Stopped], &[Err(UNDECIDED), Err(UNDECIDED)]),
     ];
     for (events, results) in cases {
         let (remote, session) = open(2);
         remote.events.lock().extend(events);
-        let mut kept = session.call("kept".into(), Ok);
+        let mut kept = call_async(&session, "kept");
         wait_until("the command is retried", || remote.events.lock().is_empty());
         (0..5).for_each(|_| assert!(call(&session, "later").is_ok(), "{events:?}"));
         for result in results {
             assert_eq!(kept.wait(TIMEOUT).map(drop), *result, "{events:?}");
         }
-        assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
+        assert_eq!(remote.replica.lock().times("kept"), u64::from(events != [Stopped]), "{events:?}");
     }
+}
+
+#[test]
+fn waiting_again_retries_the_last_command() {
+    let (remote, session) = open(2);
+    remote.events.lock().push_back(Event::Stopped);
+    let mut kept = call_async(&session, "kept");
+    assert_eq!([(); 2].map(|()| count(kept.wait(TIMEOUT))), [Err(rejected(RejectionReason::Stopped)), Ok(2)]);
 }
 
 #[test]
 fn waiting_again_on_an_undecided_command_returns_its_original_reply() {
     let (remote, session) = open(2);
     remote.events.lock().extend([Event::AnswerLost, Event::Stopped]);
-    let mut kept = session.call("kept".into(), Ok);
+    let mut kept = call_async(&session, "kept");
     assert_eq!([(); 2].map(|()| count(kept.wait(TIMEOUT))), [Err(UNDECIDED), Ok(2)]);
     assert_eq!(remote.replica.lock().times("kept"), 1);
 }
@@ -350,7 +379,7 @@ fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
     for (event, error) in [(Event::Unreachable, nothing_done), (Event::RequestLost, CallError::TimedOut)] {
         let (remote, session) = open(2);
         remote.events.lock().extend([event].into_iter().chain([Event::Unreachable; 10_000]));
-        let mut kept = session.call("kept".into(), Ok);
+        let mut kept = call_async(&session, "kept");
         // On a busy machine, an attempt may be in progress at the timeout.
         let errors = std::iter::repeat_with(|| kept.wait(Duration::from_millis(30)).unwrap_err());
         assert!(errors.take(100).any(|found| found == error), "{event:?}");
@@ -366,7 +395,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
         let (remote, session) = open(2);
         pause_for_long(&session);
         remote.events.lock().push_back(event);
-        let _kept = session.call("kept".into(), Ok);
+        let _kept = call_async(&session, "kept");
         let waiting = mem::take(&mut *remote.waiting.lock());
         waiting.into_iter().for_each(|waiting| waiting.send(()));
         assert_eq!(remote.replica.lock().times("kept"), asked, "{event:?}");
@@ -377,7 +406,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
 fn dropped_session_closes_after_its_commands_complete() {
     let (remote, session) = open(2);
     remote.hold();
-    let mut calls = [(); 3].map(|()| session.call("command".into(), Ok));
+    let mut calls = [(); 3].map(|()| call_async(&session, "command"));
     drop(session);
     assert_eq!(remote.replica.lock().table.usage().sessions, 1);
     remote.stop_holding();
@@ -397,18 +426,20 @@ fn sessions_opened_at_the_same_index_of_different_logs_are_distinct() {
 }
 
 #[test]
-fn rejected_command_leaves_the_window_and_takes_effect_once() {
-    let cases: [(&[Event], _); 3] = [
-        (&[Event::VersionPending], Ok(7)),
-        (&[Event::Unreachable], Ok(7)),
-        (&[Event::AnswerLost, Event::VersionPending], Err(UNDECIDED)),
+fn command_that_alone_is_rejected_never_holds_up_others() {
+    let version_pending = Err(rejected(RejectionReason::VersionPending));
+    let cases: [(&[Event], _, _, _); 4] = [
+        (&[Event::VersionPending], true, Ok(7), 1),
+        (&[Event::VersionPending], false, version_pending, 0),
+        (&[Event::AnswerLost, Event::VersionPending], true, Err(UNDECIDED), 1),
+        (&[Event::AnswerLost, Event::VersionPending], false, Err(UNDECIDED), 1),
     ];
-    for (events, result) in cases {
+    for (events, is_blocking, result, times) in cases {
         let (remote, session) = open(2);
         pause_for_long(&session);
         let end_pause = || session.queue.update(|state| state.on_leader(true));
         remote.events.lock().extend(events);
-        let mut kept = session.call("kept".into(), Ok);
+        let mut kept = begin(&session, "kept", is_blocking);
         if events.len() > 1 {
             end_pause();
         }
@@ -418,6 +449,79 @@ fn rejected_command_leaves_the_window_and_takes_effect_once() {
         end_pause();
         assert_eq!(count(kept.wait(TIMEOUT)), result);
         assert!(kept.wait(TIMEOUT).is_err());
-        assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
+        assert_eq!(remote.replica.lock().times("kept"), times, "{events:?}");
     }
+}
+
+#[test]
+fn commands_are_applied_in_order_after_any_failure_of_the_group() {
+    use Event::{AnswerLost, Delivered, NoLeader, RejectedByLeader, RequestLost, SessionEnded, Unreachable};
+    for event in [Unreachable, RequestLost, AnswerLost, SessionEnded, NoLeader, RejectedByLeader] {
+        let (remote, session) = open(1_024);
+        remote.hold();
+        remote.events.lock().extend([Delivered, event]);
+        let calls: Vec<_> = (0..300).map(|_| call_async(&session, "command")).collect();
+        remote.stop_holding();
+        let counts: Vec<_> = calls.into_iter().map(|mut call| count(call.wait(TIMEOUT)).unwrap()).collect();
+        assert!(counts.iter().copied().eq(2..=301), "{event:?}: {counts:?}");
+        assert!(
+            remote.requests.lock().iter().sum::<usize>() <= 601,
+            "{event:?}: no command is sent three times"
+        );
+    }
+}
+
+#[test]
+fn command_behind_a_paused_one_times_out_with_its_rejection() {
+    let (remote, session) = open(4);
+    pause_for_long(&session);
+    remote.events.lock().push_back(Event::NoLeader);
+    let [mut first, mut second, mut third] = ["one", "two", "three"].map(|it| call_async(&session, it));
+    assert_eq!(count(second.wait(Duration::ZERO)), Err(rejected(RejectionReason::NoLeader)));
+    session.queue.update(|state| state.on_leader(true));
+    assert_eq!([count(first.wait(TIMEOUT)), count(third.wait(TIMEOUT))], [Ok(2), Ok(3)]);
+    assert_eq!(count(second.wait(TIMEOUT)), Err(rejected(RejectionReason::NoLeader)));
+}
+
+#[test]
+fn command_that_the_leader_keeps_rejecting_fails_once_it_accepts_the_next() {
+    let (remote, session) = open(4);
+    remote.hold();
+    let [mut disliked, mut next] = ["disliked", "next"].map(|it| call_async(&session, it));
+    wait_until("the next command is applied", || {
+        remote.release();
+        remote.replica.lock().times("next") == 1
+    });
+    remote.stop_holding();
+    assert_eq!(count(disliked.wait(TIMEOUT)), Err(rejected(RejectionReason::RejectedByLeader)));
+    assert_eq!(count(next.wait(TIMEOUT)), Ok(2));
+}
+
+#[test]
+fn abandoned_session_is_closed_before_its_successor_opens() {
+    let remote = Arc::new(Remote::default());
+    let options = SessionOptions { timeout: Duration::from_millis(20), ..SessionOptions::default() };
+    let session = Session { queue: RequestQueue::new(Arc::clone(&remote) as _, options, None) };
+    assert_eq!(call(&session, "one"), Ok(1));
+    thread::sleep(options.timeout);
+    assert_eq!(call(&session, "two"), Ok(2));
+    assert_eq!(*remote.requests.lock(), [1, 1, 2, 1]);
+    assert_eq!(remote.replica.lock().table.usage().sessions, 1);
+}
+
+#[test]
+fn session_sends_unordered_commands_only_until_an_ordered_one_is_committed() {
+    let remote = Arc::new(Remote::default());
+    let session = session(&remote, 4);
+    remote.events.lock().extend([Event::Delivered, Event::Unsupported]);
+    assert_eq!(call(&session, "one"), Ok(1));
+    assert_eq!(remote.kinds.lock()[1..], [true, false]);
+    wait_until("order is tried again", || {
+        call(&session, "two").is_ok() && remote.kinds.lock().pop() == Some(true)
+    });
+
+    remote.kinds.lock().clear();
+    remote.events.lock().push_back(Event::Unsupported);
+    call(&session, "three").unwrap();
+    assert_eq!(*remote.kinds.lock(), [true, true]);
 }

@@ -11,6 +11,7 @@ use crate::{
     client::{
         connection::{Attempt, Diagnosis, Preference},
         failure::Failure,
+        fifo::FifoId,
     },
     env::{Instant, thread},
     protocol::{Read, ReadResult, Replies},
@@ -72,6 +73,7 @@ pub(crate) struct ReadRequest {
     pub(crate) is_on_disk: bool,
     pub(crate) options: ReadOptions,
     pub(crate) preference: Preference,
+    pub(crate) fifo: Option<FifoId>,
 }
 
 /// How an attempt of a read is sent.

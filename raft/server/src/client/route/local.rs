@@ -21,7 +21,7 @@ use crate::{
         internals::HandleExt as _,
     },
     protocol::{LOCAL_WATCH_TIMEOUT, ReadResult},
-    replica::{CloseReason, ReadFailure, Replica, ReplicaRead, ReplicaSlot},
+    replica::{CloseReason, OrderPending, ReadFailure, Replica, ReplicaRead, ReplicaSlot},
     task::{InlineTask, spawn_inline},
     util::oneshot,
 };
@@ -37,7 +37,11 @@ impl Route for LocalRoute {
         // The replica validates commands with application code. Turn a panic there into a rejection,
         // or the session would wait forever for the replies.
         let ticket = catch_unwind(AssertUnwindSafe(|| self.replica.propose(commands)));
-        let ticket = ticket.unwrap_or_else(|_| Ticket::rejected(RejectionReason::UnknownCommand));
+        let ticket = match ticket {
+            Ok(Ok(ticket)) => ticket,
+            Ok(Err(OrderPending)) => return on_replies(Err(Failure::Unsupported)),
+            Err(_panic) => Ticket::rejected(RejectionReason::UnknownCommand),
+        };
         let slot = Arc::clone(&self.slot);
         ticket.on_done(move |outcome| {
             on_replies(outcome.into_result().map_err(|error| failure_of(error, &slot)));

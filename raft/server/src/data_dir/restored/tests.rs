@@ -59,7 +59,13 @@ fn skipped_command_keeps_session_and_timestamp() {
     successor.add_group(GROUP, EntryId::new(1, 1), |_| Ok(())).unwrap();
     let entry = |index, command| {
         let session = SessionId { index: LogIndex(1), nonce: 7 };
-        let command = SessionCommand::Apply { session, sequence: index, first_outstanding: 1, command };
+        let command = SessionCommand::Apply {
+            session,
+            sequence: index,
+            first_outstanding: 1,
+            is_ordered: false,
+            command,
+        };
         Entry::command(
             EntryId::new(1, index),
             stamp(command.encode(), Timestamp { term: Term(1), elapsed_ms: 300 }),

@@ -3,13 +3,14 @@
 use super::*;
 use crate::{server::format_tests::files, sessions::stamp};
 
-const COMMANDS: &str = "session-commands-3";
+/// Golden files for each version, oldest first.
+const COMMANDS: [&str; 2] = ["session-commands-3", "session-commands-4"];
 const SNAPSHOTS: &str = "server-system-snapshots-1";
 
 const SESSION: SessionId = SessionId { index: LogIndex(300), nonce: 0x5eed };
 const TIMESTAMP: Timestamp = Timestamp { term: Term(3), elapsed_ms: 60_000 };
 
-fn commands() -> [(&'static str, SessionCommand); 5] {
+fn commands() -> [(&'static str, SessionCommand); 6] {
     let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
     [
         ("plain", SessionCommand::Plain("x".into())),
@@ -17,17 +18,19 @@ fn commands() -> [(&'static str, SessionCommand); 5] {
         ("apply", apply(SESSION, 2, 1, "x")),
         ("close", SessionCommand::Close(SESSION)),
         ("pass time", SessionCommand::AdvanceTime),
+        ("apply in order", apply_in_order(SESSION, 2, 1)),
     ]
 }
 
 #[test]
 fn commands_of_this_version_match_the_golden_file() {
     files::expect_today(
-        COMMANDS,
+        COMMANDS[1],
         &commands().map(|(name, command)| (name, stamp(command.encode(), TIMESTAMP).to_vec())),
     );
-    for (name, bytes) in files::read(COMMANDS) {
+    for (name, bytes) in COMMANDS.into_iter().flat_map(files::read) {
         let (_, command) = commands().into_iter().find(|(known, _)| *known == name).unwrap();
+        assert_eq!(stamp(command.encode(), TIMESTAMP), bytes, "{name}");
         assert_eq!(SessionCommand::decode(&bytes.into()), Ok(command), "{name}");
     }
 }

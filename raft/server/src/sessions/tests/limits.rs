@@ -57,7 +57,13 @@ fn open() -> SessionCommand {
 }
 
 fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
-    SessionCommand::Apply { session, sequence, first_outstanding: 0, command: bytes.to_string().into() }
+    SessionCommand::Apply {
+        session,
+        sequence,
+        first_outstanding: 0,
+        is_ordered: false,
+        command: bytes.to_string().into(),
+    }
 }
 
 #[test]
@@ -122,7 +128,13 @@ fn deduplication_is_independent_of_response_sizes() {
             10 => SessionCommand::Close(session),
             11..20 => {
                 let sequence = random.random_range(0..30);
-                SessionCommand::Apply { session, sequence, first_outstanding: sequence, command: "9".into() }
+                SessionCommand::Apply {
+                    session,
+                    sequence,
+                    first_outstanding: sequence,
+                    is_ordered: false,
+                    command: "9".into(),
+                }
             }
             _ => call(session, random.random_range(0..30), bytes),
         };

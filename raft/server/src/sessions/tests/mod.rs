@@ -95,7 +95,12 @@ fn options() -> SessionOptions {
 /// Returns command number `sequence` from a client that has acknowledged everything below
 /// `first_outstanding`.
 fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'static str) -> SessionCommand {
-    SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
+    SessionCommand::Apply { session, sequence, first_outstanding, is_ordered: false, command: command.into() }
+}
+
+/// Like [`apply`], but ordered.
+fn apply_in_order(session: SessionId, sequence: u64, first_outstanding: u64) -> SessionCommand {
+    SessionCommand::Apply { session, sequence, first_outstanding, is_ordered: true, command: "x".into() }
 }
 
 const EXPIRED: SessionResponse = SessionResponse::Rejected(SessionRejection::Expired);
@@ -114,12 +119,28 @@ fn duplicate_command_gets_original_response() {
 }
 
 #[test]
-fn concurrent_commands_may_arrive_out_of_order() {
+fn unordered_commands_may_arrive_out_of_order() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     assert_eq!(replica.apply(&apply(session, 3, 1, "three")), applied(1));
     assert_eq!(replica.apply(&apply(session, 1, 1, "one")), applied(2));
     assert_eq!(replica.apply(&apply(session, 3, 1, "three")), applied(1));
+}
+
+#[test]
+fn ordered_command_is_applied_in_its_place_or_never() {
+    let mut replica = Replica::default();
+    let session = replica.open(options());
+    let out_of_order = SessionResponse::Rejected(SessionRejection::OutOfOrder);
+    assert_eq!(replica.apply(&apply_in_order(session, 2, 1)), out_of_order);
+    assert_eq!(replica.apply(&apply_in_order(session, 1, 1)), applied(1));
+    replica.restart();
+    assert_eq!(replica.apply(&apply_in_order(session, 2, 1)), applied(2));
+    assert_eq!(replica.apply(&apply_in_order(session, 4, 1)), out_of_order);
+    // The client gives up on the third command.
+    assert_eq!(replica.apply(&apply_in_order(session, 4, 4)), applied(3));
+    let acknowledged = SessionResponse::Rejected(SessionRejection::Acknowledged);
+    assert_eq!(replica.apply(&apply_in_order(session, 3, 1)), acknowledged);
 }
 
 #[test]

@@ -68,8 +68,8 @@ impl Model {
                 self.open.insert(id, open);
                 SessionResponse::Opened(id)
             }
-            SessionCommand::Apply { session, sequence, first_outstanding, .. } => self
-                .apply(*session, *sequence, *first_outstanding)
+            SessionCommand::Apply { session, sequence, first_outstanding, is_ordered, .. } => self
+                .apply(*session, *sequence, *first_outstanding, *is_ordered)
                 .map_or_else(SessionResponse::Rejected, SessionResponse::Applied),
             SessionCommand::Close(session) => {
                 self.open.remove(session);
@@ -121,6 +121,7 @@ impl Model {
         session: SessionId,
         sequence: u64,
         first_outstanding: u64,
+        is_ordered: bool,
     ) -> Result<Reply, SessionRejection> {
         if self.first.contains_key(&(session, sequence)) {
             self.tested.extend(self.evicted.get(&session));
@@ -137,6 +138,9 @@ impl Model {
         }
         if sequence >= acknowledged + window {
             return Err(SessionRejection::WindowFull);
+        }
+        if is_ordered && sequence > acknowledged && !self.first.contains_key(&(session, sequence - 1)) {
+            return Err(SessionRejection::OutOfOrder);
         }
         let response = self.count();
         self.first.insert((session, sequence), Some(response.clone()));

@@ -182,6 +182,7 @@ impl Client {
             session: self.session,
             sequence,
             first_outstanding: self.outstanding.first().copied().unwrap(),
+            is_ordered: self.session.index.0 % 2 == 0,
             command: self.name(sequence),
         }
     }

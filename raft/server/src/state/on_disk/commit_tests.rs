@@ -169,7 +169,7 @@ fn open() -> SessionCommand {
 
 fn apply(sequence: u64, first_outstanding: u64, command: Command) -> SessionCommand {
     let command = state::encode(&command).unwrap();
-    SessionCommand::Apply { session: SESSION, sequence, first_outstanding, command }
+    SessionCommand::Apply { session: SESSION, sequence, first_outstanding, is_ordered: true, command }
 }
 
 /// Returns a log with many duplicate commands and expiring sessions.

@@ -19,7 +19,7 @@ use crate::{
     os,
     servers::{
         api::{Handle, RemoteClient, Request},
-        history::{MONOTONIC_READS, TimeSample, check_rules},
+        history::{MONOTONIC_READS, Submission, TimeSample, check_rules},
         ledger::{Command, Query, View},
         names,
         shared::{ClientId, Context, name_of},
@@ -55,6 +55,11 @@ pub(super) enum Step {
     Read,
     WaitUntil,
     Watch,
+    /// Sends several requests before waiting for any, and checks their [order](super::order).
+    Pipeline {
+        is_ordered: bool,
+        seed: u64,
+    },
 }
 
 /// A client's handle to one group. Several threads may use clones of it.
@@ -76,6 +81,8 @@ pub(in crate::servers) struct Caller {
     /// Set by the first reply, which binds the handle to the responding group. Also set when a local read
     /// starts, because a removed group may still serve that read after the caller gives up.
     pub(super) may_have_reply: Arc<OnceLock<()>>,
+    /// Identifies the handle in the history: the number of its first command.
+    pub(super) first_command: Arc<OnceLock<u64>>,
     pub(super) timeout: Duration,
 }
 
@@ -119,7 +126,27 @@ impl Caller {
             }
             Step::Read | Step::WaitUntil => self.send(Request::Query(Consistency::Linearizable, Query::Get)),
             Step::Watch => self.watch().map(|(view, _)| view),
+            Step::Pipeline { is_ordered, seed } => self.check_pipeline(is_ordered, seed),
         }
+    }
+
+    /// See [`Group::ordered`](quorate::Group::ordered).
+    pub(super) fn ordered(&self) -> Self {
+        Self { handle: self.handle.ordered(), first_command: Arc::default(), ..self.clone() }
+    }
+
+    /// Runs `submit`, and records that it passes the command `number` to the handle.
+    fn record_submission<T>(&self, number: Option<u64>, submit: impl FnOnce() -> T) -> T {
+        let Some(number) = number else { return submit() };
+        let handle = *self.first_command.get_or_init(|| number);
+        let earlier =
+            self.context.lock().groups[self.group].history.submissions.get(&handle).map_or(0, Vec::len);
+        let submitted = submit();
+        let mut shared = self.context.lock();
+        let submissions = shared.groups[self.group].history.submissions.entry(handle).or_default();
+        // The history starts anew if the group is recreated.
+        submissions.push(Submission { number, earlier: earlier.min(submissions.len()) });
+        submitted
     }
 
     pub(in crate::servers) fn append(&self) -> Result<View, CallError> {
@@ -141,7 +168,8 @@ impl Caller {
 
     /// Sends a command without waiting for its reply.
     pub(in crate::servers) fn call_async(&self) -> Box<dyn Any + Send> {
-        self.handle.call_async(Command::Append(self.next_number()))
+        let number = self.next_number();
+        self.record_submission(Some(number), || self.handle.call_async(Command::Append(number)))
     }
 
     /// Checks that a waiting client is notified promptly. No fault may occur during the check.
@@ -239,7 +267,8 @@ impl Caller {
         ) {
             self.may_have_reply.get_or_init(|| ());
         }
-        let pending = self.handle.begin(request.clone())?;
+        let pending =
+            self.record_submission(request.command_number(), || self.handle.begin(request.clone()))?;
         Ok(Outstanding { request, before, pending })
     }
 
@@ -357,7 +386,7 @@ impl Caller {
         Ok(())
     }
 
-    fn report(&self, result: Result<(), BrokenGuarantee>) {
+    pub(super) fn report(&self, result: Result<(), BrokenGuarantee>) {
         self.context.report(self.group, result);
     }
 

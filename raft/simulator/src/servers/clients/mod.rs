@@ -4,6 +4,8 @@ mod caller;
 mod errors;
 mod hostile;
 mod one_shot;
+mod order;
+mod user_request;
 mod waiting;
 pub(super) mod watch_loop;
 mod workload;
@@ -18,7 +20,7 @@ use std::{
 use parking_lot::Mutex;
 use quorate::{Consistency, client::CallError};
 
-use self::caller::Step;
+use self::{caller::Step, user_request::Pipelines};
 use super::{
     api::{self, RemoteClient, Request},
     ledger::{Query, View},
@@ -131,6 +133,7 @@ struct Client {
     latest: Arc<Mutex<Option<Caller>>>,
     /// Calls whose replies the client never collects.
     uncollected: Vec<Box<dyn Any + Send>>,
+    pipelines: Pipelines,
     /// The earliest time of the next request.
     next_step: Duration,
     /// The sequence number of the last probe that the client started.
@@ -163,6 +166,7 @@ impl Client {
             callers: BTreeMap::new(),
             latest: Arc::default(),
             uncollected: Vec::new(),
+            pipelines: Pipelines::default(),
             next_step: Duration::ZERO,
             last_probe: 0,
             answers_probes: true,
@@ -202,6 +206,9 @@ impl Client {
     /// probe while waiting.
     fn wait_for_turn(&mut self, may_send: impl Fn(&Shared) -> bool) {
         loop {
+            if self.is_suspended() {
+                self.pipelines.suspend_watches();
+            }
             if self.answer_probe() {
                 continue;
             }
@@ -255,6 +262,7 @@ impl Client {
             0 => Step::CallV2,
             1..=3 => Step::Call,
             4..=6 => Step::ReadOwnWrite,
+            kind @ 7..=8 => Step::Pipeline { is_ordered: kind == 8, seed: self.random.number() },
             _ => STEPS[self.random.index(STEPS.len())],
         }
     }
@@ -389,6 +397,7 @@ impl Client {
                 given,
                 seen: Arc::default(),
                 may_have_reply: Arc::default(),
+                first_command: Arc::default(),
                 timeout: self.context.plan.clients.timeout,
             };
             self.callers.insert(group, caller);

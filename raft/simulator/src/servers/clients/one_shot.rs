@@ -112,6 +112,7 @@ impl Clients {
                 given,
                 seen: Arc::default(),
                 may_have_reply: Arc::default(),
+                first_command: Arc::default(),
                 timeout,
             };
             run(&caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })

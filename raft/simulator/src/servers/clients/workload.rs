@@ -3,12 +3,13 @@
 //! The user's code controls its thread, so probes from the main thread are handled whenever that code sends a
 //! request or sleeps.
 
-use std::{any::TypeId, cell::RefCell, rc::Rc, sync::Arc, time::Duration};
+use std::{any::TypeId, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quorate::{Consistency, LeadershipChange, client::CallError};
+use parking_lot::{Mutex, MutexGuard};
+use quorate::{Consistency, LeadershipChange, Pending, client::CallError, internals::pending};
 
-use super::{Caller, Client, POLL, waiting::wait_while};
+use super::{Client, POLL, user_request::UserPending};
 use crate::{
     os,
     plan::{Plan, Task},
@@ -17,19 +18,14 @@ use crate::{
         Step,
         api::Request,
         cluster::ServerCluster,
-        ledger::{Command, Query, View},
-        names,
+        ledger::{Command, View},
         program::Program,
-        shared::{Context, Shared, name_of},
+        shared::{Context, Shared},
         workload::{self, programs},
     },
     simulation::fail,
-    typed::{ClientThread, Release, UserRequest},
-    violation::BrokenGuarantee,
+    typed::{ClientThread, Release, UserHandle, UserRequest},
 };
-
-/// The probability, in thousandths, that a call gets a very short timeout.
-const IMPATIENT: u32 = 150;
 
 /// The probability, in thousandths, that a task runs the previous release's client code, if there is any.
 const EARLIER_TASKS: u32 = 500;
@@ -61,7 +57,7 @@ pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) ->
 }
 
 /// Describes a request from the user's code. Returns `None` for any other request.
-fn describe_own(group: usize, request: &Request) -> Option<String> {
+pub(super) fn describe_own(group: usize, request: &Request) -> Option<String> {
     let workload = workload::get(group)?;
     let (verb, consistency, query) = match request {
         Request::Call(Command::User(.., command)) => {
@@ -78,7 +74,7 @@ fn describe_own(group: usize, request: &Request) -> Option<String> {
     }
 }
 
-fn describe_reply(group: usize, request: &Request, view: &View) -> String {
+pub(super) fn describe_reply(group: usize, request: &Request, view: &View) -> String {
     let (Some(workload), Some(reply)) = (workload::get(group), &view.user_reply) else {
         return String::new();
     };
@@ -88,26 +84,16 @@ fn describe_reply(group: usize, request: &Request, view: &View) -> String {
     }
 }
 
-/// Returns the name of an error. The full message would not fit on one line of the workload history
-/// (`Story`).
-fn describe_error(error: &CallError) -> String {
-    let text = format!("{error:?}");
-    let name = text.split(':').next().unwrap_or_default();
-    let effect = if error.may_have_taken_effect() { ", but it may take effect" } else { "" };
-    format!("the error `{name}`{effect}")
-}
-
 /// Runs the tasks of a group's workload sequentially.
 pub(super) fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
     let context = client.context.clone();
     let id = client.id;
-    let thread =
-        Rc::new(Thread { context: context.clone(), number: id.number, client: RefCell::new(client) });
+    let thread = Rc::new(Thread::new(client));
     loop {
         context.lock().running_tasks.remove(&id);
-        let task = thread.client.borrow_mut().wait_for_task();
-        thread.client.borrow_mut().start_task(task, group);
+        let task = thread.client().wait_for_task();
+        thread.client().start_task(task, group);
         context.lock().running_tasks.insert(id);
         let is_earlier = Random::new(task.seed, "release").per_mille(EARLIER_TASKS);
         let program = match workload.earlier() {
@@ -115,7 +101,7 @@ pub(super) fn run_tasks(client: Client, group: usize) {
             _ => Rc::clone(&workload),
         };
         program.run_client(Rc::clone(&thread) as _, group, &mut Random::new(task.seed, "requests"));
-        thread.client.borrow_mut().pause();
+        thread.client().pause();
     }
 }
 
@@ -135,8 +121,7 @@ fn run_leader_worker(mut client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
     let Some(changes) = client.wait_for_caller(group).handle.leadership() else { return };
     let context = client.context.clone();
-    let thread =
-        Rc::new(Thread { context: context.clone(), number: client.id.number, client: RefCell::new(client) });
+    let thread = Rc::new(Thread::new(client));
     for change in changes {
         let LeadershipChange::Started(guard) = change else { continue };
         let mut random =
@@ -165,11 +150,36 @@ fn may_go_on(plan: &Plan, shared: &Shared) -> bool {
     shared.requests < plan.clients.requests.saturating_add(LAST_TASKS_COMMANDS)
 }
 
-struct Thread {
+/// The thread that runs the user's code.
+#[derive(Clone)]
+pub(super) struct Thread {
     context: Context,
     number: usize,
-    /// The client state, which only this thread borrows.
-    client: RefCell<Client>,
+    /// The client state. Only this thread locks it, but a [`Pending`] must be `Send`.
+    client: Arc<Mutex<Client>>,
+}
+
+impl Thread {
+    fn new(client: Client) -> Self {
+        Self {
+            context: client.context.clone(),
+            number: client.id.number,
+            client: Arc::new(Mutex::new(client)),
+        }
+    }
+
+    pub(super) fn client(&self) -> MutexGuard<'_, Client> {
+        self.client
+            .try_lock()
+            .unwrap_or_else(|| fail("a client and its requests must stay on the client's thread"))
+    }
+
+    /// Waits until the user's code may send another request.
+    fn take_turn(&self) -> MutexGuard<'_, Client> {
+        let mut client = self.client();
+        client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
+        client
+    }
 }
 
 impl ClientThread for Thread {
@@ -182,29 +192,33 @@ impl ClientThread for Thread {
     }
 
     fn sleep(&self, time: Duration) {
-        let mut client = self.client.borrow_mut();
         // Some time must pass, or a loop that waits for another client would run forever.
-        client.next_step = self.now().saturating_add(time.max(Duration::from_micros(100)));
-        client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
+        self.client().next_step = self.now().saturating_add(time.max(Duration::from_micros(100)));
+        drop(self.take_turn());
     }
 
     fn send(
         &self,
-        group: usize,
-        release: Release,
+        handle: UserHandle,
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<Bytes, CallError> {
-        let mut client = self.client.borrow_mut();
-        client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
-        let result = programs::check_request(group, release, &request)
-            .map_err(|broken| report_mismatch(&self.context, group, broken))
-            .and_then(|()| client.send_own(group, release, request.clone(), timeout));
+        let mut client = self.take_turn();
+        let result = client.send_own(handle, request, timeout);
         client.pause();
-        let response = result?.user_reply.unwrap_or_default();
-        programs::check_response(group, release, &request, &response)
-            .map_err(|broken| report_mismatch(&self.context, group, broken))?;
-        Ok(response)
+        result
+    }
+
+    fn begin(&self, handle: UserHandle, request: UserRequest) -> Pending<Bytes> {
+        let mut client = self.take_turn();
+        match client.begin_own(handle, request) {
+            Ok(sent) => pending(UserPending::new(self.clone(), &mut client, sent)),
+            Err(error) => pending(error),
+        }
+    }
+
+    fn new_order(&self) -> u64 {
+        self.client().pipelines.new_order()
     }
 
     fn release_of(&self, group: usize, state: TypeId) -> Option<Release> {
@@ -256,123 +270,6 @@ impl Client {
         *shared.task_counts.entry(task.client).or_default() += 1;
         if shared.violation.is_none() {
             shared.trace.activity.tasks.push(task);
-        }
-    }
-
-    /// Increments the request count that shrinking uses. For a command, also draws the seed from which
-    /// extreme argument values are generated.
-    fn record_request(&mut self, request: &UserRequest) {
-        let mut shared = self.context.lock();
-        if let UserRequest::Call(command) = request {
-            shared.argument_seeds.insert(command.clone(), self.random.number());
-        }
-        if shared.violation.is_none() {
-            shared.trace.activity.requests += 1;
-        }
-    }
-
-    /// Sends a request from the user's code and records it in the workload history (`Story`).
-    fn send_own(
-        &mut self,
-        group: usize,
-        release: Release,
-        request: UserRequest,
-        timeout: Option<Duration>,
-    ) -> Result<View, CallError> {
-        let mut caller = self.wait_for_caller(group);
-        self.record_request(&request);
-        caller.timeout = timeout.unwrap_or(caller.timeout);
-        let is_impatient = timeout.is_none() && self.random.per_mille(IMPATIENT);
-        if is_impatient {
-            caller.timeout = Duration::from_millis(1 << self.random.below(9));
-        }
-        let context = self.context.clone();
-        let request = ledger_request(&caller, release, request)?;
-        let sender = match self.id.host {
-            Some(host) => format!("the worker on {}", names::server(host)),
-            None if release == Release::Earlier => format!("client {} (previous release)", self.id.number),
-            None => format!("client {}", self.id.number),
-        };
-        let told = context.tell(|story, now| {
-            let mut text = describe_own(group, &request).unwrap_or_default();
-            if !context.plan.groups.is_empty() {
-                text = format!("{text} in {}", name_of(group));
-            }
-            story.add_request(now, format!("{sender} {text}"))
-        });
-        let result = self.execute(&caller, &request);
-        if let Some(event) = told {
-            let text = match &result {
-                Ok(view) => describe_reply(group, &request, view),
-                Err(error) if is_impatient => {
-                    format!("{} (its timeout was {:?})", describe_error(error), caller.timeout)
-                }
-                Err(error) => describe_error(error),
-            };
-            context.tell(|story, now| story.add_reply(event, now, text));
-        }
-        result
-    }
-
-    /// Returns a group's handle. A local client first waits until its server has started the group.
-    fn wait_for_caller(&mut self, group: usize) -> Caller {
-        loop {
-            match self.caller(group) {
-                Some(caller) => return caller,
-                None if self.server.is_some() => os::sleep(POLL),
-                None => fail("the group of a workload was removed"),
-            }
-        }
-    }
-
-    /// Sends a request and waits for its result. A long wait must not delay probes.
-    fn execute(&mut self, caller: &Caller, request: &Request) -> Result<View, CallError> {
-        let is_watch = matches!(request, Request::WatchQuery(..));
-        if !is_watch && caller.timeout <= self.context.plan.clients.timeout {
-            return caller.send(request.clone());
-        }
-        loop {
-            let mut outstanding = caller.begin(request.clone())?;
-            let result = wait_while(&mut outstanding.pending, caller.timeout, || {
-                if is_watch {
-                    return !self.is_suspended();
-                }
-                self.answer_probe();
-                true
-            });
-            if let Some(result) = result {
-                caller.end(&outstanding, &result);
-                return result;
-            }
-            // A watch would keep an idle group from quiescing, so it is cancelled and restarted later.
-            drop(outstanding);
-            self.wait_for_turn(|_| true);
-        }
-    }
-}
-
-/// Reports that the releases are incompatible. Returns an error to pass to the user's code, which keeps
-/// running until the simulation stops.
-fn report_mismatch(context: &Context, group: usize, broken: BrokenGuarantee) -> CallError {
-    context.report(group, Err(broken));
-    CallError::TypeMismatch
-}
-
-/// Wraps a request from the user's code in a ledger request.
-fn ledger_request(caller: &Caller, release: Release, request: UserRequest) -> Result<Request, CallError> {
-    let group = caller.group;
-    match request {
-        UserRequest::Call(command) => match programs::needed_version(group, &command) {
-            Ok(version) => Ok(Request::Call(Command::User(caller.next_number(), version, command))),
-            Err(broken) => Err(report_mismatch(&caller.context, group, broken)),
-        },
-        UserRequest::Query { query, consistency } => {
-            let version = programs::query_version(group, &query);
-            Ok(Request::Query(consistency, Query::GetUser(version, query)))
-        }
-        UserRequest::Watch { query, seen, consistency } => {
-            let version = programs::query_version(group, &query);
-            Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen, group, release }))
         }
     }
 }

@@ -55,6 +55,34 @@ fn race_between_requests_is_reported() {
     }
 }
 
+/// Pipelines a command between two reads. The second read must include the command, and the first must not.
+fn add_between_reads(counter: &impl GroupApi<Counter>) -> Result<(), CallError> {
+    let mut before = counter.query_async(Query::Show);
+    let mut sum = counter.call_async(Command::Add(1));
+    let mut after = counter.query_async(Query::Show);
+    let timeout = Duration::from_secs(10);
+    let sums = [before.wait(timeout)?, sum.wait(timeout)?, after.wait(timeout)?];
+    assert!(sums[0] < sums[1] && sums[1] <= sums[2], "out of order: {sums:?}");
+    Ok(())
+}
+
+#[test]
+fn pipelined_reads_keep_their_place_only_on_an_ordered_handle() {
+    let found = violation(|client| add_between_reads(client)).unwrap();
+    assert!(found.contains("out of order"), "{found}");
+    assert_eq!(violation(|client| add_between_reads(&client.ordered())), None);
+}
+
+#[test]
+fn watch_that_is_kept_but_not_awaited_is_not_a_violation() {
+    let task = |client: &SimulatedClient<Counter>| {
+        let _watch = client.watch_async(Query::Show, &0);
+        client.sleep(Duration::MAX);
+        Ok(())
+    };
+    assert_eq!(violation(task), None);
+}
+
 #[test]
 fn endless_task_is_not_a_violation() {
     let calls = |client: &SimulatedClient<Counter>| loop {

@@ -97,7 +97,7 @@ fn carriers(command: Bytes) -> [SessionCommand; 2] {
     let session = SessionId { index: LogIndex(1), nonce: 1 };
     [
         SessionCommand::Plain(command.clone()),
-        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command },
+        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, is_ordered: true, command },
     ]
 }
 

@@ -10,6 +10,7 @@ mod failover;
 mod fairness;
 mod liveness;
 mod local_group;
+mod order;
 mod overload;
 mod raw;
 mod reads;

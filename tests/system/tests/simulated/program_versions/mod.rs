@@ -159,17 +159,23 @@ fn version_gated_commands_do_not_block_others() {
             let [address] = addresses();
             let old = server(&address).start(version_1::Points::default()).unwrap();
             let client = client::<version_3::Points>(&[&address]);
-            let waiting: Vec<_> = (0..count).map(|_| client.call_async(Redeem { points: 1 })).collect();
+            let blocking = client.clone();
+            let blocked = spawn(move || blocking.call(Redeem { points: 1 }));
+            let pipelined: Vec<_> = (0..count).map(|_| client.call_async(Redeem { points: 1 })).collect();
             let others: Vec<_> = (0..2_500).map(|_| client.call_async(Buy { cents: 100 })).collect();
             for mut other in others {
                 other.wait(TIMEOUT).unwrap();
             }
             old.stop().unwrap();
             let _new = server(&address).start(version_3::Points::default()).unwrap();
-            for mut command in waiting {
-                command.wait(TIMEOUT).unwrap();
+            blocked().unwrap();
+            // These would now follow later commands, so even waiting again does not retry them.
+            for mut command in pipelined {
+                for _ in 0..2 {
+                    assert!(matches!(command.wait(TIMEOUT), Err(quorate::CallError::Rejected(_))));
+                }
             }
-            assert_eq!(client.call(Buy { cents: 0 }), Ok(2_500 - count));
+            assert_eq!(client.call(Buy { cents: 0 }), Ok(2_499));
         });
     }
 }

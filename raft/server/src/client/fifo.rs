@@ -1,0 +1,169 @@
+//! Keeps the reads and commands of each [ordered handle](super::Group::ordered) in order.
+//!
+//! The [session](super::session) orders commands among themselves, but reads bypass the log. A FIFO therefore
+//! **holds** a read until all earlier requests of its handle have ended, and a command until all earlier reads
+//! have. A held command has no sequence number yet, so it delays no other handle.
+
+use std::collections::BTreeMap;
+
+/// Identifies an ordered handle and its clones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FifoId(pub(super) u64);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Command,
+    Read,
+    /// A read that waits for a change. It is held like any other, but holds nothing back.
+    Watch,
+}
+
+/// A request of an ordered handle that has completed, failed or was canceled.
+pub(super) struct Ended {
+    pub(super) fifo: FifoId,
+    pub(super) number: u64,
+    /// Whether the request was a linearizable read that succeeded.
+    pub(super) saw_latest: bool,
+}
+
+/// A request that may be sent now.
+pub(super) struct Released {
+    pub(super) number: u64,
+    pub(super) kind: RequestKind,
+    /// Whether a linearizable read has run since this request was submitted. If so, any state that is no older
+    /// than that read's is linearizable for this request too.
+    pub(super) is_confirmed: bool,
+}
+
+/// The FIFOs that have outstanding requests.
+#[derive(Default)]
+pub(super) struct FifoTable {
+    fifos: BTreeMap<FifoId, Fifo>,
+    /// The FIFOs that may have a request to release.
+    changed: Vec<FifoId>,
+}
+
+#[derive(Default)]
+struct Fifo {
+    /// The outstanding requests, by number. Those that were released are all of one kind.
+    requests: BTreeMap<u64, RequestKind>,
+    /// Requests with this number or a higher one are held.
+    held_from: u64,
+    /// The last request that had been submitted when the current read was released.
+    last_before_read: u64,
+    /// The last request that [is confirmed](Released::is_confirmed).
+    last_confirmed: Option<u64>,
+}
+
+impl FifoTable {
+    pub(super) fn push(&mut self, id: FifoId, number: u64, kind: RequestKind) {
+        let fifo = self.fifos.entry(id).or_default();
+        fifo.requests.insert(number, kind);
+        // A rejected command that is retried keeps its number.
+        fifo.held_from = fifo.held_from.min(number);
+        self.changed.push(id);
+    }
+
+    pub(super) fn on_ended(&mut self, ended: &Ended) {
+        let Some(fifo) = self.fifos.get_mut(&ended.fifo) else { return };
+        if fifo.requests.remove(&ended.number) == Some(RequestKind::Read) && ended.saw_latest {
+            fifo.last_confirmed = Some(fifo.last_before_read);
+        }
+        self.changed.push(ended.fifo);
+    }
+
+    /// Returns the next request to release. Unless the servers keep commands in order, as `is_session_ordered`
+    /// says, a FIFO releases one at a time.
+    pub(super) fn release(&mut self, is_session_ordered: bool) -> Option<Released> {
+        while let Some(id) = self.changed.last() {
+            if let Some(fifo) = self.fifos.get_mut(id) {
+                if let Some(released) = fifo.release(is_session_ordered) {
+                    return Some(released);
+                }
+                if fifo.requests.is_empty() {
+                    self.fifos.remove(id);
+                }
+            }
+            self.changed.pop();
+        }
+        None
+    }
+}
+
+impl Fifo {
+    fn release(&mut self, is_session_ordered: bool) -> Option<Released> {
+        let (&first, &first_kind) = self.requests.first_key_value()?;
+        let (&number, &kind) = self.requests.range(self.held_from..).next()?;
+        let follows_commands = kind == RequestKind::Command && first_kind == RequestKind::Command;
+        if number != first && !(follows_commands && is_session_ordered) {
+            return None;
+        }
+        self.held_from = number + 1;
+        match kind {
+            RequestKind::Command => {}
+            RequestKind::Read => self.last_before_read = *self.requests.last_key_value()?.0,
+            RequestKind::Watch => {
+                self.requests.remove(&number);
+            }
+        }
+        Some(Released { number, kind, is_confirmed: Some(number) <= self.last_confirmed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        RequestKind::{Command, Read, Watch},
+        *,
+    };
+
+    const FIFO: FifoId = FifoId(1);
+
+    fn table_of(kinds: &[RequestKind]) -> FifoTable {
+        let mut table = FifoTable::default();
+        for (number, kind) in (1..).zip(kinds) {
+            table.push(FIFO, number, *kind);
+        }
+        table
+    }
+
+    /// Ends these requests, and returns the numbers of those that are released as a result.
+    fn end(table: &mut FifoTable, numbers: &[u64], is_session_ordered: bool) -> Vec<u64> {
+        for number in numbers {
+            table.on_ended(&Ended { fifo: FIFO, number: *number, saw_latest: false });
+        }
+        std::iter::from_fn(|| table.release(is_session_ordered)).map(|released| released.number).collect()
+    }
+
+    #[test]
+    fn only_consecutive_commands_run_together() {
+        let mut table = table_of(&[Command, Command, Read, Read, Watch, Command]);
+        let steps: [(&[u64], &[u64]); 6] =
+            [(&[], &[1, 2]), (&[2], &[]), (&[1], &[3]), (&[3], &[4]), (&[4], &[5, 6]), (&[6], &[])];
+        for (ended, released) in steps {
+            assert_eq!(end(&mut table, ended, true), released, "after {ended:?}");
+        }
+        assert!(table.fifos.is_empty(), "an idle handle uses no memory");
+    }
+
+    #[test]
+    fn commands_run_one_at_a_time_until_the_session_is_ordered() {
+        let mut table = table_of(&[Command; 4]);
+        assert_eq!(end(&mut table, &[], false), [1]);
+        assert_eq!(end(&mut table, &[1], false), [2]);
+        assert_eq!(end(&mut table, &[2], true), [3, 4]);
+    }
+
+    #[test]
+    fn read_is_confirmed_only_by_one_that_started_after_its_submission() {
+        let mut table = table_of(&[Read, Read]);
+        assert!(!table.release(true).unwrap().is_confirmed);
+        table.push(FIFO, 3, Read);
+        let mut is_confirmed_after = |number, saw_latest| {
+            table.on_ended(&Ended { fifo: FIFO, number, saw_latest });
+            table.release(true).unwrap().is_confirmed
+        };
+        assert!(is_confirmed_after(1, true));
+        assert!(!is_confirmed_after(2, false));
+    }
+}
