@@ -72,6 +72,11 @@ impl FifoTable {
         self.changed.push(ended.fifo);
     }
 
+    /// Returns whether the FIFO has a request after the one with this number.
+    pub(super) fn has_later(&self, id: FifoId, number: u64) -> bool {
+        self.fifos.get(&id).is_some_and(|fifo| fifo.requests.range(number + 1..).next().is_some())
+    }
+
     /// Returns the next request to release. Unless the servers keep commands in order, as `is_session_ordered`
     /// says, a FIFO releases one at a time.
     pub(super) fn release(&mut self, is_session_ordered: bool) -> Option<Released> {

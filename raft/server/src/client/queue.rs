@@ -174,8 +174,7 @@ impl RequestQueue {
         if !state.is_sending {
             state.is_sending = true;
             loop {
-                if let Some(caller) = state.session.step_aside() {
-                    state.release_held();
+                if let Some(caller) = state.step_aside() {
                     unlocked(&mut state, || drop(caller));
                 } else if let Some((batch, commands)) = state.session.take_batch() {
                     unlocked(&mut state, || self.send_commands(batch, commands));
@@ -308,6 +307,13 @@ impl QueueState {
         let (caller, result) = oneshot::channel();
         self.session.push(command, caller);
         result
+    }
+
+    /// Fails a command that [holds up others](SessionState::step_aside), and returns its caller to wake.
+    fn step_aside(&mut self) -> Option<WakeUp> {
+        let caller = self.session.step_aside(&self.fifos)?;
+        self.release_held();
+        Some(caller)
     }
 
     /// Makes the held requests ready whose turn has come.

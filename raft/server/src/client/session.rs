@@ -22,7 +22,7 @@ use super::{
     connection::{Attempt, Diagnosis},
     error::CallError,
     failure::Failure,
-    fifo::{Ended, FifoId},
+    fifo::{Ended, FifoId, FifoTable},
     retry::Attempts,
     window::Window,
 };
@@ -35,10 +35,10 @@ use crate::{
 };
 
 /// How long a session sends unordered commands after a server has refused ordered ones.
-const ORDER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const ORDER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A follower is not told why the leader rejects a command. The reason is taken to concern only that command once the
-/// leader has accepted its successor this many times.
+/// leader has accepted a later one this many times.
 const OVERTAKEN_MAX: u8 = 3;
 
 /// The result of a command that was removed from the queue.
@@ -60,6 +60,8 @@ pub(super) struct SessionState {
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
     order: OrderSupport,
+    /// The highest sequence number that was sent unordered. Later commands may overtake it.
+    last_unordered: u64,
     /// Whether the [`Session`](super::call::Session) was dropped.
     pub(super) is_dropped: bool,
     window: Window<QueuedCommand>,
@@ -170,6 +172,7 @@ impl SessionState {
             is_opening: false,
             nonce: None,
             order: OrderSupport::Unknown,
+            last_unordered: 0,
             is_dropped: false,
             window: Window::new(options.window),
             held: BTreeMap::new(),
@@ -189,6 +192,7 @@ impl SessionState {
     /// Returns whether the servers are known to keep this session's commands in order.
     pub(super) fn is_ordered(&self) -> bool {
         self.order == OrderSupport::Confirmed
+            && self.window.first().is_none_or(|first| first > self.last_unordered)
     }
 
     /// Adds a command. One that has a FIFO is held until it is [released](Self::release).
@@ -295,14 +299,16 @@ impl SessionState {
     /// Removes the first paused command from the window if it holds up others, and the group is not to blame. A
     /// blocking call is retried later with a new sequence number, unless it may have been applied. Any other
     /// command fails, and this method returns its caller to wake.
-    pub(super) fn step_aside(&mut self) -> Option<WakeUp> {
+    pub(super) fn step_aside(&mut self, fifos: &FifoTable) -> Option<WakeUp> {
         loop {
             let sequence = self.window.first_paused()?;
             let slot = self.window.get(sequence)?;
             let rejection = slot.attempts.rejection()?;
             let is_to_blame =
                 rejection.may_concern_one() || slot.overtaken >= OVERTAKEN_MAX || slot.is_too_late();
-            if !is_to_blame || self.window.is_last(sequence) {
+            let holds_up_others = !self.window.is_last(sequence)
+                || slot.command.fifo.is_some_and(|fifo| fifos.has_later(fifo, slot.command.id.number));
+            if !is_to_blame || !holds_up_others {
                 return None;
             }
             let rejection = rejection.clone();
@@ -319,7 +325,9 @@ impl SessionState {
     pub(super) fn resume(&mut self) {
         self.window.resume(|slot| !slot.is_too_late());
         for (number, slot) in mem::take(&mut self.parked) {
-            if slot.is_too_late() {
+            if slot.caller.is_abandoned() {
+                self.record_end(&slot.command);
+            } else if slot.is_too_late() {
                 self.parked.insert(number, slot);
             } else {
                 self.enter_window(slot);
@@ -327,9 +335,16 @@ impl SessionState {
         }
     }
 
+    /// Returns the commands that may be sent now. Those behind a gap will be refused, but only they can
+    /// [overtake](OVERTAKEN_MAX) a command that the leader rejects.
+    fn sendable(&self) -> impl Iterator<Item = &QueuedCommand> {
+        let first = self.window.first().and_then(|first| self.window.get(first));
+        self.window.sendable(!first.is_some_and(QueuedCommand::was_rejected_by_leader))
+    }
+
     /// Returns the next batch and its encoded commands, if one is due.
     pub(super) fn take_batch(&mut self) -> Option<(CommandBatch, Vec<Bytes>)> {
-        let first = self.window.sendable().next()?;
+        let first = self.sendable().next()?;
         if first.command.session.or(self.id).is_none() {
             return self.open();
         }
@@ -337,12 +352,15 @@ impl SessionState {
             return None;
         }
         let may_share = |slot: &&QueuedCommand| !slot.is_alone && slot.command.session.or(self.id).is_some();
-        let sizes = self.window.sendable().take_while(may_share).map(|slot| slot.command.payload.len());
+        let sizes = self.sendable().take_while(may_share).map(|slot| slot.command.payload.len());
         let count = batch_len(sizes, BATCH_BYTES).max(1);
         let first_outstanding = self.window.first()?;
         let is_ordered =
             !matches!(self.order, OrderSupport::RefusedAt(at) if at.elapsed() < ORDER_RETRY_INTERVAL);
         let sequences = self.window.send(count);
+        if !is_ordered {
+            self.last_unordered = self.last_unordered.max(*sequences.last()?);
+        }
         let mut commands = Vec::with_capacity(count);
         for &sequence in &sequences {
             let Command { payload, session, .. } = &mut self.window.get_mut(sequence)?.command;
@@ -370,7 +388,7 @@ impl SessionState {
         // A command of the abandoned session may still be on its way, and must not follow later ones.
         let close = self.abandoned.map(SessionCommand::Close);
         let commands = close.iter().chain([&open]).map(SessionCommand::encode).collect();
-        let attempt = attempt_of(self.window.sendable());
+        let attempt = attempt_of(self.sendable());
         Some((
             CommandBatch { sequences: Vec::new(), is_ordered: false, attempt, sent_at: Instant::now() },
             commands,
@@ -388,7 +406,7 @@ impl SessionState {
         }
         let sequences = batch.sequences.iter().copied();
         let callers = match outcome {
-            Err(Failure::Unsupported) if batch.is_ordered && !self.is_ordered() => {
+            Err(Failure::Unsupported) if batch.is_ordered && self.order != OrderSupport::Confirmed => {
                 self.order = OrderSupport::RefusedAt(Instant::now());
                 for sequence in sequences {
                     self.window.resend(sequence);
@@ -497,9 +515,7 @@ impl SessionState {
 
     /// Handles a command that was committed, but not applied because its predecessor was missing.
     fn on_out_of_order(&mut self, sequence: u64) {
-        if let Some(predecessor) = self.window.get_mut(sequence - 1)
-            && predecessor.was_rejected_by_leader()
-        {
+        for predecessor in self.window.before_mut(sequence).take_while(|slot| slot.was_rejected_by_leader()) {
             predecessor.overtaken = predecessor.overtaken.saturating_add(1);
         }
         if let Some(slot) = self.window.get_mut(sequence) {

@@ -18,9 +18,9 @@ pub(super) struct Window<T> {
     ready: BTreeSet<u64>,
     paused: BTreeSet<u64>,
     in_flight: usize,
-    /// The sequence numbers of commands that ended, but may not have been applied. The command after a gap is applied
-    /// only once it is the first.
-    gaps: BTreeSet<u64>,
+    /// The commands that are followed by a **gap**: a command that ended, but may not have been applied. The command
+    /// after a gap is applied only once it is the first.
+    before_gaps: BTreeSet<u64>,
     /// The first command to resend once nothing is in flight. Those in flight behind it will be refused too.
     resend_from: Option<u64>,
 }
@@ -34,7 +34,7 @@ impl<T> Window<T> {
             ready: BTreeSet::new(),
             paused: BTreeSet::new(),
             in_flight: 0,
-            gaps: BTreeSet::new(),
+            before_gaps: BTreeSet::new(),
             resend_from: None,
         }
     }
@@ -91,7 +91,7 @@ impl<T> Window<T> {
 
     /// Adds a ready command.
     pub(super) fn insert(&mut self, sequence: u64, command: T) {
-        self.gaps.remove(&sequence);
+        self.before_gaps.remove(&(sequence - 1));
         self.slots.insert(sequence, command);
         self.ready.insert(sequence);
     }
@@ -102,17 +102,24 @@ impl<T> Window<T> {
         if !was_applied {
             self.ready.remove(&sequence);
             self.paused.remove(&sequence);
-            self.gaps.insert(sequence);
         }
-        while self.gaps.first().is_some_and(|gap| self.first().is_none_or(|first| *gap < first)) {
-            self.gaps.pop_first();
+        if (self.before_gaps.remove(&sequence) || !was_applied)
+            && let Some((previous, _)) = self.slots.range(..sequence).next_back()
+        {
+            self.before_gaps.insert(*previous);
         }
         Some(command)
     }
 
+    /// Returns the commands before `sequence`, latest first.
+    pub(super) fn before_mut(&mut self, sequence: u64) -> impl Iterator<Item = &mut T> {
+        self.slots.range_mut(..sequence).rev().map(|(_, command)| command)
+    }
+
     /// Returns the commands that may be sent now, in order.
-    pub(super) fn sendable(&self) -> impl Iterator<Item = &T> {
-        let limits = [self.first_paused(), self.gaps.first().copied(), self.resend_from];
+    pub(super) fn sendable(&self, stops_at_gap: bool) -> impl Iterator<Item = &T> {
+        let gap = self.before_gaps.first().filter(|_| stops_at_gap).map(|sequence| sequence + 1);
+        let limits = [self.first_paused(), gap, self.resend_from];
         let end = limits.into_iter().flatten().fold(self.end(), u64::min);
         self.ready.range(..end).filter_map(|sequence| self.slots.get(sequence))
     }

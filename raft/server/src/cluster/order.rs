@@ -18,6 +18,7 @@ use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, recon
 use crate::{
     client::ConnectionPool,
     health::Conditions,
+    metadata::ServerId,
     protocol::{ErrorResponse, RpcError, rpc},
     replica::Versions,
 };
@@ -45,7 +46,7 @@ impl OrderSwitch {
         if self.versions.accepts_ordered() {
             return;
         }
-        while !self.versions.accepts_ordered() && !self.may_switch().await {
+        while !self.versions.accepts_ordered() && !may_switch(&self.metadata, &self.peers).await {
             ticker.tick_after(CHECK_INTERVAL).await;
         }
         self.versions.accept_ordered();
@@ -54,20 +55,26 @@ impl OrderSwitch {
             "all servers support ordered commands, and this server now accepts them"
         );
     }
-
-    async fn may_switch(&self) -> bool {
-        // Stale metadata might lack a member.
-        if !self.metadata.sync().await {
-            return false;
-        }
-        let members: Vec<_> = self.metadata.snapshot().members.iter().map(|(server, _)| server).collect();
-        let replies = self.peers.call_all(members.iter().copied(), rpc::AcceptsOrdered, PROBE_TIMEOUT).await;
-        replies.len() == members.len() || replies.values().any(|has_switched| *has_switched)
-    }
 }
 
-/// Returns whether the server at `address` responds, and is too old for ordered commands.
-pub(super) async fn predates_order(pool: &ConnectionPool, address: &str) -> bool {
-    let reply = pool.to(address).call(rpc::AcceptsOrdered, PROBE_TIMEOUT).await;
-    matches!(reply, Err(RpcError::Server(ErrorResponse::NotUnderstood)))
+/// Returns whether all members can apply ordered commands.
+pub(super) async fn may_switch(metadata: &MetadataStore, peers: &Peers) -> bool {
+    let Some(members) = current_members(metadata).await else { return false };
+    let replies = peers.call_all(members.iter().copied(), rpc::AcceptsOrdered, PROBE_TIMEOUT).await;
+    // An old server may have joined in the meantime.
+    replies.values().any(|has_switched| *has_switched)
+        || (replies.len() == members.len() && current_members(metadata).await == Some(members))
+}
+
+async fn current_members(metadata: &MetadataStore) -> Option<Vec<ServerId>> {
+    metadata.sync().await.then(|| metadata.snapshot().members.iter().map(|(server, _)| server).collect())
+}
+
+/// Returns whether the server at `address` can apply ordered commands, or `None` if it does not respond.
+pub(super) async fn supports_order(pool: &ConnectionPool, address: &str) -> Option<bool> {
+    match pool.to(address).call(rpc::AcceptsOrdered, PROBE_TIMEOUT).await {
+        Err(RpcError::Server(ErrorResponse::NotUnderstood)) => Some(false),
+        Ok(_) | Err(RpcError::Server(_)) => Some(true),
+        Err(_) => None,
+    }
 }

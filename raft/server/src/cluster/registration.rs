@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use slog::info;
 
 use super::{
-    MetadataStore, Peers, RESPONSE_TIMEOUT, Services, order::predates_order, reconciler::Ticker,
+    MetadataStore, Peers, RESPONSE_TIMEOUT, Services, order::may_switch, reconciler::Ticker,
     startup::check_clocks,
 };
 use crate::{
@@ -87,21 +87,27 @@ impl Registrar {
         }
     }
 
-    /// [Registers](Self::register) a joining server, unless its release is too old or its clock skew too large.
-    pub(crate) async fn serve_join(
+    /// Serves the join of a server that cannot apply [ordered commands](super::order).
+    pub(crate) async fn serve_old_join(
         &self,
         new_member: NewMember,
         clock_ms: u64,
     ) -> Result<MemberInfo, ErrorResponse> {
-        if let Some(address) = new_member.address.get()
-            && self.versions.accepts_ordered()
-            && predates_order(&self.peers.pool, address).await
-        {
+        if self.versions.accepts_ordered() || may_switch(&self.metadata, &self.peers).await {
             return Err(ErrorResponse::Failed(
                 "the cluster uses ordered commands, which this release of Quorate cannot apply; upgrade this server"
                     .to_owned(),
             ));
         }
+        self.serve_join(new_member, clock_ms).await
+    }
+
+    /// [Registers](Self::register) a joining server, unless its clock skew is too large.
+    pub(crate) async fn serve_join(
+        &self,
+        new_member: NewMember,
+        clock_ms: u64,
+    ) -> Result<MemberInfo, ErrorResponse> {
         match check_clocks(clock_ms) {
             Ok(()) => self.register(new_member).await,
             Err(apart) => Err(ErrorResponse::Failed(format!(

@@ -64,6 +64,8 @@ pub(crate) enum PeerRequest {
     /// Returns whether the server accepts [ordered commands](crate::sessions#order). A server that understands this
     /// request can apply them.
     AcceptsOrdered,
+    /// Like [`Join`](Self::Join), from a server that can apply ordered commands.
+    JoinOrdered { new_member: NewMember, clock_ms: u64 },
 }
 
 /// A replica's progress. All fields have default values if the replica is not running.

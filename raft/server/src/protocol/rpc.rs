@@ -101,6 +101,8 @@ rpcs! {
         PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() };
     Join { new_member: NewMember } -> MemberInfo as Value =
         PeerRequest::Join { new_member, clock_ms: env::unix_millis() };
+    JoinOrdered { new_member: NewMember } -> MemberInfo as Value =
+        PeerRequest::JoinOrdered { new_member, clock_ms: env::unix_millis() };
     Announce { server: ServerId, address: OptionalAddress } -> AnnounceReply as Value =
         PeerRequest::Announce { server, address };
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> as Value = PeerRequest::Versions(groups);

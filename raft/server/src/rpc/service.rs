@@ -237,7 +237,10 @@ impl Dispatcher {
                 rpc::Bootstrap::encode(Ok((state, env::unix_millis())))
             }
             PeerRequest::Join { new_member, clock_ms } => {
-                rpc::Join::encode(self.registrar.serve_join(new_member, clock_ms).await)
+                rpc::Join::encode(self.registrar.serve_old_join(new_member, clock_ms).await)
+            }
+            PeerRequest::JoinOrdered { new_member, clock_ms } => {
+                rpc::JoinOrdered::encode(self.registrar.serve_join(new_member, clock_ms).await)
             }
             PeerRequest::Versions(groups) => rpc::GetVersions::encode(Ok(self.versions.support(&groups))),
             PeerRequest::AcceptsOrdered => rpc::AcceptsOrdered::encode(Ok(self.versions.accepts_ordered())),

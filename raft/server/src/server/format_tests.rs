@@ -429,6 +429,12 @@ fn servers_exchange_the_requests_of_every_version() {
 }
 
 #[test]
+fn join_of_a_server_with_ordered_commands_keeps_its_encoding() {
+    let join = PeerRequest::JoinOrdered { new_member: new_member(), clock_ms: CLOCK_MS };
+    expect_today("server-ordered-join-1", &[Request::from(join)], |request| encode(request).into());
+}
+
+#[test]
 fn servers_and_clients_exchange_the_responses_of_every_version() {
     let name = "server-responses-1";
     expect_today(name, &responses(Nonce::Drawn(0)), |response| encode(response).into());

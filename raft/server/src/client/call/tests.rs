@@ -10,6 +10,7 @@ use crate::{
         connection::{Attempt, Diagnosis, Preference},
         failure::Failure,
         route::{Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
+        session::ORDER_RETRY_INTERVAL,
     },
     env::{Instant, sync::Mutex},
     node::{Rejection, RejectionReason, SizeLimit, UnknownReason},
@@ -484,17 +485,70 @@ fn command_behind_a_paused_one_times_out_with_its_rejection() {
 }
 
 #[test]
-fn command_that_the_leader_keeps_rejecting_fails_once_it_accepts_the_next() {
-    let (remote, session) = open(4);
+fn commands_that_the_leader_keeps_rejecting_fail_once_it_accepts_a_later_one() {
+    for commands in
+        [&["disliked"][..], &["disliked", "disliked"], &["disliked", "large", "disliked", "large"]]
+    {
+        let (remote, session) = open(8);
+        remote.hold();
+        let mut rejected_calls: Vec<_> = commands.iter().map(|it| call_async(&session, it)).collect();
+        let mut next = call_async(&session, "next");
+        wait_until("the next command is applied", || {
+            remote.release();
+            remote.replica.lock().times("next") == 1
+        });
+        remote.stop_holding();
+        assert_eq!(count(rejected_calls[0].wait(TIMEOUT)), Err(rejected(RejectionReason::RejectedByLeader)));
+        assert_eq!(count(next.wait(TIMEOUT)), Ok(2), "{commands:?}");
+    }
+}
+
+#[test]
+fn rejected_command_fails_once_its_ordered_handle_holds_another_request() {
+    let remote = Arc::new(Remote::default());
+    let session = session(&remote, 4);
+    let fifo = Some(session.queue.new_fifo());
     remote.hold();
-    let [mut disliked, mut next] = ["disliked", "next"].map(|it| call_async(&session, it));
-    wait_until("the next command is applied", || {
-        remote.release();
-        remote.replica.lock().times("next") == 1
-    });
+    remote.events.lock().extend([Event::Delivered, Event::VersionPending]);
+    let [mut first, mut second] =
+        ["one", "two"].map(|it| session.call(Command::new(it.into(), fifo, false), Ok));
     remote.stop_holding();
-    assert_eq!(count(disliked.wait(TIMEOUT)), Err(rejected(RejectionReason::RejectedByLeader)));
-    assert_eq!(count(next.wait(TIMEOUT)), Ok(2));
+    assert_eq!(count(first.wait(TIMEOUT)), Err(rejected(RejectionReason::VersionPending)));
+    assert_eq!(count(second.wait(TIMEOUT)), Ok(1));
+}
+
+#[test]
+fn ordered_handle_waits_for_a_command_that_was_sent_before_the_switch() {
+    let remote = Arc::new(Remote::default());
+    let session = session(&remote, 8);
+    let fifo = Some(session.queue.new_fifo());
+    let call_ordered = |command: &str| session.call(Command::new(command.into(), fifo, false), Ok);
+    remote.events.lock().extend([Event::Delivered, Event::Unsupported]);
+    assert_eq!(call(&session, "opens"), Ok(1));
+
+    remote.hold();
+    remote.events.lock().push_back(Event::RequestLost);
+    let mut first = call_ordered("first");
+    let (on_replies, outcome) = remote.held.lock().take().unwrap().remove(0);
+    assert_eq!(call(&session, "unordered"), Ok(2));
+    thread::sleep(ORDER_RETRY_INTERVAL);
+    assert_eq!(call(&session, "ordered"), Ok(3));
+    let mut second = call_ordered("second");
+    on_replies(outcome);
+    assert_eq!([count(first.wait(TIMEOUT)), count(second.wait(TIMEOUT))], [Ok(4), Ok(5)]);
+}
+
+#[test]
+fn blocking_command_is_not_retried_once_its_caller_is_gone() {
+    let (remote, session) = open(4);
+    pause_for_long(&session);
+    remote.events.lock().push_back(Event::VersionPending);
+    let mut gone = begin(&session, "gone", true);
+    // The response can arrive after the call's `drop` has run, and before its receiver is dropped.
+    gone.stage = Stage::Ended(CallError::TimedOut);
+    assert_eq!(call(&session, "next"), Ok(2));
+    session.queue.update(|state| state.on_leader(true));
+    assert_eq!(remote.replica.lock().times("gone"), 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use slog::{Logger, warn};
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
     client::{ConnectionPool, expand_seed},
-    cluster::{RESPONSE_TIMEOUT, order::predates_order},
+    cluster::{RESPONSE_TIMEOUT, order::supports_order},
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
     error::{JoinError, ServerError},
@@ -137,9 +137,13 @@ impl Join<'_> {
                     return Err(JoinError::ClusterExists { address }.into());
                 }
                 Step::Prepare(members) if wait.since.elapsed() >= listen_time => {
-                    let checks = bootstrap.others().map(|address| predates_order(&self.pool, address));
-                    let has_old_server = block_on(join_all(checks)).contains(&true);
-                    self.directory.set_ordered(!has_old_server)?;
+                    let checks = bootstrap.others().map(|address| supports_order(&self.pool, address));
+                    let Some(supports) = block_on(join_all(checks)).into_iter().collect::<Option<Vec<_>>>()
+                    else {
+                        self.pause(&mut wait, "the other initial servers to respond again")?;
+                        continue;
+                    };
+                    self.directory.set_ordered(!supports.contains(&false))?;
                     let initial_state = bootstrap.initial_state().clone();
                     self.directory.set_stage(Stage::Prepared(members.clone(), initial_state))?;
                     bootstrap.prepare(members);
@@ -260,12 +264,18 @@ impl Join<'_> {
         };
         let needed = versions.first().map_or(1, |version| version.needed);
         VersionSupport { known: self.known, needed }.check()?;
-        match self.call(address, rpc::AcceptsOrdered)? {
-            Ok(is_ordered) => self.directory.set_ordered(is_ordered)?,
-            Err(RpcError::Server(ErrorResponse::NotUnderstood)) => self.directory.set_ordered(false)?,
+        let reply = match self.call(address, rpc::AcceptsOrdered)? {
+            Ok(is_ordered) => {
+                self.directory.set_ordered(is_ordered)?;
+                self.call(address, rpc::JoinOrdered(self.own.clone()))?
+            }
+            Err(RpcError::Server(ErrorResponse::NotUnderstood)) => {
+                self.directory.set_ordered(false)?;
+                self.call(address, rpc::Join(self.own.clone()))?
+            }
             Err(_) => return Ok(None),
-        }
-        match self.call(address, rpc::Join(self.own.clone()))? {
+        };
+        match reply {
             Err(RpcError::Server(ErrorResponse::Failed(reason))) => {
                 Err(JoinError::Rejected { address: address.to_owned(), reason }.into())
             }
