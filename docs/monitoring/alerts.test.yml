@@ -105,3 +105,87 @@ tests:
               summary: "Replicas of group orders in jobs diverged (n1 n2 | n3), starting in entries 5 to 9"
               description: "Run `quorate verify` to identify the replicas and the next steps. Do not rebuild any replica until you know the cause."
       - { alertname: QuorateReplicasDiffer, eval_time: 4m, exp_alerts: [] }
+
+  # All servers of one cluster go down, and later return. Another cluster keeps one server.
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_running{job="gone", instance="a"}', values: "1 1 stale _x120 1x5" }
+      - { series: 'quorate_running{job="gone", instance="b"}', values: "1 1 0 stale" }
+      - { series: 'quorate_running{job="hurt", instance="a"}', values: "1x130" }
+      - { series: 'quorate_running{job="hurt", instance="b"}', values: "1 1 stale" }
+    alert_rule_test:
+      - { alertname: QuorateAllServersDown, eval_time: 2m, exp_alerts: [] }
+      - alertname: QuorateAllServersDown
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: { job: gone, severity: page }
+            exp_annotations:
+              summary: "No server of gone is running, or Prometheus cannot reach any"
+              description: "Start the servers, or check the network between them and Prometheus."
+      - { alertname: QuorateAllServersDown, eval_time: 125m, exp_alerts: [] }
+
+  # A cluster is unavailable, has a lasting warning, and keeps changing its leader. Another one is fine.
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_available{job="hurt", instance="a"}', values: "0x20" }
+      - { series: 'quorate_available{job="well", instance="a"}', values: "1x20" }
+      - { series: 'quorate_conditions{job="hurt", instance="a", condition="disk_slow", severity="warning"}', values: "1x20" }
+      - { series: 'quorate_leader_changes_total{job="hurt", instance="a"}', values: "0x30 4x40" }
+      - { series: 'quorate_leader_changes_total{job="well", instance="a"}', values: "0x30 2x40" }
+    alert_rule_test:
+      - alertname: QuorateUnavailable
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: hurt, severity: page }
+            exp_annotations:
+              summary: "A group in hurt has no quorum of healthy servers"
+              description: "Run `quorate status` to identify the group and the cause."
+      - alertname: QuorateWarningCondition
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: hurt, instance: a, condition: disk_slow, severity: ticket }
+            exp_annotations:
+              summary: "a reports condition disk_slow"
+              description: "See `quorate status` or the server's log for details."
+      - alertname: QuorateLeaderUnstable
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: { job: hurt, severity: ticket }
+            exp_annotations:
+              summary: "The leader of hurt changed 4 times in the last hour"
+              description: "A disk, the network or a machine is stalling intermittently. Look for `main loop iteration took` in the logs."
+
+  # In one cluster, 2% of the latencies exceed the thresholds. In the other, all lie in the bucket just below.
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.065536"}', values: "0+0x20" }
+      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.131072"}', values: "0+98x20" }
+      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.262144"}', values: "0+100x20" }
+      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="+Inf"}', values: "0+100x20" }
+      - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="0.065536"}', values: "0+0x20" }
+      - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="0.131072"}', values: "0+100x20" }
+      - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="0.262144"}', values: "0+100x20" }
+      - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="+Inf"}', values: "0+100x20" }
+      - { series: 'quorate_command_seconds_bucket{job="slow", le="0.524288"}', values: "0+0x20" }
+      - { series: 'quorate_command_seconds_bucket{job="slow", le="1.048576"}', values: "0+98x20" }
+      - { series: 'quorate_command_seconds_bucket{job="slow", le="2.097152"}', values: "0+100x20" }
+      - { series: 'quorate_command_seconds_bucket{job="slow", le="+Inf"}', values: "0+100x20" }
+      - { series: 'quorate_command_seconds_bucket{job="well", le="0.524288"}', values: "0+0x20" }
+      - { series: 'quorate_command_seconds_bucket{job="well", le="1.048576"}', values: "0+100x20" }
+      - { series: 'quorate_command_seconds_bucket{job="well", le="2.097152"}', values: "0+100x20" }
+      - { series: 'quorate_command_seconds_bucket{job="well", le="+Inf"}', values: "0+100x20" }
+    alert_rule_test:
+      - alertname: QuorateDiskSlow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: slow, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "p99 disk write latency on a is 196.6ms"
+              description: "Every command waits for a disk write on a majority of the servers. Check for other I/O load on this disk."
+      - alertname: QuorateCommandsSlow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: slow, severity: ticket }
+            exp_annotations:
+              summary: "p99 command latency in slow is 1.573s"
+              description: "Compare quorate_write_seconds, quorate_apply_seconds and the round-trip times between servers."

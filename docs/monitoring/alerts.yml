@@ -6,6 +6,15 @@
 groups:
   - name: quorate
     rules:
+      # The other rules need a server that reports. This one keeps firing for a week, so silence it if you retire a cluster.
+      - alert: QuorateAllServersDown
+        expr: max by (job) (max_over_time(quorate_running[1w])) unless max by (job) (quorate_running == 1)
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "No server of {{ $labels.job }} is running, or Prometheus cannot reach any"
+          description: "Start the servers, or check the network between them and Prometheus."
+
       - alert: QuorateNoLeader
         expr: max by (job) (quorate_leader_known) == 0
         for: 30s
@@ -92,8 +101,9 @@ groups:
           summary: "The leader of {{ $labels.job }} changed {{ $value | humanize }} times in the last hour"
           description: "A disk, the network or a machine is stalling intermittently. Look for `main loop iteration took` in the logs."
 
+      # A quantile is exact only at a bucket bound. The bounds are powers of two, in microseconds.
       - alert: QuorateDiskSlow
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_write_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_write_seconds_bucket[5m]))) > 0.131072
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -101,7 +111,7 @@ groups:
           description: "Every command waits for a disk write on a majority of the servers. Check for other I/O load on this disk."
 
       - alert: QuorateCommandsSlow
-        expr: histogram_quantile(0.99, sum by (job, le) (rate(quorate_command_seconds_bucket[5m]))) > 1
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(quorate_command_seconds_bucket[5m]))) > 1.048576
         for: 10m
         labels: { severity: ticket }
         annotations:

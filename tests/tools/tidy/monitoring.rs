@@ -63,3 +63,19 @@ fn alert_rules_pass_promtool_tests() {
         Err(_) => println!("skipped: promtool (part of Prometheus) is not installed"),
     }
 }
+
+#[test]
+fn each_alert_fires_in_a_test_and_each_latency_threshold_is_a_bucket_bound() {
+    let rules = read("docs/monitoring/alerts.yml");
+    let tests = read("docs/monitoring/alerts.test.yml");
+    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    // A test that expects no alert has one line, in braces.
+    let untested: Vec<_> =
+        names.filter(|name| !tests.contains(&format!("- alertname: {name}\n"))).map(str::to_owned).collect();
+    expect_none(&untested, "these alerts fire in no test");
+    for rule in rules.lines().filter(|line| line.contains("histogram_quantile")) {
+        let seconds: f64 = rule.rsplit_once("> ").unwrap().1.parse().unwrap();
+        let micros = std::time::Duration::from_secs_f64(seconds + 1e-9).as_micros();
+        assert!(micros.is_power_of_two(), "{rule}");
+    }
+}
