@@ -8,6 +8,9 @@ use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase as _, ReadableT
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("ledger");
 
+/// By default, redb caches up to 1 GiB for each database, and each replica has one.
+const CACHE_BYTES: usize = 64 << 20;
+
 /// The new value of each key, or `None` to delete it.
 pub(crate) type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -18,7 +21,8 @@ pub(crate) struct Snapshot(ReadOnlyTable<&'static [u8], &'static [u8]>);
 
 impl Engine {
     pub(crate) fn open(directory: &Path) -> Result<Self, DatabaseError> {
-        let engine = Self(Database::create(directory.join("ledger.redb"))?);
+        let engine =
+            Self(Database::builder().set_cache_size(CACHE_BYTES).create(directory.join("ledger.redb"))?);
         // Create the table, so that snapshots find it.
         engine.write(Batch::new())?;
         Ok(engine)

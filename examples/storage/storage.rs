@@ -27,6 +27,9 @@ const MEMBERSHIP: &str = "membership";
 const SNAPSHOT_INDEX: &str = "snapshot index";
 const SNAPSHOT: &str = "snapshot";
 
+/// redb's default is 1 GiB, but a node keeps its recent entries in memory itself.
+const CACHE_BYTES: usize = 16 << 20;
+
 type Attempt<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The write half of a node's log storage.
@@ -40,7 +43,8 @@ pub(crate) struct RedbLog {
 impl RedbLog {
     /// Opens the log at `path`, or creates one for a new cluster with these members.
     pub(crate) fn open(path: &Path, initial_members: &Membership) -> Result<Self, StorageError> {
-        let database = Arc::new(Database::create(path).map_err(io::Error::other)?);
+        let database = Database::builder().set_cache_size(CACHE_BYTES).create(path);
+        let database = Arc::new(database.map_err(io::Error::other)?);
         let mut log = Self { staged: None, database };
         log.change(|transaction| {
             let mut log = transaction.open_table(LOG)?;

@@ -73,7 +73,10 @@ fn check(commands: &[(&str, &str)]) -> Replica {
             None => assert_eq!(reply, *expected, "{command}"),
         }
     }
-    assert_eq!(running.query("PRAGMA integrity_check"), "ok");
+    // SQLite ignores the case of a pragma's name.
+    for check in ["PRAGMA integrity_check", "PRAGMA INTEGRITY_CHECK"] {
+        assert_eq!(running.query(check), "ok");
+    }
     running
 }
 
