@@ -9,7 +9,8 @@ use clap::{
     Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
-use quorate::log::{FileSystem as _, LocalFileSystem, OpenMode};
+use quorate::internals::env::sync_directories_above;
+use quorate::log::{FileSystem, LocalFileSystem, OpenMode};
 use quorate::tcp::{Role, Secret};
 
 use crate::{failure::Failure, terminal::print};
@@ -47,7 +48,7 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
         }
     };
     let name = file.display();
-    write(&file, &secret).map_err(|error| {
+    write(&LocalFileSystem, &file, &secret).map_err(|error| {
         Failure::Failed(if error.kind() == io::ErrorKind::AlreadyExists {
             format!("{name} already exists and secrets are never overwritten; choose another file name")
         } else {
@@ -57,10 +58,26 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
     print(format_args!("Wrote {name}. Copy it to each {} over a secure connection.", secret.role().name()))
 }
 
-fn write(path: &Path, secret: &Secret) -> io::Result<()> {
+fn write(files: &dyn FileSystem, path: &Path, secret: &Secret) -> io::Result<()> {
     // On Unix, this creates the file with mode 600.
-    let file = LocalFileSystem.open(path, OpenMode::CreateNew)?;
+    let file = files.open(path, OpenMode::CreateNew)?;
     let written = file.write_all_at(secret.expose().as_bytes(), 0).and_then(|()| file.sync_all());
+    let written = written.and_then(|()| sync_directories_above(files, path).map_err(|(_, error)| error));
     // Remove a partial file, which would make a retry fail.
     written.inspect_err(|_| drop(fs::remove_file(path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_secret_is_durable_with_its_directory_entry() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = observed_files::Observed::default();
+        write(&files, &directory.path().join("secret"), &Secret::from_bytes("0123456789abcdef").unwrap())
+            .unwrap();
+        let calls = files.take_calls();
+        assert!(calls.iter().any(|call| call.starts_with("sync directory")), "{calls:?}");
+    }
 }

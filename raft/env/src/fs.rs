@@ -131,7 +131,8 @@ pub fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 }
 
 /// Opens a pipe, a device or a file descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` is a
-/// regular file or does not exist.
+/// regular file or does not exist. Fails for the descriptor of a regular file that is not empty, because writing would
+/// destroy its contents.
 pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
     if simulated().is_some() {
         return Ok(None);
@@ -143,7 +144,11 @@ pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
     if metadata.is_file() && !follow_links(path).any(|link| platform::is_descriptor_path(&link)) {
         return Ok(None);
     }
-    let file = platform::open_write_through(path, fs::File::options().write(true).truncate(true))?;
+    if metadata.is_file() && metadata.len() > 0 {
+        let message = "it refers to a file that is not empty; pass the file's name to replace it atomically";
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+    }
+    let file = platform::open_write_through(path, fs::File::options().write(true))?;
     Ok(Some(Box::new(file)))
 }
 

@@ -198,6 +198,14 @@ fn backup_and_restore_support_pipes() {
     }
 }
 
+#[test]
+fn backup_to_a_descriptor_never_erases_a_file() {
+    let cluster = Cluster::of(1);
+    let ran = script(&cluster, "echo earlier >old; $QUORATE backup /dev/fd/3 3>>old || cat old");
+    assert!(ran.output == "earlier\n" && ran.errors.contains("pass the file's name"), "{ran:?}");
+    assert_eq!(script(&cluster, "$QUORATE backup old; $QUORATE inspect old").code, 0);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn backup_is_verifiable_with_tar_and_b2sum() {
