@@ -96,17 +96,15 @@ impl ConnectError {
 /// Classifies an I/O error that occurred during the handshake.
 impl From<io::Error> for ConnectError {
     fn from(error: io::Error) -> Self {
+        #[cfg(feature = "tls")]
+        if let Some(error) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            return crate::security::tls_codec::classify(error);
+        }
         // The error kind for a timeout depends on the operating system.
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) {
             ConnectionRefusal::TimedOut.error("handshake timed out")
         } else if error.get_ref().is_some_and(|cause| cause.is::<Corrupt>()) {
             ConnectionRefusal::Corrupt.error("the peer's handshake message was corrupted in transit")
-        } else if error.kind() == io::ErrorKind::InvalidData {
-            // Only TLS reports this kind of error.
-            ConnectionRefusal::Certificate.error(format!(
-                "the peer has no certificate that this node trusts: {error}; check that both sides use TLS \
-                 with certificates from the cluster's CA"
-            ))
         } else {
             ConnectionRefusal::Broken.error(format!("connection lost during the handshake: {error}"))
         }

@@ -8,6 +8,7 @@ pub use crate::{
     client::{ClientAcceptor, ServerConnection, connect_to_server},
     connect_error::ConnectError,
     connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
+    inbound::listener::retry_bind,
     options::Overrides,
     sockets::Socket,
 };

@@ -234,6 +234,10 @@ impl TcpTransport {
         conditions: &Conditions,
     ) -> Result<Self, TcpError> {
         options.validate()?;
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &options.tls {
+            tls.mark_listening();
+        }
         let logger = conditions.logger().new(o!("node" => identity.node.to_string()));
         let mut options = options.fitted(max_descriptors());
         #[allow(clippy::disallowed_methods, reason = "simulations use IP addresses, which need no lookup")]

@@ -28,13 +28,17 @@ const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Binds to one of `addresses`, retrying briefly if it is in use. This process may have just closed a socket
-/// on that address, and a child process forked by another thread holds a copy of the socket until it calls
-/// `exec`.
+/// Binds to one of `addresses`.
 pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+    retry_bind(|| TcpListener::bind(addresses))
+}
+
+/// Calls `bind`, retrying briefly if the address is in use. This process may have just closed a socket on that
+/// address, and a child process forked by another thread holds a copy of the socket until it calls `exec`.
+pub fn retry_bind<T>(bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let deadline = Deadline::after(BIND_TIMEOUT);
     loop {
-        match TcpListener::bind(addresses) {
+        match bind() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && !deadline.has_passed() => {
                 thread::sleep(BIND_RETRY_INTERVAL);
             }

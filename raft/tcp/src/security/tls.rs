@@ -8,7 +8,10 @@
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -57,6 +60,10 @@ pub(super) struct Certificates {
     /// The error from verifying the local certificate against the local CA certificates at load time, if any.
     /// A server that trusts the same CA would reject the certificate with this error.
     refusal: Option<rustls::Error>,
+    /// Whether the certificate's extended key usage excludes `serverAuth`.
+    is_client_only: bool,
+    /// Whether a transport accepts connections with these certificates or their predecessors.
+    is_listening: AtomicBool,
 }
 
 /// The certificate chain that a peer presented.
@@ -161,7 +168,8 @@ impl Tls {
     ///
     /// # Errors
     /// Returns a [`TlsError`] if the files are invalid, or if the new certificate has expired, is for a
-    /// different role, or is no longer from a trusted CA. The previous certificates then stay in use.
+    /// different role, no longer lets a server accept connections, or is no longer from a trusted CA.
+    /// The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.certificates.reload()
     }
@@ -186,6 +194,11 @@ impl Tls {
     /// lacks it.
     pub(crate) fn lacks_server_name(&self) -> bool {
         !self.names_nodes && self.certificates.current().role != Role::Server
+    }
+
+    /// Records that these certificates are used to accept connections, which their successors must allow.
+    pub(crate) fn mark_listening(&self) {
+        self.certificates.current().is_listening.store(true, Relaxed);
     }
 
     pub(crate) fn status(&self) -> CredentialStatus {
@@ -216,6 +229,7 @@ impl Certificates {
             .map_err(unusable)?;
         // Disable session resumption, which would accept a caller whose certificate has since expired.
         server.send_tls13_tickets = 0;
+        let algorithms = provider.signature_verification_algorithms.all;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
@@ -223,7 +237,18 @@ impl Certificates {
             .with_client_auth_cert(chain.clone(), key)
             .map_err(unusable)?;
         let expires_at = chain.iter().filter_map(|certificate| not_after(&*verifier, certificate)).min();
+        let as_server = ParsedCertificate::try_from(&chain[0]).and_then(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, &roots, &chain[1..], UnixTime::now(), algorithms)
+        });
+        let is_client_only = matches!(
+            as_server,
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
+            ))
+        );
         Ok(Self {
+            is_client_only,
+            is_listening: AtomicBool::new(false),
             client: Arc::new(client),
             server: Arc::new(server),
             roots,
@@ -260,6 +285,14 @@ impl Credentials for Certificates {
         if next.expiry().has_passed() {
             return Err(unusable(format!("the new certificate {}", next.expiry())));
         }
+        let is_listening = self.is_listening.load(Relaxed);
+        if is_listening && next.is_client_only {
+            return Err(unusable(
+                "the new certificate does not allow `serverAuth`, so peers could not connect; issue one that allows \
+                 both `serverAuth` and `clientAuth`",
+            ));
+        }
+        next.is_listening.fetch_or(is_listening, Relaxed);
         match (&self.refusal, &next.refusal) {
             (None, Some(refusal)) => {
                 Err(unusable(format!("the certificate fails verification against the CA ({refusal})")))

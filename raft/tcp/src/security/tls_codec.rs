@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use rustls::{ClientConnection, Connection, ServerConnection, pki_types::ServerName};
+use rustls::{
+    AlertDescription, ClientConnection, Connection, InvalidMessage, ServerConnection, pki_types::ServerName,
+};
 
 use super::{
     Codec, require_server,
@@ -110,5 +112,40 @@ impl Codec for TlsCodec {
         }
         Err(ConnectionRefusal::Certificate
             .error(format!("the peer's certificate is not valid for {claimed}")))
+    }
+}
+
+/// Classifies a failed handshake. Only some failures concern certificates, and the others may not recur.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+pub(crate) fn classify(error: &rustls::Error) -> ConnectError {
+    use AlertDescription::{
+        AccessDenied, BadCertificate, BadRecordMac, CertificateExpired, CertificateRequired,
+        CertificateRevoked, CertificateUnknown, DecryptError, UnknownCA, UnsupportedCertificate,
+    };
+    use rustls::Error::{AlertReceived, InvalidCertificate, NoCertificatesPresented};
+    const ADVICE: &str = "check that both sides have certificates from the cluster's CA";
+    match error {
+        InvalidCertificate(_) | NoCertificatesPresented => ConnectionRefusal::Certificate
+            .error(format!("the peer has no certificate that this node trusts: {error}; {ADVICE}")),
+        // `DecryptError` is the alert for a bad signature, and `BadRecordMac` for a record that cannot be decrypted.
+        AlertReceived(
+            AccessDenied
+            | BadCertificate
+            | CertificateExpired
+            | CertificateRequired
+            | CertificateRevoked
+            | CertificateUnknown
+            | DecryptError
+            | UnknownCA
+            | UnsupportedCertificate,
+        ) => ConnectionRefusal::Certificate
+            .error(format!("the peer does not trust this node's certificate: {error}; {ADVICE}")),
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            ConnectionRefusal::SecurityMode.error("the peer does not use TLS; check that both sides do")
+        }
+        rustls::Error::DecryptError | AlertReceived(BadRecordMac) => {
+            ConnectionRefusal::Corrupt.error(format!("the TLS handshake was corrupted in transit: {error}"))
+        }
+        _ => ConnectionRefusal::Broken.error(format!("the TLS handshake failed: {error}")),
     }
 }

@@ -25,10 +25,13 @@ impl Authority {
 
     /// A certificate for this name, and its key.
     fn issue(&self, name: String) -> (String, String) {
+        self.issue_for(name, &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth])
+    }
+
+    fn issue_for(&self, name: String, usages: &[ExtendedKeyUsagePurpose]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name]).unwrap();
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = usages.to_vec();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         (certificate.pem(), key.serialize_pem())
     }
@@ -128,7 +131,37 @@ fn peer_without_certificate_receives_no_hello() {
     let endpoint = Endpoint::new(1, authority.options(1));
     let said = until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes()));
     assert!(!said.windows(7).any(|window| window == b"quorate"), "{said:?}");
-    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Certificate) == 1);
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::SecurityMode) == 1);
+}
+
+#[test]
+fn tls_protocol_error_is_not_blamed_on_a_certificate() {
+    let endpoint = Endpoint::new(1, Authority::new().options(1));
+    // An `internal_error` alert, and a handshake record with an empty `ClientHello`.
+    for record in [&[21, 3, 3, 0, 2, 2, 80][..], &[22, 3, 1, 0, 4, 1, 0, 0, 0]] {
+        until_closed(stranger(&endpoint, record));
+    }
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::Broken) == 2);
+    assert_eq!(endpoint.statistics().refused(ConnectionRefusal::Certificate), 0);
+}
+
+#[test]
+fn only_a_listener_needs_server_auth_in_its_renewed_certificate() {
+    use ExtendedKeyUsagePurpose::ClientAuth;
+    let authority = Authority::new();
+    let tls = |usages: &[_]| {
+        let (certificate, key) = authority.issue_for(Tls::name(CLUSTER, NodeId(1)), usages);
+        Tls::from_pem(authority.certificate.as_bytes(), certificate.as_bytes(), key.as_bytes()).unwrap()
+    };
+    authority.options(1).tls.unwrap().renew(&tls(&[ClientAuth])).unwrap();
+
+    let options = authority.options(1);
+    let _listener = Endpoint::new(1, options.clone());
+    let own = options.tls.unwrap();
+    own.renew(&tls(&[])).unwrap();
+    let error = own.renew(&tls(&[ClientAuth])).unwrap_err().to_string();
+    assert!(error.contains("allows both `serverAuth` and `clientAuth`"), "{error}");
+    own.renew(&authority.options(1).tls.unwrap()).unwrap();
 }
 
 #[test]
