@@ -72,7 +72,7 @@ kinds! {
     // Other members.
     RivalCluster: "rival_cluster", Critical, 0 s, "the rival cluster is no longer detected";
     SeedsMisconfigured: "seeds_misconfigured", Warning, 0 s, "the `cluster` or `join` list matches the cluster again";
-    MemberUnresponsive: "member_unresponsive", Warning, 0 s, "{} is no longer reported as unresponsive";
+    MemberUnresponsive: "member_unresponsive", Warning, 0 s, "{} is responding again";
     FollowerBehind: "follower_behind", Warning, 0 s, "{} is no longer lagging behind this server";
     SnapshotUndelivered: "snapshot_undelivered", Warning, 0 s, "{} is no longer waiting for a snapshot from this node";
     MembershipDelayed: "membership_delayed", Warning, 10 s, "the delayed membership changes completed";

@@ -287,6 +287,14 @@ impl Conditions {
         self.has(kind) && self.end(Some(&self.0.group), true, |key| (key.1, key.2) == (kind, self.0.server))
     }
 
+    /// Ends this scope's conditions of `kind` that can no longer be observed, without calling them resolved.
+    /// `is_unobserved` gets the peer that a condition is about.
+    pub fn withdraw(&self, kind: Kind, is_unobserved: impl Fn(Option<NodeId>) -> bool) {
+        if self.has(kind) {
+            self.end(Some(&self.0.group), false, |key| key.1 == kind && is_unobserved(key.2));
+        }
+    }
+
     /// Raises each condition in `found` through the handle that accompanies it, and clears all other
     /// conditions whose kind is in `kinds`. If `self` is scoped to a group, only that group's conditions are
     /// cleared.

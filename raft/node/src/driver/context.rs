@@ -136,7 +136,12 @@ impl Context {
 
     fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
         let mut silent = Vec::new();
-        for member in contacts.unresponsive_members(raw, self) {
+        let unresponsive = contacts.unresponsive_members(raw, self);
+        // Only a message from the member shows that it has recovered.
+        self.conditions.withdraw(Kind::MemberUnresponsive, |member| {
+            member.is_some_and(|member| !unresponsive.contains(&member) && contacts.is_silent(member, self))
+        });
+        for member in unresponsive {
             let message = format!(
                 "{member} is not responding; check that it is running and that the network works in both \
                  directions"
@@ -148,7 +153,10 @@ impl Context {
 
     fn check_snapshots(&self, raw: &RawNode) {
         let mut found = Vec::new();
-        for (member, progress) in raw.status().progress {
+        let followers = raw.status().progress;
+        let is_follower = |member| followers.iter().any(|(follower, _)| member == Some(*follower));
+        self.conditions.withdraw(Kind::SnapshotUndelivered, |member| !is_follower(member));
+        for (member, progress) in followers {
             if let Some(snapshot) = progress.snapshot
                 && progress.snapshot_attempts >= SNAPSHOT_ATTEMPTS
             {

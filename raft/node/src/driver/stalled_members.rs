@@ -47,6 +47,7 @@ impl StalledMembers {
     }
 
     pub(super) fn on_tick(&mut self, raw: &RawNode, contacts: &Contacts, context: &Context) {
+        let before: Vec<_> = self.stalled(context).copied().collect();
         if raw.role() == StateRole::Leader {
             self.update(raw, contacts, context);
         }
@@ -56,6 +57,11 @@ impl StalledMembers {
                 let message = lag.describe(raw, contacts, context);
                 found.push((context.conditions.about(lag.node), Kind::FollowerBehind, message));
             }
+            let is_known =
+                |lag: &Lag| lag.has_advanced(raw) || self.stalled(context).any(|it| it.node == lag.node);
+            context.conditions.withdraw(Kind::FollowerBehind, |member| {
+                !before.iter().any(|lag| member == Some(lag.node) && is_known(lag))
+            });
             context.conditions.replace(&[Kind::FollowerBehind], &found);
         }
     }
@@ -88,6 +94,13 @@ impl StalledMembers {
 }
 
 impl Lag {
+    fn has_advanced(&self, raw: &RawNode) -> bool {
+        raw.status()
+            .progress
+            .iter()
+            .any(|(node, progress)| *node == self.node && progress.matched > self.matched)
+    }
+
     fn describe(&self, raw: &RawNode, contacts: &Contacts, context: &Context) -> String {
         let Self { node, matched, .. } = *self;
         // A member also drops appends itself, while its state machine is far behind.

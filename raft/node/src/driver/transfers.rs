@@ -5,6 +5,7 @@ use slog::{debug, info, warn};
 
 use super::{contacts::Contacts, context::Context, dispatch::Dispatch};
 use crate::{
+    applier::activity::Call,
     consensus::{
         LogIndex, NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError,
         TransferOutcome,
@@ -38,8 +39,8 @@ pub(crate) struct Transfers {
 pub(super) enum TransferReason {
     Stop,
     DiskFull,
-    /// The state machine is stuck, or lags far behind another voter's.
-    Slow,
+    /// The state machine is stuck, or lags far behind another voter's. Holds the call that it is in.
+    Slow(Option<Call>),
 }
 
 impl Transfers {
@@ -151,7 +152,8 @@ impl Transfers {
         let is_stuck =
             dispatch.is_stuck_without_lag(context.stall_ticks()) && theirs >= raw.hard_state().commit;
         if is_behind || is_stuck {
-            self.transfer_to_successor(TransferReason::Slow, raw, contacts, context);
+            let call = dispatch.activity.current().map(|(call, _)| call);
+            self.transfer_to_successor(TransferReason::Slow(call), raw, contacts, context);
         } else {
             self.lag = Some((index, since));
         }
@@ -179,7 +181,12 @@ impl Transfers {
             (TransferReason::DiskFull, Ok(())) => {
                 debug!(logger, "transferring leadership because the storage is full"; "to" => %to);
             }
-            (TransferReason::Slow, Ok(())) => warn!(
+            (TransferReason::Slow(Some(Call::Snapshot)), Ok(())) => warn!(
+                logger,
+                "transferring leadership to {to} because the local state machine is still copying its state for a \
+                 snapshot; make that fast, for example with persistent maps that are cheap to clone"
+            ),
+            (TransferReason::Slow(_), Ok(())) => warn!(
                 logger,
                 "transferring leadership to {to} because the local state machine is stuck or lagging; \
                  check for an overloaded host or a slow disk"

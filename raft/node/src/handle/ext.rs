@@ -23,11 +23,13 @@ use crate::{
 
 /// Node operations for the other Quorate crates.
 pub trait HandleExt<S> {
-    /// Proposes commands as a batch. `convert` combines their outcomes into the ticket's outcome.
+    /// Proposes commands as a batch. `convert` combines their outcomes into the ticket's outcome. `count`
+    /// returns how many of them the metrics count.
     fn propose_batch<R: Send + 'static>(
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
+        count: impl FnOnce(&Outcomes<S::Reply>) -> usize + Send + 'static,
         convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
     ) -> Ticket<R>
     where
@@ -110,12 +112,13 @@ impl<S> HandleExt<S> for Handle<S> {
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
+        count: impl FnOnce(&Outcomes<S::Reply>) -> usize + Send + 'static,
         convert: fn(Outcomes<S::Reply>) -> Outcome<R>,
     ) -> Ticket<R>
     where
         S: StateMachine,
     {
-        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
+        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, count, convert);
         // Check the commands here rather than in the main loop. Checking may require decoding, which client
         // threads can do in parallel.
         let checked = commands.iter().try_for_each(|command| self.shared.check(command));

@@ -67,7 +67,12 @@ impl<S: StateMachine> Handle<S> {
         &self,
         commands: impl IntoIterator<Item = C>,
     ) -> Ticket<Vec<S::Reply>> {
-        self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
+        self.propose_batch(
+            commands.into_iter().map(Into::into).collect(),
+            None,
+            Outcomes::count,
+            Outcomes::all,
+        )
     }
 
     /// Proposes a command only if this node is the leader in `term`. Otherwise the command is rejected with
@@ -95,7 +100,7 @@ impl<S: StateMachine> Handle<S> {
     /// be applied between the read and the proposal. If that can happen, include the expected state in the
     /// command and have the state machine compare it.
     pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Reply> {
-        self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
+        self.propose_batch(vec![command.into()], Some(term), Outcomes::count, Outcomes::only)
     }
 
     /// Queries the state machine. The query is linearizable: the answer includes the effect of every command
@@ -109,7 +114,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Queries the state machine at the given [`Consistency`] level.
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
-        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
+        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::count, Outcomes::only);
         if let Some(waiter) = waiter {
             self.shared.request(Request::Read(Read {
                 kind: ReadKind::Query(Box::new(query)),
@@ -212,23 +217,24 @@ impl<S> Handle<S> {
         self.shared.stop_reason()
     }
 
-    /// Returns the waiter and ticket for a batch of `count` requests. An empty batch completes immediately
+    /// Returns the waiter and ticket for a batch of `size` requests. An empty batch completes immediately
     /// and has no waiter.
     fn waiter<T: Send + 'static, R: Send + 'static>(
         &self,
-        count: usize,
+        size: usize,
         kind: fn(&NodeMetrics) -> &RequestMetrics,
+        count: impl FnOnce(&Outcomes<T>) -> usize + Send + 'static,
         convert: fn(Outcomes<T>) -> Outcome<R>,
     ) -> (Option<Waiter>, Ticket<R>) {
         let (completion, ticket) = self.ticket();
         let metrics = Arc::clone(&self.shared.metrics);
         let begin = Instant::now();
-        if count == 0 {
+        if size == 0 {
             completion.complete(convert(Outcomes::new(0)));
             return (None, ticket);
         }
-        let waiter = Waiter::new(count, move |outcomes| {
-            kind(&metrics).record(&outcomes.combined(), begin.elapsed(), count);
+        let waiter = Waiter::new(size, move |outcomes| {
+            kind(&metrics).record(&outcomes.combined(), begin.elapsed(), count(&outcomes));
             completion.fill(convert(outcomes))
         });
         (Some(waiter), ticket)

@@ -75,6 +75,16 @@ impl<T> Outcomes<T> {
         }
     }
 
+    /// Returns the number of requests.
+    pub const fn count(&self) -> usize {
+        self.responses.len()
+    }
+
+    /// Returns the responses, if every request has one.
+    pub fn responses(&self) -> Option<impl Iterator<Item = &T>> {
+        if self.responses.iter().all(Option::is_some) { Some(self.responses.iter().flatten()) } else { None }
+    }
+
     /// Returns all responses, or the batch's rejection or unknown outcome if any request has no response.
     pub fn all(self) -> Outcome<Vec<T>> {
         self.combined().map(|()| self.responses.into_iter().flatten().collect())

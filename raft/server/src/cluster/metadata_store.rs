@@ -76,7 +76,7 @@ impl MetadataStore {
         &self,
         commands: &[MetadataCommand],
     ) -> Outcome<Result<Vec<MetadataReply>, UndecodableReply>> {
-        let ticket = self.replica.node.propose_all(commands.iter().map(MetadataCommand::encode));
+        let ticket = self.replica.submit_all(commands.iter().map(MetadataCommand::encode).collect());
         ticket.await.map(decode_replies)
     }
 

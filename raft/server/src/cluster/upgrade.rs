@@ -58,6 +58,8 @@ impl Upgrader {
         let mut backoff = BACKOFF.start();
         loop {
             while self.outdated_groups().is_empty() {
+                // If a group is still outdated, its new leader takes over.
+                self.conditions.withdraw(Kind::UpgradeDelayed, |_| !self.versions.outdated().is_empty());
                 self.conditions.clear(Kind::UpgradeDelayed);
                 ticker.tick().await;
             }

@@ -13,10 +13,18 @@ const HEADERS_MAX: usize = 64;
 pub(super) struct Request {
     /// The path, without the query string.
     pub(super) path: String,
-    /// The `Host` header: the name or address that the browser used to reach this server.
-    pub(super) host: String,
-    /// Whether this is a `HEAD` request, for which only the headers are sent.
-    pub(super) is_head: bool,
+    /// The `Host` header: the name or address that the browser used to reach this server. HTTP/1.0 may omit it.
+    pub(super) host: Option<String>,
+    pub(super) method: Method,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Method {
+    Get,
+    /// Only the headers of the response are sent.
+    Head,
+    /// Only probes support this. It is HAProxy's default for health checks.
+    Options,
 }
 
 /// An HTTP response.
@@ -31,6 +39,15 @@ pub(super) struct Response {
 impl Response {
     pub(super) fn text(status: &'static str, text: impl Into<Bytes>) -> Self {
         Self { status, content_type: "text/plain; charset=utf-8", headers: String::new(), body: text.into() }
+    }
+
+    pub(super) fn bad_request(why: &str) -> Self {
+        Self::text("400 Bad Request", format!("The request is not valid: {why}.\n"))
+    }
+
+    pub(super) fn method_not_allowed() -> Self {
+        let rejection = Self::text("405 Method Not Allowed", "Only GET and HEAD requests are supported.\n");
+        Self { headers: "Allow: GET, HEAD\r\n".to_owned(), ..rejection }
     }
 
     pub(super) fn encode(self, is_head: bool) -> Bytes {
@@ -55,7 +72,6 @@ impl Response {
 /// # Errors
 /// Returns the response to send if the request is not valid.
 pub(super) fn parse(bytes: &[u8]) -> Result<Option<Request>, Response> {
-    let bad = |why: &str| Response::text("400 Bad Request", format!("The request is not valid: {why}.\n"));
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(bytes) {
@@ -64,27 +80,23 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<Request>, Response> {
         Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
             return Err(Response::text("431 Request Header Fields Too Large", "The request is too long.\n"));
         }
-        Err(error) => return Err(bad(&error.to_string())),
+        Err(error) => return Err(Response::bad_request(&error.to_string())),
     }
-    let is_head = match request.method {
-        Some("GET") => false,
-        Some("HEAD") => true,
-        _ => {
-            let mut rejection =
-                Response::text("405 Method Not Allowed", "Only GET and HEAD requests are supported.\n");
-            rejection.headers = "Allow: GET, HEAD\r\n".to_owned();
-            return Err(rejection);
-        }
+    let method = match request.method {
+        Some("GET") => Method::Get,
+        Some("HEAD") => Method::Head,
+        Some("OPTIONS") => Method::Options,
+        _ => return Err(Response::method_not_allowed()),
     };
     let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
-    let (Some(host), None) = (hosts.next(), hosts.next()) else {
-        return Err(bad("it must have exactly one `Host` header"));
-    };
-    let Ok(host) = str::from_utf8(host.value) else {
-        return Err(bad("its `Host` header is not valid UTF-8"));
+    let host = match (hosts.next().map(|host| str::from_utf8(host.value)), hosts.next()) {
+        (Some(Ok(host)), None) => Some(host.trim().to_owned()),
+        (Some(Err(_)), None) => return Err(Response::bad_request("its `Host` header is not valid UTF-8")),
+        (None, _) if request.version == Some(0) => None,
+        _ => return Err(Response::bad_request("it must have exactly one `Host` header")),
     };
     let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
-    Ok(Some(Request { path: path.to_owned(), host: host.trim().to_owned(), is_head }))
+    Ok(Some(Request { path: path.to_owned(), host, method }))
 }
 
 #[cfg(test)]
@@ -101,8 +113,8 @@ mod tests {
         for length in 0..request.len() {
             assert_eq!(parse(&request[..length]).ok(), Some(None), "the first {length} bytes");
         }
-        let (path, host) = ("/metrics".to_owned(), "localhost:8080".to_owned());
-        assert_eq!(parse(request).ok(), Some(Some(Request { path, host, is_head: false })));
+        let (path, host) = ("/metrics".to_owned(), Some("localhost:8080".to_owned()));
+        assert_eq!(parse(request).ok(), Some(Some(Request { path, host, method: Method::Get })));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use mio::{
 };
 
 use super::{
-    http::{self, REQUEST_BYTES_MAX},
+    http::{self, Method, REQUEST_BYTES_MAX},
     pages::Pages,
 };
 
@@ -140,7 +140,7 @@ impl Connection {
             self.request.truncate(REQUEST_BYTES_MAX);
             self.response = match http::parse(&self.request) {
                 Ok(None) => None,
-                Ok(Some(request)) => Some(pages.answer(&request).encode(request.is_head)),
+                Ok(Some(request)) => Some(pages.answer(&request).encode(request.method == Method::Head)),
                 Err(rejection) => Some(rejection.encode(false)),
             };
         }

@@ -38,17 +38,20 @@ function clock(ms) {
   return day + time.toLocaleTimeString("en", { hour12: false });
 }
 
-
-
 // Shows the health as computed by the server, so that the page always agrees with `quorate status`.
-function showVerdict({ health: { fault_tolerance, problems }, summary }) {
-  const grade = fault_tolerance === null ? "bad" : problems.length > 0 ? "fair" : "good";
-  const text = `${{ good: "Healthy. ", fair: "Needs attention. ", bad: "" }[grade]}${summary}.`;
+function showHealth({ health: { fault_tolerance, problems }, summary, is_starting }) {
+  if (is_starting) showVerdict("unknown", `${summary}.`, []);
+  else if (fault_tolerance === null) showVerdict("bad", `${summary}.`, problems);
+  else if (problems.length > 0) showVerdict("fair", `Needs attention. ${summary}.`, problems);
+  else showVerdict("good", `Healthy. ${summary}.`, problems);
+}
+
+function showVerdict(grade, text, problems) {
   byId("verdict").className = grade;
   // Screen readers announce the text each time it is set, so set it only when it changes.
   if (byId("verdict-text").textContent !== text) byId("verdict-text").textContent = text;
   byId("problems").replaceChildren(...problems.map((line) => element("li", {}, line)));
-  document.title = `${{ good: "", fair: "▲ ", bad: "■ " }[grade]}Quorate`;
+  document.title = `${{ fair: "▲ ", bad: "■ " }[grade] ?? ""}Quorate`;
 }
 
 function table(id, headings, rows) {
@@ -67,7 +70,8 @@ function showServers(view) {
   const rows = Object.entries(view.addresses).map(([id, address]) => {
     const server = view.servers[id];
     const title = element("th", { scope: "row" }, name(id), element("span", { className: "faint" }, address || "no address"));
-    const badge = element("span", { className: `badge ${server?.main.role ?? "down"}` }, server?.main.role ?? "not responding");
+    const [style, role] = server ? [server.main.role, server.main.role] : view.is_starting ? ["start", "not asked yet"] : ["down", "not responding"];
+    const badge = element("span", { className: `badge ${style}` }, isStale ? `was ${role}` : role);
     const note = server ? element("span", { className: "faint" }, `term ${server.main.term}`) : null;
     const state = element("td", { label: "Role" }, badge, note);
     if (!server) return [title, state];
@@ -125,11 +129,13 @@ function showEvents(view) {
 
 let view = null;
 let lastResponseAt = Date.now();
+// Whether the last request failed, so that `view` is out of date.
+let isStale = false;
 
 function show() {
+  byId("updated").textContent = `as of ${clock(lastResponseAt)}`;
   const own = view.servers[view.own];
   byId("cluster").textContent = `cluster ${own?.cluster ?? ""}, state version ${own?.main.state_version ?? "unknown"}, seen by ${name(view.own)}`;
-  showVerdict(view);
   showServers(view);
   showPlots(view);
   showGroups(view);
@@ -142,13 +148,15 @@ async function update() {
     if (!response.ok) throw new Error(response.statusText);
     view = await response.json();
     lastResponseAt = Date.now();
-    byId("updated").textContent = `as of ${clock(lastResponseAt)}`;
-    show();
+    isStale = false;
   } catch {
-    byId("verdict").className = "bad";
-    byId("verdict-text").textContent = `This server has not responded for ${duration(Date.now() - lastResponseAt)}. Try another server's dashboard.`;
+    isStale = true;
   }
   setTimeout(update, POLL_INTERVAL_MS);
+  document.body.classList.toggle("stale", isStale);
+  if (isStale) showVerdict("bad", `This server has not responded for ${duration(Date.now() - lastResponseAt)}. Try another server's dashboard.`, []);
+  else showHealth(view);
+  if (view) show();
 }
 
 byId("filter").addEventListener("change", () => view && showEvents(view));

@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use super::{
     history::History,
-    http::{Request, Response},
-    view::{self, View},
+    http::{Method, Request, Response},
+    view::{Status, View},
 };
 use crate::{
     cluster::{MetadataStore, Reporter},
@@ -70,13 +70,15 @@ impl Pages {
         match request.path.as_str() {
             "/livez" => return probe(self.reporter.server_status().liveness_failures()),
             "/readyz" => return probe(self.reporter.server_status().readiness_failures()),
+            _ if request.method == Method::Options => return Response::method_not_allowed(),
             "/metrics" => {
                 let response = Response::text("200 OK", self.metrics.render());
                 return Response { content_type: metrics::CONTENT_TYPE, ..response };
             }
             _ => {}
         }
-        if !self.is_own_name(&request.host) {
+        let Some(host) = &request.host else { return Response::bad_request("it has no `Host` header") };
+        if !self.is_own_name(host) {
             return Response::text(
                 "421 Misdirected Request",
                 "Open this page using an IP address, `localhost`, or the host name of one of the cluster's \
@@ -87,7 +89,7 @@ impl Pages {
         match request.path.as_str() {
             "/" => page(),
             "/view.json" => json(self.view_json()),
-            "/status.json" => json(public_json(&view::status(&self.reporter))),
+            "/status.json" => json(public_json(&Status::of(&self.reporter))),
             _ => Response::text(
                 "404 Not Found",
                 "Page not found. Available pages: /, /metrics, /status.json, /livez and /readyz.\n",

@@ -1,7 +1,7 @@
 // The two plots for the last hour, each with two lines and event markers.
 
 const PLOTS = [
-  { id: "rates", title: "Throughput", lines: [["commands", 0], ["reads", 1]], scale: linear, format: (value) => `${number.format(value)}/s` },
+  { id: "rates", title: "Throughput", lines: [["commands", 0], ["reads", 1]], scale: linear, format: rate },
   { id: "times", title: "Command latency", lines: [["median", 2], ["99th percentile", 3]], scale: logarithmic, format: milliseconds },
 ];
 const MARKED = ["election", "membership", "warning", "error"];
@@ -9,6 +9,10 @@ const MARGIN = { left: 52, right: 10, top: 14, bottom: 22 };
 
 // The selected point, counted from the last one, or null for the latest values.
 let selected = null;
+
+function rate(value) {
+  return `${value < 10 ? +value.toFixed(1) : number.format(value)}/s`;
+}
 
 function milliseconds(value) {
   if (value >= 1000) return `${+(value / 1000).toPrecision(2)} s`;
@@ -48,7 +52,14 @@ function showPlot(plot, { history, events }) {
   if (!figure.firstChild) prepare(plot, figure);
   const svg = figure.lastChild;
   const [width, height] = [svg.clientWidth, svg.clientHeight];
-  if (history.length === 0 || width === 0) return;
+  if (width === 0) return;
+  if (history.length === 0) {
+    svg.replaceChildren(svgElement("text", { x: width / 2, y: height / 2, "text-anchor": "middle" }, "No data yet"));
+    svg.setAttribute("aria-label", `${plot.title}: no data yet.`);
+    figure.querySelectorAll(".value").forEach((value, order) => (value.textContent = plot.lines[order][0]));
+    figure.querySelector(".moment").textContent = "";
+    return;
+  }
   const end = history.at(-1)[0];
   const start = Math.min(history[0][0], end - 300000);
   const scale = plot.scale(history.flatMap(([, values]) => plot.lines.map(([, index]) => values[index])).filter((value) => value !== null));
@@ -65,7 +76,7 @@ function showPlot(plot, { history, events }) {
 
   const labels = plot.lines.map(([label, index]) => `${label} ${values[index] === null ? "–" : plot.format(values[index])}`);
   figure.querySelectorAll(".value").forEach((value, order) => (value.textContent = labels[order]));
-  const moment = selected === null ? "now" : clock(time);
+  const moment = selected === null && !isStale ? "now" : clock(time);
   figure.querySelector(".moment").textContent = moment;
   svg.setAttribute("aria-label", `${plot.title} in the last hour. ${moment}: ${labels.join(", ")}. Use the arrow keys to select another time.`);
 }
@@ -80,6 +91,7 @@ function prepare(plot, figure) {
     showPlots(view);
   };
   svg.addEventListener("pointermove", (event) => {
+    if (view.history.length === 0) return;
     const [start, end] = [Math.min(view.history[0][0], view.history.at(-1)[0] - 300000), view.history.at(-1)[0]];
     const part = (event.offsetX - MARGIN.left) / (svg.clientWidth - MARGIN.left - MARGIN.right);
     const time = start + part * (end - start);

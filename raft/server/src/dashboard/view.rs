@@ -26,6 +26,8 @@ const GROUPS_MAX: usize = 100;
 /// If several servers report the same event within this time, it is shown once.
 const SAME_EVENT_MS: u64 = 10_000;
 
+const STARTING: &str = "This server is starting, and has not checked the cluster's health yet";
+
 /// The contents of `view.json`.
 #[derive(Serialize)]
 pub(super) struct View<'a> {
@@ -35,7 +37,7 @@ pub(super) struct View<'a> {
     /// A one-sentence health summary.
     summary: String,
     #[serde(flatten)]
-    status: ClusterStatus,
+    status: Status,
     /// Each event, with the servers that logged it.
     events: Vec<(Event, Vec<NodeId>)>,
     groups: Vec<GroupStatus>,
@@ -44,22 +46,36 @@ pub(super) struct View<'a> {
     history: &'a VecDeque<Point>,
 }
 
-/// Returns the latest cluster status, which covers only this server for the first few seconds after startup.
-pub(super) fn status(reporter: &Reporter) -> ClusterStatus {
-    let alone = || {
+/// The contents of `status.json`.
+#[derive(Serialize)]
+pub(super) struct Status {
+    /// Whether this server has not asked the others yet, so that it knows nothing about the cluster's health.
+    is_starting: bool,
+    #[serde(flatten)]
+    cluster: ClusterStatus,
+}
+
+impl Status {
+    pub(super) fn of(reporter: &Reporter) -> Self {
+        if let Some((_, cluster)) = reporter.observed() {
+            return Self { is_starting: false, cluster: Arc::unwrap_or_clone(cluster) };
+        }
         let own = reporter.server_status();
-        ClusterStatus::of(BTreeMap::from([(own.address.clone(), Ok(own))]))
-    };
-    reporter.observed().map_or_else(alone, |(_, status)| Arc::unwrap_or_clone(status))
+        let mut cluster = ClusterStatus::of(BTreeMap::from([(own.address.clone(), Ok(own))]));
+        cluster.unreachable.clear();
+        cluster.health.problems = vec![STARTING.to_owned()];
+        Self { is_starting: true, cluster }
+    }
 }
 
 impl<'a> View<'a> {
     pub(super) fn of(own: NodeId, reporter: &Reporter, history: &'a History) -> Self {
-        let mut status = status(reporter);
+        let mut status = Status::of(reporter);
         let mut groups = reporter.group_statuses(GroupId::MAIN, usize::MAX);
-        let events = take_events(status.servers.values_mut());
+        let events = take_events(status.cluster.servers.values_mut());
         let group_count = groups.len();
-        let summary = status.health.to_string();
+        let summary =
+            if status.is_starting { STARTING.to_owned() } else { status.cluster.health.to_string() };
         let needs_attention =
             |group: &GroupStatus| group.is_moving || (group.applied.is_some() && group.leader.is_none());
         groups.sort_by_key(|group| (!needs_attention(group), std::cmp::Reverse(group.applied)));

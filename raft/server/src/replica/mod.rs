@@ -48,7 +48,10 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     health::Conditions,
-    node::{Consistency, Handle, NodeStatus, Ticket, internals::HandleExt as _},
+    node::{
+        Consistency, Handle, NodeStatus, Ticket,
+        internals::{HandleExt as _, Outcomes},
+    },
     sessions::{SessionResponse, SessionUsage},
     util::blocking_pool::BlockingPool,
 };
@@ -127,9 +130,14 @@ impl Replica {
         self.state_type.version
     }
 
-    /// Proposes a library-internal command, even if the replica is halted.
+    /// Proposes a library-internal command, even if the replica is halted. The metrics do not count it.
     pub(crate) fn submit(&self, command: Bytes) -> Ticket<SessionResponse> {
-        self.node.propose(command)
+        self.node.propose_batch(vec![command], None, |_| 0, Outcomes::only)
+    }
+
+    /// Like [`submit`](Self::submit), for commands that are applied in order.
+    pub(crate) fn submit_all(&self, commands: Vec<Bytes>) -> Ticket<Vec<SessionResponse>> {
+        self.node.propose_batch(commands, None, |_| 0, Outcomes::all)
     }
 
     /// Waits until the replica has applied everything committed before this call (thesis §6.4). A halted

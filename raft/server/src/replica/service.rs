@@ -23,7 +23,7 @@ use crate::{
         internals::{HandleExt as _, Outcomes},
     },
     protocol::{Read, ReadResult, Replies},
-    sessions::SessionCommand,
+    sessions::{SessionCommand, SessionResponse},
     state::EncodingError,
     task::{timeout, until},
     util::text::quote,
@@ -45,7 +45,14 @@ impl Replica {
         if self.is_version_pending(&commands) {
             return Ok(Ticket::rejected(RejectionReason::VersionPending));
         }
-        Ok(self.node.propose_batch(commands, None, Outcomes::each))
+        // The metrics count only the application's commands, and as applied only those that reached it.
+        let proposed = commands.iter().filter(|command| SessionCommand::has_payload(command)).count();
+        let count = move |outcomes: &Outcomes<SessionResponse>| {
+            outcomes
+                .responses()
+                .map_or(proposed, |responses| responses.filter(|it| it.has_application_reply()).count())
+        };
+        Ok(self.node.propose_batch(commands, None, count, Outcomes::each))
     }
 
     /// Returns whether any command requires a newer state machine version than the active one. Commands are

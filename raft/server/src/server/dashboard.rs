@@ -12,6 +12,7 @@ use crate::{
     dashboard::{Dashboard, Pages},
     error::ServerError,
     state::State,
+    tcp::internals::retry_bind,
 };
 
 impl<R> ServerBuilder<R> {
@@ -34,10 +35,10 @@ impl<R> ServerBuilder<R> {
 }
 
 impl Settings {
-    /// Binds the dashboard port. Runs first, so that `start` fails immediately if the port is in use.
+    /// Binds the dashboard port. Runs first, so that `start` fails early if the port is in use.
     pub(super) fn listen_for_browsers(&self) -> Result<Option<TcpListener>, ServerError> {
         let Some(address) = &self.dashboard else { return Ok(None) };
-        let listening = TcpListener::bind(address);
+        let listening = retry_bind(|| TcpListener::bind(address));
         listening.map(Some).map_err(|cause| ServerError::Listen { address: address.clone(), cause })
     }
 }

@@ -132,6 +132,11 @@ impl SessionCommand {
         }
     }
 
+    /// Returns whether `encoded` has a [payload](Self::payload).
+    pub(crate) fn has_payload(encoded: &[u8]) -> bool {
+        matches!(encoded.first(), Some(&(PLAIN | APPLY | APPLY_ORDERED)))
+    }
+
     /// Returns whether `encoded` is an ordered [`Apply`](Self::Apply).
     pub(crate) fn is_ordered(encoded: &[u8]) -> bool {
         encoded.first() == Some(&APPLY_ORDERED)

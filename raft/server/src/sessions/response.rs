@@ -22,6 +22,11 @@ pub(crate) enum SessionResponse {
 }
 
 impl SessionResponse {
+    /// Returns whether this is the result of one of the application's commands.
+    pub(crate) const fn has_application_reply(&self) -> bool {
+        matches!(self, Self::Applied(Reply::User(_) | Reply::NotEncoded(_)))
+    }
+
     /// Returns whether the state machine has applied the command, on this attempt or an earlier one.
     pub(crate) const fn was_applied(&self) -> bool {
         matches!(self, Self::Applied(_) | Self::Rejected(SessionRejection::ResponseDiscarded))

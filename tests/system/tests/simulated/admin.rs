@@ -154,3 +154,20 @@ fn admin_reports_no_leader_right_after_the_majority_is_lost() {
         });
     }
 }
+
+#[test]
+fn totals_count_only_the_commands_of_the_application() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        let _groups = servers.each_ref().map(|server| start_on(server, "orders"));
+        for _ in 0..10 {
+            // Each client also opens and closes a session.
+            client::<Words>(&addresses).call(add("a")).unwrap();
+        }
+        // The servers append digest entries meanwhile.
+        sleep(30 * SECOND);
+        let totals = servers.each_ref().map(|server| server.server_status().totals);
+        assert_eq!(totals.iter().map(|totals| totals.commands).sum::<u64>(), 10);
+    });
+}

@@ -26,7 +26,7 @@ use self::{
 };
 use super::{CHECK_INTERVAL, MetadataStore, Peers, Services, Verifier, Workers, verification::ADVICE};
 use crate::{
-    consensus::{NodeId, StateRole, Term},
+    consensus::{LogIndex, NodeId, StateRole, Term},
     data_dir::{DataDir, Skips},
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME},
@@ -68,6 +68,8 @@ struct Timers {
     disk: StallTimer,
     leader_link: StallTimer,
     background_reads: StallTimer,
+    /// The stalled peers that the last check found.
+    behind: BTreeMap<ServerId, Vec<Stall>>,
     /// Values are boxed to save memory, because B-tree nodes stay half empty when keys are inserted in order.
     replicas: BTreeMap<GroupId, Box<ReplicaMonitor>>,
 }
@@ -87,7 +89,14 @@ struct Check<'a> {
     found: Vec<(Conditions, Kind, String)>,
     unhealthy: UnhealthyServers,
     /// For each peer, the locally led groups in which it is making no progress.
-    behind: BTreeMap<ServerId, Vec<GroupId>>,
+    behind: BTreeMap<ServerId, Vec<Stall>>,
+}
+
+/// A follower that is making no progress, and the last entry that it has acknowledged.
+struct Stall {
+    group: GroupId,
+    node: NodeId,
+    matched: LogIndex,
 }
 
 impl Timers {
@@ -100,6 +109,7 @@ impl Timers {
             disk: StallTimer::default(),
             leader_link: StallTimer::default(),
             background_reads: StallTimer::default(),
+            behind: BTreeMap::new(),
             replicas: BTreeMap::new(),
         }
     }
@@ -196,7 +206,7 @@ impl Watchdog {
         check.leader_link(&mut timers.leader_link);
         check.first_majority();
         check.background_reads(&mut timers.background_reads);
-        check.followers();
+        check.followers(&mut timers.behind);
         check.groups();
         if self.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
             let message = "dropping log lines because the logger is blocked or panicking; check the process that \
@@ -325,10 +335,23 @@ impl Check<'_> {
     }
 
     /// Adds one condition per stalled peer, regardless of how many groups are affected.
-    fn followers(&mut self) {
-        for (server, groups) in &self.behind {
-            let Some((group, others)) = groups.split_first() else { continue };
-            let group = self.watchdog.metadata.describe(*group);
+    fn followers(&mut self, before: &mut BTreeMap<ServerId, Vec<Stall>>) {
+        let has_advanced = |stall: &Stall| {
+            let Some(replica) = self.watchdog.replicas.get(stall.group) else { return false };
+            let followers = replica.node.status().core.progress;
+            followers.iter().any(|(node, progress)| *node == stall.node && progress.matched > stall.matched)
+        };
+        for (server, stalls) in &*before {
+            if !self.behind.contains_key(server) && !stalls.iter().any(has_advanced) {
+                self.watchdog
+                    .conditions
+                    .withdraw(Kind::FollowerBehind, |peer| peer == Some(server.node_id()));
+            }
+        }
+        *before = std::mem::take(&mut self.behind);
+        for (server, stalls) in &*before {
+            let Some((first, others)) = stalls.split_first() else { continue };
+            let group = self.watchdog.metadata.describe(first.group);
             let more = others.len();
             let more = if more == 0 { String::new() } else { format!(" and {more} more") };
             let message = format!(
@@ -350,6 +373,7 @@ impl Check<'_> {
             self.add(&divergence.group, Kind::ReplicasDiverged, message);
         }
         let leads = self.watchdog.metadata.leads();
+        self.watchdog.conditions.withdraw(Kind::RemovalDelayed, |_| !leads);
         let metadata = self.watchdog.metadata.snapshot();
         let mut leaving = metadata.members.in_state(MemberState::Leaving);
         if leads
@@ -477,17 +501,25 @@ impl Check<'_> {
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
             && self.watchdog.metadata.has_synced();
-        // Do not report a replica that has lost its leader, because the node raises a condition for that
-        // itself.
-        if (has_started && !monitor.applied.is_late)
-            || (status.core.leader.is_none() && status.counters.leader_changes > 0)
-        {
+        if has_started && !monitor.applied.is_late {
             return true;
         }
-        let message = format!(
-            "this replica is catching up and has applied {applied} of {last} entries; if this persists, \
-             check for a missing leader or a slow state machine, disk or network"
-        );
+        // Do not report a replica that has lost its leader, because the node raises a condition for that
+        // itself.
+        if status.core.leader.is_none() && status.counters.leader_changes > 0 {
+            self.watchdog.conditions.of_group(name).withdraw(Kind::CatchingUp, |_| true);
+            return true;
+        }
+        let message = if applied < last {
+            format!(
+                "this replica is catching up and has applied {applied} of {last} entries; if this persists, \
+                 check for a missing leader or a slow state machine, disk or network"
+            )
+        } else {
+            "this replica is starting, and no leader has confirmed yet that it is up to date; if this persists, \
+             check for a missing leader"
+                .to_owned()
+        };
         self.add(name, Kind::CatchingUp, message);
         false
     }
@@ -514,7 +546,11 @@ impl Check<'_> {
             let is_late = lag.observe(progress.matched.0, core.hard_state.commit.0, self.time);
             let is_silent = status.unresponsive_members.contains(node);
             if status.stalled_members.contains(node) {
-                self.behind.entry(ServerId::of(*node)).or_default().push(group);
+                self.behind.entry(ServerId::of(*node)).or_default().push(Stall {
+                    group,
+                    node: *node,
+                    matched: progress.matched,
+                });
             }
             monitor.followers.push((*node, lag));
             if is_late || is_silent {

@@ -72,6 +72,51 @@ fn dashboard_lists_unreachable_server() {
 }
 
 #[test]
+fn probes_answer_the_checks_of_haproxy_but_pages_need_a_host() {
+    let (_data, server, page) = server_with_page("127.0.0.1:0");
+    server.call(add("a")).unwrap();
+    let status = |line: &str| say(page, &format!("{line} HTTP/1.0\r\n\r\n"))[9..12].to_owned();
+    for line in ["OPTIONS /readyz", "GET /readyz", "OPTIONS /livez", "HEAD /livez"] {
+        wait_until(line, || status(line) == "200");
+    }
+    assert_eq!(
+        ["GET /", "GET /status.json", "OPTIONS /", "OPTIONS /metrics"].map(status),
+        ["400", "400", "405", "405"]
+    );
+}
+
+#[test]
+fn dashboard_waits_briefly_for_its_port() {
+    // A child process holds the port like this between `fork` and `exec`.
+    let [address] = real_addresses();
+    let held = std::net::TcpListener::bind(&address).unwrap();
+    let release = spawn(move || {
+        sleep(100 * MILLISECOND);
+        drop(held);
+    });
+    assert_eq!(server_with_page(&address).2.to_string(), address);
+    release();
+}
+
+#[test]
+fn restarted_server_does_not_judge_the_cluster_before_it_has_asked() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
+    let builder = |address: &String| {
+        server_in::<Words>(&data.path().join(directory_name(address)), address).cluster(&addresses)
+    };
+    let [first, _second, _third] = start(addresses.each_ref().map(builder)).map(Result::unwrap);
+    drop(first);
+    let restarted = start_one(builder(&addresses[0]).dashboard("127.0.0.1:0"));
+    wait_until("it has asked the others", || {
+        let view = view(restarted.dashboard_address().unwrap());
+        assert!(!view["unreachable"].to_string().contains("not been contacted"), "{view}");
+        let is_starting = view["is_starting"] == true;
+        assert_eq!(view["summary"].to_string().contains("is starting"), is_starting, "{view}");
+        !is_starting
+    });
+}
+
+#[test]
 fn dashboard_shows_neither_commands_nor_panic_messages() {
     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     struct Logins;

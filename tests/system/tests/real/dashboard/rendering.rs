@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use super::cluster_with_page;
+use super::{cluster_with_page, server_with_page};
 use crate::{real::browser::Browser, support::*};
 
 /// A script that returns a list of legibility problems on the page.
@@ -60,6 +60,33 @@ fn dashboard_is_legible_in_all_layouts() {
     assert_eq!(browser.evaluate(look_back), true, "the keyboard chooses another time");
     assert!(browser.errors.is_empty(), "{:#?}", browser.errors);
     drop(orders);
+}
+
+#[test]
+#[ignore = "needs Chromium: run .ci/browser"]
+fn dashboard_shows_missing_low_and_old_data_as_such() {
+    let mut browser = Browser::start().expect("there is no Chromium");
+    let (_data, server, page) = server_with_page("127.0.0.1:0");
+    browser.call("Page.navigate", json!({ "url": format!("http://{page}/") }));
+    let mut text = |selector: &str| {
+        sleep(50 * MILLISECOND);
+        browser.evaluate("document.querySelector('#rates svg')?.dispatchEvent(new PointerEvent('pointermove', { clientX: 9999 }))");
+        browser.evaluate(&format!("document.querySelector('{selector}')?.textContent ?? ''")).to_string()
+    };
+    wait_until("the empty plot has a label", || text("#rates svg").contains("No data yet"));
+    wait_until("a low rate is not rounded to zero", || {
+        server.call(add("a")).unwrap();
+        sleep(3 * SECOND);
+        text("#rates .value").contains("commands 0.")
+    });
+    assert_eq!([text("#servers .badge"), text("#rates .moment")], ["\"leader\"", "\"now\""]);
+    drop(server);
+    wait_until("the page notices", || text("#verdict").contains("has not responded"));
+    assert_eq!(text("#servers .badge"), "\"was leader\"");
+    assert_ne!(text("#rates .moment"), "\"now\"");
+    browser.keep_screenshot("stale");
+    let exceptions = browser.errors.iter().filter(|error| error["exceptionDetails"].is_object());
+    assert_eq!(exceptions.count(), 0, "{:#?}", browser.errors);
 }
 
 /// Checks the verdict on a cluster without its third server, and that the numbers of the others fit together.

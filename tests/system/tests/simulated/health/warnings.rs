@@ -112,3 +112,87 @@ fn wrong_secret_warns_but_aborted_handshake_does_not() {
         wait_until("the server warns", || warnings(&log).iter().any(|it| it.contains("this node's secret")));
     });
 }
+
+#[test]
+fn silent_member_is_called_resolved_only_once_it_responds() {
+    for loses_leadership in [false, true] {
+        simulate(|| {
+            let log = Log::default();
+            let logger = log.logger();
+            let servers = cluster_on_machines::<Words>(move |builder| builder.logger(logger.clone()));
+            let admin = admin(&ON_MACHINES);
+            await_health(&admin, Some(1), &[]);
+            let at = servers.iter().position(|server| server.run(leads)).unwrap();
+            let isolate = |position: usize| {
+                let [own, others @ ..] =
+                    [0, 1, 2].map(|step| servers[(position + step) % 3].process.machine().host());
+                for other in others {
+                    os().block(own, other);
+                    os().block(other, own);
+                }
+            };
+            let resolutions = || {
+                let events =
+                    servers.iter().flat_map(|server| server.run(|server| server.server_status().events));
+                events.filter(|event| event.kind == "resolved").map(|event| event.text).collect::<Vec<_>>()
+            };
+            let before = resolutions();
+            isolate(at + 1);
+            wait_until("the leader warns", || log.count("is not responding") > 0);
+            if loses_leadership {
+                isolate(at + 2);
+            }
+            sleep(5 * SECOND);
+            assert_eq!(resolutions(), before);
+            if !loses_leadership {
+                os().unblock_all();
+                wait_until("the warning is resolved", || {
+                    resolutions().concat().contains("is responding again")
+                });
+            }
+        });
+    }
+}
+
+#[test]
+fn leader_that_is_slow_to_clone_its_state_names_the_snapshot() {
+    simulate(|| {
+        let log = Log::default();
+        let logger = log.logger();
+        let servers = cluster_on_machines::<Words>(move |builder| {
+            builder.logger(logger.clone()).configure(|config| config.node.compact_after_bytes = 10_000)
+        });
+        // A small state would also be cloned for its first commands.
+        servers[0].run(|server| server.call(add(&"x".repeat(100_000)))).unwrap();
+        sleep(15 * SECOND);
+        let _hold = Hold::new(CLONE);
+        let mut writes = Vec::new();
+        within(60 * SECOND, "the leader hands over", || {
+            writes.push(servers[0].run(|server| server.call_async(add(&"x".repeat(1_000)))));
+            (log.count("transferring leadership") > 0).then_some(())
+        });
+        assert!(log.count("copying its state for a snapshot") > 0, "{:#?}", warnings(&log));
+    });
+}
+
+#[test]
+fn replica_that_has_applied_its_whole_log_is_starting_rather_than_catching_up() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        for server in &servers {
+            server.call(add("a")).unwrap();
+        }
+        sleep(SECOND);
+        let leader = leader(&servers);
+        servers[(leader + 1) % 3].stop().unwrap();
+        drop(servers);
+        let alone = start_one(server(&addresses[(leader + 1) % 3]).cluster(&addresses));
+        sleep(500 * MILLISECOND);
+        let conditions = alone.server_status().conditions;
+        let main = conditions.iter().find(|it| {
+            it.kind == quorate::admin::ConditionKind::CatchingUp && it.group.as_deref() == Some("main")
+        });
+        assert!(main.is_some_and(|it| it.message.contains("is starting")), "{conditions:?}");
+    });
+}
