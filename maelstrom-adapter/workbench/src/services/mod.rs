@@ -79,7 +79,7 @@ impl Services {
         if service == Service::LinTso {
             return self.timestamp(request);
         }
-        let (key, request) = match Request::parse(request, service.name()) {
+        let (key, request) = match Request::parse(request, service) {
             Ok(request) => request,
             Err(rejection) => return rejection,
         };
@@ -199,6 +199,12 @@ mod tests {
         }
         let seen: BTreeSet<_> = (0..100).map(|_| read(&mut services, Service::LwwKv, 0)).collect();
         assert_eq!(seen.len(), 1);
+    }
+
+    #[test]
+    fn last_write_wins_store_ignores_create_if_not_exists() {
+        let creating = json!({"type": "cas", "key": "x", "from": 1, "to": 2, "create_if_not_exists": true});
+        assert_eq!(ask(&mut services(1), Service::LwwKv, 0, creating)["code"], 20);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::Service;
 use crate::network::wire::Body;
 
 /// A request to a store, without its key.
@@ -17,7 +18,10 @@ impl Request {
     /// # Errors
     ///
     /// Returns the error response if the request is invalid.
-    pub(super) fn parse(request: &Body, service: &str) -> Result<(String, Self), Body> {
+    pub(super) fn parse(request: &Body, service: Service) -> Result<(String, Self), Body> {
+        // Maelstrom's `lww-kv` ignores `create_if_not_exists`.
+        let can_create = service != Service::LwwKv;
+        let service = service.name();
         let field = |name: &str| {
             let missing = || error(12, &format!("request to {service} is missing field {name:?}"));
             request.get(name).cloned().ok_or_else(missing)
@@ -28,7 +32,7 @@ impl Request {
             Some("cas") => Self::Cas {
                 from: field("from")?,
                 to: field("to")?,
-                creates: request.get("create_if_not_exists") == Some(&Value::Bool(true)),
+                creates: can_create && request.get("create_if_not_exists") == Some(&Value::Bool(true)),
             },
             _ => return Err(error(10, &format!("{service} supports only read, write and cas"))),
         };
