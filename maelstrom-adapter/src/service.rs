@@ -48,7 +48,8 @@ impl<S: Replicated<Reply = Result<A>, Answer = Result<B>>, A: Serialize, B: Seri
             Err(_) if message.kind() == "topology" => return client.answer(&Ok(())),
             Err(error) => return client.answer::<()>(&Err(error)),
         };
-        let open = OpenRequest { client, _guard: member.open_guard.clone() };
+        let unavailable = unavailable_code(message.kind());
+        let open = OpenRequest { client, unavailable, _guard: member.open_guard.clone() };
         match request {
             Request::Command(command) => {
                 member.handle.propose(command).on_done(move |outcome| open.answer(outcome));
@@ -63,19 +64,28 @@ impl<S: Replicated<Reply = Result<A>, Answer = Result<B>>, A: Serialize, B: Seri
 /// An in-flight client request.
 struct OpenRequest {
     client: ReturnAddress,
+    /// The error code to send if the cluster cannot serve the request.
+    unavailable: ErrorCode,
     _guard: mpsc::Sender<Infallible>,
 }
 
 impl OpenRequest {
     /// Sends the response. Takes `self` by value so that the callback holds the guard until then.
     fn answer<T: Serialize>(self, outcome: Outcome<Result<Result<T>>>) {
-        self.client.answer(&result(outcome).flatten());
+        self.client.answer(&result(outcome, self.unavailable).flatten());
     }
+}
+
+/// Returns the error code for a request of type `kind` that the cluster cannot serve.
+fn unavailable_code(kind: &str) -> ErrorCode {
+    // Maelstrom's `kafka` client commits as part of a poll. A definite error would void that poll although
+    // the client has moved past its messages, so the next poll would look like a skip.
+    if kind == "commit_offsets" { ErrorCode::Crash } else { ErrorCode::TemporarilyUnavailable }
 }
 
 /// Returns the state machine's result, or a Maelstrom error that indicates whether the request may have taken
 /// effect.
-fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
+fn result<T>(outcome: Outcome<Result<T>>, unavailable: ErrorCode) -> Result<T> {
     match outcome {
         Outcome::Applied(result) => result,
         Outcome::Rejected(rejection) => {
@@ -83,8 +93,7 @@ fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
                 rejection.reason,
                 RejectionReason::TooLarge { .. } | RejectionReason::UnknownCommand
             );
-            let code =
-                if is_malformed { ErrorCode::MalformedRequest } else { ErrorCode::TemporarilyUnavailable };
+            let code = if is_malformed { ErrorCode::MalformedRequest } else { unavailable };
             Err(Error::new(code, rejection.reason.to_string()))
         }
         Outcome::Unknown(reason) => Err(crash(&reason)),
