@@ -72,6 +72,7 @@
 //! | the request definitely had no effect: there is no leader, the cluster is overloaded, or a new leader dropped it | error 11 |
 //! | fields are missing or invalid, or the request exceeds a [limit](#limits) | error 12 |
 //! | the outcome is unknown: the leader failed, or the node stopped | error 13 |
+//! | a `commit_offsets` request had no effect; with error 11, Maelstrom's `kafka` workload would report a skip | error 13 |
 //! | `apply` or `query` panicked; the request had no effect on any node | error 13 |
 //! | on `init`: the data directory is in use, is corrupt, or belongs to another cluster | error 13 |
 //!
@@ -79,11 +80,12 @@
 //! leader and then fails with error 11. If the cluster makes no progress for four seconds, a read fails with
 //! error 11, and a command already in the log with error 13. The client may have timed out by then: `lin-kv`
 //! clients wait one second or ten times the latency, whichever is longer, and all others wait five seconds.
+//! A response that takes longer than [`NodeOptions::client_timeout_ms`] is dropped.
 //!
 //! # Limits
 //! A request's body may have up to 16 MiB, 100,000 JSON objects, and 1,048,576 JSON values of any kind. A
 //! command may be nested 100 levels deep, and a query 127, counting the body as the first level. The limits do
-//! not apply to responses, or to commands that are already in the log.
+//! not apply to responses, or to commands that are already in the log. A line over 64 MiB is logged and skipped.
 //!
 //! An integer of more than 64 bits is rejected if the request's type would round it, as `serde_json::Value` does.
 //!

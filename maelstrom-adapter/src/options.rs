@@ -45,9 +45,9 @@ pub struct NodeOptions {
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "lose_unsynced")]
     #[cfg(feature = "lose-unsynced")]
     pub sync_ms: u64,
-    /// The longest client timeout, in milliseconds. Later responses are dropped, because Maelstrom treats a
-    /// message to a timed-out client as an error.
-    #[arg(long, value_name = "MS", default_value_t = 5000)]
+    /// Drop responses that take longer than this many milliseconds. Keep it below the clients' timeout of five
+    /// seconds, because Maelstrom stops reading from a node that responds to a closed client.
+    #[arg(long, value_name = "MS", default_value_t = 4500)]
     pub client_timeout_ms: u64,
 }
 

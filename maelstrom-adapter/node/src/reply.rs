@@ -13,9 +13,12 @@ use crate::{
     },
 };
 
-/// The timeout of Maelstrom's clients. A client that timed out no longer exists, and Maelstrom reports
-/// messages to it as errors. `lin-kv` clients wait only one second, or ten times the network latency.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after a client's request arrives the node may still respond.
+///
+/// Most workloads close a client after five seconds, and Maelstrom stops reading the stdout of a node that
+/// sends a message to a closed client. The client's timer also covers the time that the request and the
+/// response spend in pipes, hence the margin. `lin-kv` clients may time out earlier, but are not closed.
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// A handle for responding to a request. It can be stored and used from any thread.
 #[derive(Clone, Debug)]
@@ -42,7 +45,7 @@ impl ReturnAddress {
         self.with_timeout(CLIENT_TIMEOUT)
     }
 
-    /// Sets how long from now the sender will wait. A later response is discarded. The default is five
+    /// Sets how long from now the sender will wait. A later response is discarded. The default is 4.5
     /// seconds for clients, and unlimited for other nodes.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { end: Instant::now().checked_add(timeout), ..self }
@@ -89,6 +92,13 @@ impl ReturnAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_deadline_leaves_time_to_reach_the_client() {
+        let address = ReturnAddress::new(Outbox::default(), Vec::new(), "read", 7).with_client_timeout();
+        let left = address.end.unwrap().saturating_duration_since(Instant::now());
+        assert!(left <= Duration::from_millis(4500), "{left:?}");
+    }
 
     #[test]
     fn response_is_dropped_after_client_timeout() {

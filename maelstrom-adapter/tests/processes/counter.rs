@@ -28,6 +28,8 @@ enum Command {
     },
     /// Takes longer than the `lin-kv` client timeout, but less than the other workloads' timeout.
     Sleep {},
+    /// Has the same type as the `kafka` workload's request.
+    CommitOffsets {},
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,6 +58,7 @@ impl Replicated for Counter {
             Command::Add { delta } => self.value += delta,
             Command::DivideBy { divisor } => self.value /= divisor,
             Command::Sleep {} => thread::sleep(Duration::from_millis(1200)),
+            Command::CommitOffsets {} => {}
         }
         Ok(json!({}))
     }
@@ -225,6 +228,22 @@ fn isolated_node_rejects_reads_and_commands_after_same_timeout() {
         assert_eq!(answer["code"], 11, "{answer}");
     }
     node.end();
+}
+
+#[test]
+fn only_commit_offsets_is_rejected_with_an_indefinite_error() {
+    let mut node = Node::start(&["--client-timeout-ms", "30000"]);
+    node.init(&["n1", "n2", "n3"]);
+    node.ask(2, &json!({ "type": "commit_offsets" }));
+    assert_eq!(node.answer()["code"], 13);
+    node.ask(3, &json!({ "type": "add", "delta": 1 }));
+    assert_eq!(node.answer()["code"], 11);
+    node.end();
+}
+
+#[test]
+fn default_deadline_leaves_time_to_reach_the_client() {
+    assert!(CommandLine::parse_from(["counter"]).options.client_timeout_ms <= 4500);
 }
 
 #[test]
