@@ -44,6 +44,8 @@ struct Row<T> {
 struct Name {
     row: usize,
     last_msg_id: u64,
+    /// When the client was [closed](Clients::close), if it was.
+    closed: Option<Instant>,
 }
 
 /// The result of matching a reply to a request.
@@ -65,7 +67,7 @@ impl<T> Clients<T> {
             rows: Vec::new(),
             idle: Vec::new(),
             // Client 0 is reserved for sending `init`.
-            names: vec![Name { row: usize::MAX, last_msg_id: 1 }],
+            names: vec![Name { row: usize::MAX, last_msg_id: 1, closed: None }],
             timeouts: VecDeque::new(),
         };
         for row in 0..count {
@@ -77,7 +79,7 @@ impl<T> Clients<T> {
     }
 
     fn new_name(&mut self, row: usize) -> u32 {
-        self.names.push(Name { row, last_msg_id: 0 });
+        self.names.push(Name { row, last_msg_id: 0, closed: None });
         u32::try_from(self.names.len() - 1).unwrap_or(u32::MAX)
     }
 
@@ -159,6 +161,18 @@ impl<T> Clients<T> {
         self.rows[row].client = self.new_name(row);
     }
 
+    /// Replaces the row's client, and records that nodes must no longer reply to it.
+    pub(crate) fn close(&mut self, row: usize, now: Instant) {
+        let client = self.rows[row].client;
+        self.names[client as usize].closed = Some(now);
+        self.replace(row);
+    }
+
+    /// Returns whether a client was already closed at time `at`.
+    pub(crate) fn was_closed(&self, client: u32, at: Instant) -> bool {
+        self.names[client as usize].closed.is_some_and(|closed| closed <= at)
+    }
+
     /// Returns the next timed-out request and marks its client idle.
     pub(crate) fn timed_out(&mut self, now: Instant) -> Option<Outstanding<T>> {
         while let Some((due, client, msg_id)) = self.timeouts.front().copied() {
@@ -221,6 +235,16 @@ mod tests {
         assert_eq!(clients.send(0, now, 43), (2, 1));
         assert!(matches!(clients.answered(1, 1), Matched::Late));
         assert!(matches!(clients.answered(2, 1), Matched::Answer(Outstanding { what: 43, .. })));
+    }
+
+    #[test]
+    fn client_is_not_closed_for_a_reply_that_arrived_earlier() {
+        let now = Instant::now();
+        let mut clients = one_client_that_sent(now);
+        clients.close(0, now + TIMEOUT);
+        assert!(!clients.was_closed(1, now + TIMEOUT / 2));
+        assert!(clients.was_closed(1, now + TIMEOUT));
+        assert!(!clients.was_closed(2, now + TIMEOUT));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation<Q, A> {
     /// The client number. A client has at most one request in flight, and is replaced by a new client after
-    /// an [unknown](Outcome::Unknown) outcome.
+    /// an [unknown](Outcome::Unknown) outcome, or after any error in the `g-set` and counter workloads.
     pub client: u32,
     /// The client's row in the timeline. A replacement client inherits its predecessor's row.
     pub row: u32,

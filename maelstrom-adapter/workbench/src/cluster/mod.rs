@@ -181,8 +181,14 @@ impl Cluster {
     ///
     /// Returns a description of the problem if the reply is invalid or an error.
     pub(crate) fn confirmed(&mut self, node: usize, in_reply_to: u64, body: &str) -> Result<bool, String> {
-        let State::Starting { awaited, .. } = self.nodes[node].state else { return Ok(false) };
         let name = self.name(node);
+        let State::Starting { awaited, .. } = self.nodes[node].state else {
+            // Maelstrom closes the client that sent `init` as soon as it has a reply.
+            if in_reply_to == message_id(self.nodes[node].life, Awaited::Init) {
+                return Err(format!("{name} replied to init twice: {body}"));
+            }
+            return Ok(false);
+        };
         let setup_request = self.setup_request.as_ref();
         let asked = match (awaited, setup_request.and_then(|body| body.get("type")).and_then(Value::as_str)) {
             (Awaited::Setup, Some(kind)) => kind,

@@ -8,9 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use isolation::Model;
+use isolation::{Model, UnknownModel};
 
-use crate::{cluster::node_names::Names, nemesis::FaultMode, workload::KeyOptions};
+use crate::{
+    cluster::node_names::Names,
+    history::{Outcome, UnknownReason},
+    nemesis::FaultMode,
+    workload::KeyOptions,
+};
 pub use values::{Availability, Concurrency, FaultKind, LatencyDistribution, Topology, Workload};
 
 /// Runs node processes under client load and injected faults, and checks the client history.
@@ -71,7 +76,8 @@ pub struct TestOptions {
     #[arg(long, value_name = "SPEC", value_enum, default_value_t = Topology::Grid)]
     pub topology: Topology,
     /// Comma-separated consistency models that txn-list-append and txn-rw-register must satisfy.
-    #[arg(long, value_name = "MODELS", value_delimiter = ',', default_value = "strict-serializable")]
+    #[arg(long, value_name = "MODELS", value_delimiter = ',', default_value = "strict-serializable",
+        value_parser = parse_model)]
     pub consistency_models: Vec<Model>,
     /// The number of concurrently active keys in the kafka and transaction workloads.
     #[arg(long, value_name = "N", default_value_t = 10)]
@@ -129,6 +135,11 @@ pub struct TestOptions {
     pub node_arguments: Vec<String>,
 }
 
+/// Parses one model of a list. Maelstrom requires spaces around the commas.
+fn parse_model(name: &str) -> Result<Model, UnknownModel> {
+    name.trim().parse()
+}
+
 /// After the last fault, an operation must succeed within this time, unless the run is too short.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(3);
 
@@ -172,6 +183,30 @@ impl TestOptions {
     pub fn request_timeout(&self) -> Duration {
         let is_lin_kv = self.workload == Workload::LinKv;
         Duration::from_secs_f64(if is_lin_kv { (10.0 * self.latency / 1000.0).max(1.0) } else { 5.0 })
+    }
+
+    /// Returns whether a client is closed after this outcome, so that a later reply to it fails the run.
+    ///
+    /// Maelstrom removes a closed client from its network. A message to that client then throws an exception
+    /// in the thread that reads the node's stdout, which discards all further output.
+    pub(crate) fn closes_client(&self, outcome: &Outcome<()>) -> bool {
+        let is_reused = matches!(
+            self.workload,
+            Workload::LinKv | Workload::UniqueIds | Workload::TxnListAppend | Workload::TxnRwRegister
+        );
+        if is_reused {
+            return false;
+        }
+        match outcome {
+            // Maelstrom neither kills nor pauses nodes, and a node cannot tell how long it was away.
+            Outcome::Ok(()) | Outcome::Unknown(UnknownReason::NodeKilled) => false,
+            Outcome::Unknown(UnknownReason::TimedOut) => !self.nemesis.contains(&FaultKind::Pause),
+            Outcome::Unknown(UnknownReason::Error(_)) => true,
+            // In these workloads, Maelstrom treats every error as an unknown outcome.
+            Outcome::Failed(_) => {
+                matches!(self.workload, Workload::GSet | Workload::GCounter | Workload::PnCounter)
+            }
+        }
     }
 
     /// Returns how long clients keep sending requests after the last fault, to verify that the cluster
@@ -227,6 +262,12 @@ mod tests {
     }
 
     #[test]
+    fn consistency_models_may_have_spaces_around_commas() {
+        let words = ["workbench", "test", "--consistency-models", "read-committed , serializable"];
+        assert!(CommandLine::try_parse_from(words).is_ok());
+    }
+
+    #[test]
     fn node_names_match_maelstrom() {
         assert_eq!(parse("").unwrap().names().all(), ["n1", "n2", "n3", "n4", "n5"]);
         let options = parse("--nodes a,b --concurrency 3n").unwrap();
@@ -241,6 +282,16 @@ mod tests {
         let timeout = |arguments| parse(arguments).unwrap().request_timeout().as_millis();
         assert_eq!(["-w echo", "-w kafka --latency 900", "-w txn-list-append"].map(timeout), [5000; 3]);
         assert_eq!(["--latency 20", "--latency 250"].map(timeout), [1000, 2500]);
+    }
+
+    #[test]
+    fn timeout_closes_a_client_unless_it_is_reused_or_nodes_are_paused() {
+        let timeout = Outcome::Unknown(UnknownReason::TimedOut);
+        let closes = |workload| parse(&format!("-w {workload}")).unwrap().closes_client(&timeout);
+        assert_eq!(["echo", "broadcast", "g-set", "g-counter", "pn-counter", "kafka"].map(closes), [true; 6]);
+        assert_eq!(["lin-kv", "unique-ids", "txn-list-append", "txn-rw-register"].map(closes), [false; 4]);
+        assert!(!closes("kafka --nemesis pause"));
+        assert!(!parse("-w kafka").unwrap().closes_client(&Outcome::Unknown(UnknownReason::NodeKilled)));
     }
 
     #[test]

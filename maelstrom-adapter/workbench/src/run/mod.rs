@@ -220,6 +220,14 @@ impl Run<'_> {
             Matched::Answer(outstanding) => {
                 self.complete(&outstanding, batch.arrival, Ending::Reply(body));
             }
+            Matched::Late if self.clients.was_closed(client, batch.arrival) => {
+                let name = self.names.of(batch.origin.node);
+                self.violation(format!(
+                    "{name} replied to closed client c{client}: {}\n\
+                     Maelstrom would stop reading this node's stdout; reply only once, and before the timeout",
+                    excerpt(body)
+                ));
+            }
             Matched::Late => {}
             Matched::Wrong(problem) => {
                 let name = self.names.of(batch.origin.node);
@@ -237,7 +245,9 @@ impl Run<'_> {
         let call = Call { client: *client, row: *row, node, sent };
         match self.adapter.end(&call, end, ending) {
             Ok(outcome) => {
-                if matches!(outcome, Outcome::Unknown(_)) {
+                if self.options.closes_client(&outcome) {
+                    self.clients.close(*row, now);
+                } else if matches!(outcome, Outcome::Unknown(_)) {
                     self.clients.replace(*row);
                 }
                 self.finished.statistics.count(kind, sent, end, &outcome);

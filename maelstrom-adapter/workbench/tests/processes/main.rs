@@ -9,6 +9,7 @@
 #![expect(clippy::unwrap_used, reason = "tests should fail if a process cannot be started")]
 
 mod kills;
+mod late_replies;
 mod limits;
 mod planted_bugs;
 
