@@ -74,7 +74,6 @@ pub(crate) fn check(history: &History, names: &Names) -> Findings {
     let mut cases: Vec<_> = logs.iter().flat_map(|(key, log)| log.cases(key, history)).collect();
     cases.extend(sends(history));
     cases.extend(polls(history, &logs));
-    cases.extend(failed_commits(history));
     let mut kinds = BTreeMap::<Kind, Vec<Case<'_>>>::new();
     for case in cases {
         kinds.entry(case.kind).or_default().push(case);
@@ -232,42 +231,6 @@ fn polls<'a>(history: &'a History, logs: &BTreeMap<&str, Log>) -> Vec<Case<'a>> 
     cases
 }
 
-/// Finds polls that continue after a poll whose commit definitely failed.
-///
-/// Maelstrom sends `commit_offsets` as part of the poll's operation. If that operation fails, its messages
-/// count as unread although the client has moved past them, so the client's next poll skips them.
-fn failed_commits(history: &History) -> Vec<Case<'_>> {
-    let mut cases = Vec::new();
-    let mut failed = BTreeMap::<(u32, &str), usize>::new();
-    for (place, operation) in history.iter().enumerate() {
-        match (&operation.request, &operation.outcome) {
-            (Request::CommitOffsets { offsets }, Outcome::Failed(_)) => {
-                for key in offsets.keys() {
-                    failed.insert((operation.client, key), place);
-                }
-            }
-            // A client that switches logs may continue at any offset.
-            (Request::ListCommittedOffsets { .. }, Outcome::Ok(_)) => {
-                failed.retain(|(client, _), _| *client != operation.client);
-            }
-            (_, Outcome::Ok(Reply::PollOk { messages })) if !operation.is_final => {
-                for (key, messages) in messages {
-                    let Some(&(offset, _)) = messages.first() else { continue };
-                    let Some(commit) = failed.remove(&(operation.client, key)) else { continue };
-                    let reason = format!(
-                        "read offset {offset} after a definite error for commit_offsets voided the previous \
-                         poll; use error 13"
-                    );
-                    let places = vec![commit, place];
-                    cases.push(Case { kind: Kind::PollSkip, log: key, offset, reason, places });
-                }
-            }
-            _ => {}
-        }
-    }
-    cases
-}
-
 fn problem(kind: Kind, cases: &[Case<'_>], history: &History, names: &Names) -> Problem {
     let mut explanation = String::new();
     for Case { log, offset, reason, places, .. } in cases.iter().take(SHOWN) {
@@ -299,7 +262,6 @@ fn describe(operation: &Operation<Request, Reply>, log: &str, near: Offset) -> S
             let shown: Vec<_> = shown.map(|(offset, message)| format!("{offset}: {message}")).collect();
             format!("poll from {from}: …, {}, …", shown.join(", "))
         }
-        (Request::CommitOffsets { .. }, _) => "commit_offsets".to_owned(),
         _ => "another request".to_owned(),
     }
 }
@@ -380,25 +342,6 @@ mod tests {
         (history[0].client, history[2].client) = (2, 1);
         history.swap(0, 1);
         assert_found(&history, &["1 nonmonotonic send"]);
-    }
-
-    #[test]
-    fn poll_after_a_definitely_failed_commit_is_a_skip() {
-        let commit = || Request::CommitOffsets { offsets: BTreeMap::from([("5".to_owned(), 0)]) };
-        let with = |between: &History| {
-            let before = [send(1, 10, 0), send(2, 11, 1), poll(3, 0, &[(0, 10)])];
-            let mut history = [&before[..], between, &[poll(6, 1, &[(1, 11)])]].concat();
-            for operation in &mut history {
-                operation.client = 1;
-            }
-            history
-        };
-        assert_found(&with(&[failed(4, commit())]), &["1 poll skip"]);
-        assert_found(&with(&[unknown(4, commit())]), &[]);
-
-        let list = Request::ListCommittedOffsets { keys: vec!["5".to_owned()] };
-        let assign = ok(5, list, Reply::ListCommittedOffsetsOk { offsets: BTreeMap::new() });
-        assert_found(&with(&[failed(4, commit()), assign]), &[]);
     }
 
     #[test]
