@@ -148,7 +148,7 @@ fn wrong_replica_id_leaves_log_unchanged() {
     }
 }
 
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn failed_fsync_fails_every_group() {
     let (directory, files) = (directory(), Observed::default());
@@ -169,7 +169,7 @@ fn failed_fsync_fails_every_group() {
     assert_eq!(files.take_calls(), [""; 0]);
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn segments_stay_as_long_as_any_group_needs_them() {
     let directory = directory();
@@ -200,7 +200,7 @@ fn fill_segments(storage: &mut DiskStorage, count: u64) {
     }
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn idle_groups_do_not_pin_old_segments() {
     let directory = directory();
@@ -299,7 +299,7 @@ fn gc_requests_snapshot_from_large_group() {
     assert_eq!(held(&long), "nothing after 20");
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn gc_copies_large_group_that_never_snapshots() {
     for (count, is_open) in [(20, true), (20, false), (100, false)] {
@@ -324,7 +324,7 @@ fn gc_copies_large_group_that_never_snapshots() {
     }
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn log_shrinks_despite_idle_groups_and_restarts() {
     let directory = directory();

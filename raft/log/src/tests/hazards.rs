@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use super::{files::*, *};
 
-/// Covers hazard 1 in `docs/disk-format.md`.
+/// Covers hazard 1 in `mod.rs`.
 #[test]
 fn torn_write_is_dropped_as_a_whole() {
     let directory = directory();
@@ -19,7 +19,7 @@ fn torn_write_is_dropped_as_a_whole() {
     assert_eq!(held(&open(directory.path())), "1@1 2@1 3@1");
 }
 
-/// Covers hazard 1 in `docs/disk-format.md`.
+/// Covers hazard 1 in `mod.rs`.
 #[test]
 fn mix_of_two_partial_writes_is_discarded() {
     let (directory, other) = (directory(), directory());
@@ -38,7 +38,7 @@ fn mix_of_two_partial_writes_is_discarded() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
-/// Covers hazard 1 in `docs/disk-format.md`.
+/// Covers hazard 1 in `mod.rs`.
 #[test]
 fn frames_after_a_torn_frame_are_discarded() {
     let directory = directory();
@@ -60,7 +60,7 @@ fn frames_after_a_torn_frame_are_discarded() {
     assert_eq!(held(&open(directory.path())), "1@1 2@2");
 }
 
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn all_writes_fail_after_a_failed_fsync() {
     let (directory, files) = (directory(), Observed::default());
@@ -83,7 +83,7 @@ fn all_writes_fail_after_a_failed_fsync() {
     assert_eq!(files.take_calls(), Vec::<String>::new(), "a failed log must do no I/O, even on close");
 }
 
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn data_of_a_failed_fsync_is_rewritten_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
@@ -99,7 +99,7 @@ fn data_of_a_failed_fsync_is_rewritten_on_reopening() {
     assert!(at("write segment-0000000000000001") < at("sync segment-0000000000000001"), "{calls:?}");
 }
 
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn failed_directory_fsync_also_fails_the_log() {
     let (directory, files) = (directory(), Observed::default());
@@ -113,7 +113,7 @@ fn failed_directory_fsync_also_fails_the_log() {
 /// The new segment's directory entry is not durable, and the next directory fsync may report success without
 /// writing it.
 ///
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn segment_whose_name_is_not_durable_is_discarded_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
@@ -133,7 +133,7 @@ fn segment_whose_name_is_not_durable_is_discarded_on_reopening() {
 
 /// Without a durable rename, a crash could leave a file with one segment's name and another's contents.
 ///
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn segment_is_durably_renamed_before_it_is_recycled() {
     let (directory, files) = (directory(), Observed::default());
@@ -147,7 +147,7 @@ fn segment_is_durably_renamed_before_it_is_recycled() {
     assert!(calls[at + 1].starts_with("sync directory"), "{calls:?}");
 }
 
-/// Covers hazard 2 in `docs/disk-format.md`.
+/// Covers hazard 2 in `mod.rs`.
 #[test]
 fn first_segment_is_renamed_again_to_make_its_name_durable() {
     let (directory, files) = (directory(), Observed::default());
@@ -167,7 +167,7 @@ fn first_segment_is_renamed_again_to_make_its_name_durable() {
     );
 }
 
-/// Covers hazard 3 in `docs/disk-format.md`.
+/// Covers hazard 3 in `mod.rs`.
 #[test]
 fn readers_see_nothing_before_the_fsync() {
     for failing in ["write segment", "sync segment"] {
@@ -183,7 +183,7 @@ fn readers_see_nothing_before_the_fsync() {
     }
 }
 
-/// Covers hazard 4 in `docs/disk-format.md`.
+/// Covers hazard 4 in `mod.rs`.
 #[test]
 fn segment_is_renamed_into_place_only_after_it_is_synced() {
     let (directory, files) = (directory(), Observed::default());
@@ -206,7 +206,7 @@ fn segment_is_renamed_into_place_only_after_it_is_synced() {
     assert_eq!(calls[above..above + expected.len()], expected);
 }
 
-/// Covers hazard 4 in `docs/disk-format.md`.
+/// Covers hazard 4 in `mod.rs`.
 #[test]
 fn temporary_files_are_removed_on_opening() {
     let directory = directory();
@@ -221,7 +221,7 @@ fn temporary_files_are_removed_on_opening() {
     assert!(names(directory.path()).iter().all(|name| !name.ends_with(".tmp")));
 }
 
-/// Covers hazard 4 in `docs/disk-format.md`.
+/// Covers hazard 4 in `mod.rs`.
 #[test]
 fn log_reopens_after_crash_before_first_frame() {
     let directory = directory();
@@ -230,7 +230,7 @@ fn log_reopens_after_crash_before_first_frame() {
     assert_eq!((held(&storage), storage.incarnation()), ("nothing after 0".to_owned(), 7));
 }
 
-/// Covers hazard 5 in `docs/disk-format.md`.
+/// Covers hazard 5 in `mod.rs`.
 #[test]
 fn stale_frames_in_a_recycled_segment_are_ignored() {
     let directory = directory();
@@ -254,7 +254,7 @@ fn stale_frames_in_a_recycled_segment_are_ignored() {
     assert!(tails_before_old_frames > 0, "no recycled segment contained stale frames");
 }
 
-/// Covers hazard 5 in `docs/disk-format.md`.
+/// Covers hazard 5 in `mod.rs`.
 #[test]
 fn segment_is_not_recycled_while_it_is_being_read() {
     let directory = directory();
@@ -274,7 +274,7 @@ fn segment_is_not_recycled_while_it_is_being_read() {
     assert!(before == now, "the segment must be deleted, not overwritten");
 }
 
-/// Covers hazard 6 in `docs/disk-format.md`.
+/// Covers hazard 6 in `mod.rs`.
 #[cfg(unix)]
 #[test]
 fn segments_have_no_holes() {
@@ -291,7 +291,7 @@ fn segments_have_no_holes() {
     }
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn full_disk_rejects_entries_but_persists_votes() {
     let (directory, files) = (directory(), Observed::default());
@@ -327,7 +327,7 @@ fn full_disk_rejects_entries_but_persists_votes() {
     assert_eq!(storage.reader().hard_state(), hard_state(11, 2, 1));
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn votes_at_end_of_segment_are_recovered() {
     let (directory, files) = (directory(), Observed::default());
@@ -338,7 +338,7 @@ fn votes_at_end_of_segment_are_recovered() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(last, 2, 0));
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn frame_is_rewritten_in_place_after_a_disk_full_error() {
     let (directory, files) = (directory(), Observed::default());
@@ -353,7 +353,7 @@ fn frame_is_rewritten_in_place_after_a_disk_full_error() {
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn close_discards_partial_write() {
     let (directory, files) = (directory(), Observed::default());
@@ -365,7 +365,7 @@ fn close_discards_partial_write() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn torn_retry_with_more_frames_is_discarded() {
     let directory = directory();
@@ -386,7 +386,7 @@ fn torn_retry_with_more_frames_is_discarded() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn confirmation_that_half_fills_a_segment_preallocates_the_next() {
     for bytes in (5800..6000).step_by(16) {
@@ -399,7 +399,7 @@ fn confirmation_that_half_fills_a_segment_preallocates_the_next() {
     }
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn stale_disk_full_error_is_not_reported() {
     let (directory, files) = (directory(), Observed::default());
@@ -414,7 +414,7 @@ fn stale_disk_full_error_is_not_reported() {
     storage.check_space().unwrap();
 }
 
-/// Covers hazard 8 in `docs/disk-format.md`.
+/// Covers hazard 8 in `mod.rs`.
 #[test]
 fn disk_full_is_reported_early_if_preallocation_fails() {
     let (directory, files) = (directory(), Observed::default());

@@ -10,7 +10,7 @@ use crate::format::{
     record::{Change, Frame, GroupFrame, Head, Record, Run},
 };
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn corrupt_acknowledged_entry_fails_open() {
     let directory = directory();
@@ -25,7 +25,7 @@ fn corrupt_acknowledged_entry_fails_open() {
     assert!(message.contains("remove it from the cluster"), "missing remedy: {message}");
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn zeroed_writes_are_not_mistaken_for_end_of_log() {
     for lost in [1, 3, 5, 6] {
@@ -43,7 +43,7 @@ fn zeroed_writes_are_not_mistaken_for_end_of_log() {
     }
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn corrupt_last_frame_of_a_closed_log_is_detected() {
     let directory = directory();
@@ -57,7 +57,7 @@ fn corrupt_last_frame_of_a_closed_log_is_detected() {
     assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn last_write_with_a_zeroed_header_is_corrupt_not_torn() {
     let directory = directory();
@@ -68,7 +68,7 @@ fn last_write_with_a_zeroed_header_is_corrupt_not_torn() {
     assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn lost_tail_of_sealed_segment_is_detected() {
     let directory = directory();
@@ -88,7 +88,7 @@ fn lost_tail_of_sealed_segment_is_detected() {
     assert_eq!(corruption(directory.path()).offset, last.start.data);
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn missing_and_truncated_segments_are_detected() {
     let write = |directory: &Path| {
@@ -115,7 +115,7 @@ fn missing_and_truncated_segments_are_detected() {
     }
 }
 
-/// Covers hazard 7 in `docs/disk-format.md`.
+/// Covers hazard 7 in `mod.rs`.
 #[test]
 fn commit_index_beyond_the_log_is_rejected() {
     let directory = directory();
@@ -133,7 +133,7 @@ fn commit_index_beyond_the_log_is_rejected() {
 /// Overwrites a random part of the log with random bytes. This may be treated as corruption or as a torn
 /// tail, but every entry that is read must be correct.
 ///
-/// Covers hazard 14 in `docs/disk-format.md`.
+/// Covers hazard 14 in `mod.rs`.
 #[test]
 fn noise_is_never_read_as_entries() {
     let directory = directory();
@@ -168,7 +168,7 @@ fn noise_is_never_read_as_entries() {
 
 /// Tests invalid lengths and counts with a valid checksum, as a bug or an attacker might produce.
 ///
-/// Covers hazard 14 in `docs/disk-format.md`.
+/// Covers hazard 14 in `mod.rs`.
 #[test]
 fn forged_lengths_with_valid_checksum_are_rejected() {
     let forged = [(2, vec![u32::MAX]), (2, vec![5000; 4]), (u64::MAX, vec![0, 0]), (0, vec![0]), (2, vec![])];
@@ -195,7 +195,7 @@ fn forged_lengths_with_valid_checksum_are_rejected() {
     }
 }
 
-/// Covers hazard 14 in `docs/disk-format.md`.
+/// Covers hazard 14 in `mod.rs`.
 #[test]
 fn payloads_that_look_like_frames_are_not_parsed_as_frames() {
     let directory = directory();
@@ -212,7 +212,7 @@ fn payloads_that_look_like_frames_are_not_parsed_as_frames() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
-/// Covers hazard 15 in `docs/disk-format.md`.
+/// Covers hazard 15 in `mod.rs`.
 #[test]
 fn log_cannot_be_opened_twice() {
     let directory = directory();
@@ -224,7 +224,7 @@ fn log_cannot_be_opened_twice() {
     assert!(try_open(directory.path()).is_ok());
 }
 
-/// Covers hazard 16 in `docs/disk-format.md`.
+/// Covers hazard 16 in `mod.rs`.
 #[test]
 fn every_read_is_checked() {
     let directory = directory();
@@ -242,7 +242,7 @@ fn every_read_is_checked() {
 
 /// Corrupts each byte of a small log in turn. The log must either read back unchanged or fail to open.
 ///
-/// Covers hazard 18 in `docs/disk-format.md`.
+/// Covers hazard 18 in `mod.rs`.
 #[test]
 fn no_flipped_byte_changes_what_is_read() {
     let directory = directory();

@@ -18,7 +18,7 @@ fn empty_log_keeps_id_after_crash_during_open() {
     assert_eq!(id_after_opening(2), 1);
 }
 
-/// Covers hazard 9 in `docs/disk-format.md`.
+/// Covers hazard 9 in `mod.rs`.
 #[test]
 fn vote_survives_crash_and_segment_deletion() {
     let directory = directory();
@@ -35,7 +35,7 @@ fn vote_survives_crash_and_segment_deletion() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(5, 3, 0));
 }
 
-/// Covers hazard 9 in `docs/disk-format.md`.
+/// Covers hazard 9 in `mod.rs`.
 #[test]
 fn commit_index_is_persisted_with_next_write() {
     let (directory, files) = (directory(), Observed::default());
@@ -50,7 +50,7 @@ fn commit_index_is_persisted_with_next_write() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(1, 1, 2));
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn segments_are_removed_only_after_the_snapshot_is_durable() {
     let (directory, files) = (directory(), Observed::default());
@@ -73,7 +73,7 @@ fn segments_are_removed_only_after_the_snapshot_is_durable() {
     assert!(at("sync segment") < gone.unwrap(), "{calls:?}");
 }
 
-/// Covers hazard 10 in `docs/disk-format.md`.
+/// Covers hazard 10 in `mod.rs`.
 #[test]
 fn segments_that_reappear_after_a_crash_are_removed_again() {
     let directory = directory();
@@ -97,7 +97,7 @@ fn segments_that_reappear_after_a_crash_are_removed_again() {
     assert_eq!(segments_of(directory.path()), needed, "obsolete segments must be removed again");
 }
 
-/// Covers hazard 11 in `docs/disk-format.md`.
+/// Covers hazard 11 in `mod.rs`.
 #[test]
 fn replaced_tail_stays_replaced() {
     let directory = directory();
@@ -118,7 +118,7 @@ fn replaced_tail_stays_replaced() {
     assert_eq!(held(&open(directory.path())), "4@2 5@2");
 }
 
-/// Covers hazard 11 in `docs/disk-format.md`.
+/// Covers hazard 11 in `mod.rs`.
 #[test]
 fn committed_entries_are_not_replaced() {
     let directory = directory();
@@ -131,7 +131,7 @@ fn committed_entries_are_not_replaced() {
     assert_eq!(held(&storage), "1@1 2@1 3@1 4@2", "rejected entries must not be stored");
 }
 
-/// Covers hazard 12 in `docs/disk-format.md`.
+/// Covers hazard 12 in `mod.rs`.
 #[test]
 fn snapshot_file_without_a_log_record_is_discarded() {
     let directory = directory();
@@ -145,7 +145,7 @@ fn snapshot_file_without_a_log_record_is_discarded() {
     assert!(!names(directory.path()).iter().any(|name| name.starts_with("snapshot")), "orphaned snapshot");
 }
 
-/// Covers hazard 12 in `docs/disk-format.md`.
+/// Covers hazard 12 in `mod.rs`.
 #[test]
 fn one_older_snapshot_is_kept() {
     let directory = directory();
@@ -160,7 +160,7 @@ fn one_older_snapshot_is_kept() {
     assert_eq!(snapshots, expected);
 }
 
-/// Covers hazard 12 in `docs/disk-format.md`.
+/// Covers hazard 12 in `mod.rs`.
 #[test]
 fn corrupt_snapshot_is_rejected() {
     let directory = directory();
@@ -187,7 +187,7 @@ fn corrupt_snapshot_is_rejected() {
     assert_eq!(snapshot_in(&open(directory.path())), snapshot_at(1, 5));
 }
 
-/// Covers hazard 13 in `docs/disk-format.md`.
+/// Covers hazard 13 in `mod.rs`.
 #[test]
 fn no_frame_in_a_new_segment_before_the_old_one_is_durable() {
     let (directory, files) = (directory(), Observed::default());
@@ -207,7 +207,7 @@ fn no_frame_in_a_new_segment_before_the_old_one_is_durable() {
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
-/// Covers hazard 17 in `docs/disk-format.md`.
+/// Covers hazard 17 in `mod.rs`.
 #[test]
 fn write_does_not_change_file_size() {
     let (directory, files) = (directory(), Observed::default());

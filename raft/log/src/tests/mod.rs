@@ -1,6 +1,28 @@
 //! Tests the on-disk log, using real files and a fault-injecting file system.
 //!
-//! The hazard numbers in the tests' doc comments refer to the list in `docs/disk-format.md`.
+//! The tests refer by number to these common hazards of write-ahead logs:
+//!
+//! 1. The pages of one write can reach the disk in any order.
+//! 2. After a failed fsync, the next one may succeed even though the data is lost. The log therefore stops after the
+//!    first failure.
+//! 3. Readers must not see data that has not been fsynced.
+//! 4. A file name is durable only after the parent directory is fsynced.
+//! 5. A recycled file contains stale frames with valid checksums beyond the end of the log.
+//! 6. Allocating blocks is not the same as writing them.
+//! 7. Corruption in the middle of the log can look like a torn write.
+//! 8. The disk can fill up in the middle of a frame.
+//! 9. The term, vote and entries must stay consistent. Removing old segments must preserve the hard state.
+//! 10. Entries must not be removed before the snapshot that replaces them is durable. Segments must not be removed
+//!     while any group needs them, and no group may pin them forever.
+//! 11. After the log tail is overwritten, the old entries must not reappear. Committed entries must never be
+//!     overwritten.
+//! 12. A snapshot may be incomplete, or complete but not the current one.
+//! 13. A valid new segment can mask the loss of an older segment's tail.
+//! 14. Lengths and counts in a file can have any value, and commands can look like frames.
+//! 15. Two processes may open the same log.
+//! 16. Data can become corrupt after it has been verified.
+//! 17. Syncing only a file's data does not make its size durable.
+//! 18. Any byte of a file can be corrupt.
 
 mod basics;
 mod files;

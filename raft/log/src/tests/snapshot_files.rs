@@ -91,7 +91,7 @@ fn leaders_snapshot_is_installed_while_a_local_one_is_being_written() {
     assert_eq!(snapshot_in(&open(directory.path())), large(20));
 }
 
-/// Covers hazard 14 in `docs/disk-format.md`.
+/// Covers hazard 14 in `mod.rs`.
 #[test]
 fn missing_or_reordered_chunks_are_rejected() {
     const PIECE: usize = (1 << 20) + 4;
