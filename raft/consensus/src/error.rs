@@ -123,6 +123,11 @@ crate::debug_with_message!(ReadyError: Storage, Usage);
 ///
 /// The node ignores the offending call. From then on, [`RawNode::ready`](super::RawNode::ready) returns this
 /// error, so the node stops sending messages and applying entries.
+/// `RawNode::new` returns the errors that it detects in storage.
+///
+/// Other mistakes are harmless. A driver may duplicate, skip or reorder its reports. Dropping messages or sending them
+/// twice is equivalent to an unreliable network. Ignoring the outcomes in a `Ready`, such as its reads, only leaves the
+/// driver's clients without a response. `docs/design.md` lists the requirements that the node cannot check.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsageError {

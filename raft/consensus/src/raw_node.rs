@@ -341,6 +341,9 @@ impl RawNode {
     ///
     /// Numbers may be skipped or reported twice. A stale report is harmless, because entries that have since
     /// been overwritten are not marked durable.
+    ///
+    /// Writes are identified by number rather than by entry, because `8@1` may be overwritten by `8@2` and then by
+    /// `8@1` again while all three writes are in flight.
     #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
         // `Ready`s after the last one with `must_sync` need no fsync, so a report that covers that `Ready`

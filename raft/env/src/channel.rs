@@ -4,6 +4,7 @@
 //! crossbeam's blocking `send` and `recv` yield several times before they park, and on a busy host each yield gives a
 //! whole time slice to another process. Its `Select` parks immediately, but is woken under a lock that it needs next, so
 //! it often blocks again.
+//! Spinning or yielding before parking would speed up in-process clusters, but slow down real servers and busy hosts.
 //!
 //! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 

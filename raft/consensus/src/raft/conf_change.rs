@@ -10,6 +10,9 @@
 //! complete once it is **settled**: after applying it, the leader appends one more entry, and the new voters
 //! commit that entry. Every append carrying that entry also carries a commit index that covers the change,
 //! and followers persist both together. A majority of the new voters then has the new membership on disk.
+//! Every majority therefore includes such a node, which can start an election. If a candidate has a longer log but does
+//! not know that the change is committed, that node rejects the vote request and informs the candidate of the commit.
+//!
 //! `docs/design.md` discusses the alternatives.
 
 use alloc::boxed::Box;

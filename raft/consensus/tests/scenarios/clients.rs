@@ -34,7 +34,7 @@ fn forward_outcome_is_unknown_after_leader_loss() {
     assert_eq!(outcomes(&mut cut_off, 3), [ForwardOutcome::Unknown]);
 }
 
-/// In another implementation, a rejected proposal appeared in the log anyway, or an accepted one did not.
+/// A rejected proposal never appears in the log, and an accepted one does.
 #[test]
 fn rejections_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
@@ -117,9 +117,8 @@ fn forward_from_earlier_term_is_dropped() {
     assert_eq!((cluster.term(1), cluster.applied(1).len()), (2, 0));
 }
 
-/// An earlier version of this library had this bug: after a restart, half of the followers began with smaller
-/// sequence numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored
-/// them for the rest of the term.
+/// A restarted follower may use lower sequence numbers than before. The leader must not treat its forwarded proposals
+/// as duplicates.
 #[test]
 fn proposals_of_a_restarted_follower_are_accepted() {
     let mut cluster = Cluster::of(3);

@@ -1,4 +1,4 @@
-//! Driver mistakes. Each is either harmless or reported as an error; `docs/design.md` lists them.
+//! Driver mistakes. Each is either harmless or reported as an error; `UsageError` lists them.
 //!
 //! These tests bypass the harness, which is a correct driver.
 

@@ -120,8 +120,8 @@ fn lease_starts_when_heartbeat_is_sent() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// In another implementation, the leader's clock was slightly slower than those of the voters. It still
-/// answered reads from its lease when they had already elected another leader.
+/// A leader's lease must expire before the voters can elect another leader, even if its clock is slightly slower than
+/// theirs.
 #[test]
 fn lease_tolerates_clock_drift() {
     let mut cluster = cluster_with_lease();
@@ -133,8 +133,7 @@ fn lease_tolerates_clock_drift() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease
-/// that had expired long ago.
+/// A leader whose process was paused must not serve reads from a lease that has expired in the meantime.
 #[test]
 fn lease_stays_expired_after_process_pause() {
     let mut cluster = cluster_with_lease();
@@ -170,8 +169,7 @@ fn forget_leader_respects_lease() {
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
 }
 
-/// An earlier version of this library had this bug: a voter that received a message with a newer term forgot
-/// its leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
+/// A message with a newer term must not let a voter vote immediately, because the leader's lease relies on this voter.
 #[test]
 fn voter_respects_a_lease_despite_a_newer_term() {
     let mut cluster = cluster_with_lease();
@@ -236,9 +234,8 @@ fn read_during_transfer_requires_quorum() {
     }
 }
 
-/// In another implementation, the leader used its lease again after a transfer had failed. But the
-/// `TimeoutNow` message was still in transit, and could make the target start an election in spite of the
-/// lease.
+/// A leader must not use its lease again right after a failed transfer. The `TimeoutNow` message may still be in
+/// transit, and would make the target start an election in spite of the lease.
 #[test]
 fn lease_is_not_used_while_timeout_now_may_still_arrive() {
     let mut cluster = cluster_with_lease();

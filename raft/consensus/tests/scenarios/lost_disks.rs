@@ -44,10 +44,8 @@ fn wiped_node_neither_votes_nor_campaigns() {
     assert_eq!((cluster.applied(2), cluster.applied(3)), (cluster.applied(1), cluster.applied(1)));
 }
 
-/// A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a
-/// candidate without a committed entry, and an acknowledged write was lost.
-///
-/// An earlier version of this library had this bug.
+/// A node that has learned that its disk lost entries must not vote after a restart either. It could elect a candidate
+/// that lacks a committed entry.
 #[test]
 fn restored_node_remembers_its_loss_across_restarts() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.restore_older_disk(2, 1));
@@ -108,9 +106,8 @@ fn wiped_node_votes_after_repair_by_later_leader() {
     assert_eq!(cluster.applied(2), ["acknowledged"]);
 }
 
-/// The simulation found this bug in an earlier version of this library: a disk was restored from an older
-/// copy, which had enough entries, but different ones. A heartbeat contains only the commit index, so the
-/// node treated its own entries as committed.
+/// An older copy of a disk may have enough entries, but different ones. A heartbeat contains only the commit index, so
+/// the node must not conclude that its own entries are committed.
 #[test]
 fn restored_node_does_not_commit_its_conflicting_entries() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2], &[1, 1, 2], &[1, 1, 1]]);
@@ -210,9 +207,8 @@ fn wiped_node_rejects_transfer_vote_request() {
     assert_eq!(cluster.take_sent(), ["n2@2 → n3 VoteResponse granted=false"]);
 }
 
-/// An earlier version of this library had this bug: a follower accepted entries from any node that claimed to
-/// be the leader, even from two nodes in the same term. Their entries can have the same ids and different
-/// contents.
+/// A follower must not accept entries from two nodes in the same term, because their entries can have the same IDs and
+/// different contents.
 #[test]
 fn second_leader_of_a_term_is_rejected() {
     let mut cluster = Cluster::of(3);
@@ -250,8 +246,8 @@ fn expect_no_effect(cluster: &mut Cluster, late: &[Envelope]) {
     }
 }
 
-/// An earlier version of this library had this bug: a rejection arrived after the follower had acknowledged
-/// the entry. The leader warned about a lost disk, and sent the log again, or a snapshot.
+/// A rejection that arrives after the follower has acknowledged the entry causes neither a warning about a lost disk
+/// nor a retransmission.
 #[test]
 fn stale_rejection_is_not_mistaken_for_disk_loss() {
     for (is_compacted, is_probing) in [(false, false), (false, true), (true, false), (true, true)] {

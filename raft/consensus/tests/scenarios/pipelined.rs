@@ -316,8 +316,7 @@ fn delayed_acknowledgement_keeps_its_original_term() {
     assert!(cluster.rejected.is_empty());
 }
 
-/// In another implementation, a leader with a slow disk did not send the new commit index to its followers
-/// before its own write was finished.
+/// A leader with a slow disk sends the new commit index to its followers without waiting for its own write.
 #[test]
 fn slow_leader_still_serves_its_followers() {
     let mut cluster = Cluster::of(3);

@@ -40,10 +40,8 @@ fn read_waits_for_first_commit_of_term() {
     assert_eq!(outcomes(&mut cluster, 2), [ReadOutcome::At(LogIndex(3))]);
 }
 
-/// The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted
-/// this timer, so under a constant load of reads, lost appends were never sent again.
-///
-/// An earlier version of this library had this bug.
+/// The leader retransmits lost appends when its heartbeat timer expires. Linearizable reads must not restart this
+/// timer, or a constant load of reads would prevent retransmission.
 #[test]
 fn lost_appends_are_retransmitted_under_read_load() {
     for heartbeat_ticks in 1..=9 {
@@ -124,8 +122,7 @@ fn response_to_future_round_confirms_nothing() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so
-/// responses confirmed the wrong reads.
+/// A duplicated request must not reorder the queue of waiting reads, or responses would confirm the wrong reads.
 #[test]
 fn duplicate_read_request_causes_no_stale_read() {
     let mut cluster = Cluster::of(5);
@@ -217,7 +214,7 @@ fn every_read_completes_or_fails() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// Reads that a leader could not confirm stayed in memory forever.
+/// Reads that a leader cannot confirm must not stay in memory forever.
 #[test]
 fn reads_fail_when_leader_steps_down() {
     let mut cluster = Cluster::of(3);
@@ -267,8 +264,7 @@ fn read_quorum_is_correct_for_one_two_and_four_voters() {
     }
 }
 
-/// An earlier version of this library had this bug: if a leader without CheckQuorum was cut off, its clients
-/// waited for their reads for ever.
+/// Even without CheckQuorum, the clients of a partitioned leader must not wait for their reads forever.
 #[test]
 fn reads_time_out_on_isolated_leader() {
     let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
@@ -290,8 +286,7 @@ fn reads_time_out_on_isolated_leader() {
     assert_eq!(new.status(1).pending_reads, 0);
 }
 
-/// An earlier version of this library had this bug: a leader that could not commit anything accepted an
-/// unlimited number of reads.
+/// A leader that cannot commit anything accepts only a limited number of reads.
 #[test]
 fn reads_beyond_the_bound_are_rejected() {
     let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
@@ -349,11 +344,8 @@ impl SlowNetwork {
     }
 }
 
-/// On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than
-/// the two round trips that they need.
-///
-/// An earlier version of this library had this bug: a follower gave up a read after an election timeout,
-/// although each round trip may take almost that long.
+/// A read on a follower needs two round trips, each of which may take almost an election timeout. Its timeout must
+/// allow for both.
 #[test]
 fn follower_reads_succeed_on_a_slow_network() {
     for voters in [3, 5, 7] {

@@ -61,8 +61,7 @@ fn snapshot_is_retried_after_reported_failure() {
     cluster.assert_agreement();
 }
 
-/// In an earlier version of this library, transfers could not be resumed. After each interruption, the leader
-/// sent a newer snapshot from the beginning.
+/// After an interruption, the leader sends the same snapshot again, so that the transfer can resume.
 #[test]
 fn failed_snapshot_is_retried_despite_newer_one() {
     let mut cluster = n3_needs_a_snapshot();

@@ -51,6 +51,10 @@ impl<S: StateMachine> Handle<S> {
     /// If no leader is known, the command waits for one for up to
     /// [`Options::leader_timeout`](crate::Options::leader_timeout). As long as the leader does not change, a
     /// caller's commands are applied in the order proposed.
+    ///
+    /// A follower reports a definite outcome whenever the leader would. The outcome may be unknown if all
+    /// retransmissions are lost, if the leader's rejection is lost, if its acceptance is lost while the follower lags,
+    /// or if the follower has to catch up from a snapshot.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Reply> {
         let (completion, ticket) = self.ticket();
         self.shared.propose(command.into(), completion);

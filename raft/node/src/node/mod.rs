@@ -94,7 +94,8 @@ impl<S: StateMachine> Node<S> {
     /// [snapshot](crate::NodeStatus::snapshot_index).** Without one, a node replays its log onto `state_machine`, and so
     /// does a node that it adds. A log has commands but no snapshot only if an earlier release wrote it, if the first
     /// snapshot failed or was interrupted, or if [automatic snapshots](crate::Options::compact_after_bytes) are
-    /// disabled. [`Handle::snapshot`] then records the state.
+    /// disabled. [`Handle::snapshot`] then records the state. A failed first snapshot is retried unless the node
+    /// restarts first. Otherwise, the next automatic snapshot is due when the log has grown.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot be started. No thread is left running then.

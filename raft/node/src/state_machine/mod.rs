@@ -80,6 +80,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// If the closure succeeds, the node deletes the log entries that the snapshot covers. The closure should
     /// therefore fail rather than write output that [`restore`](Self::restore) cannot read.
+    /// If it fails or panics, the node keeps running and retries. Any failed write fails the snapshot, even if the
+    /// closure ignores the error, as a dropped `BufWriter` does.
     fn snapshot(&self) -> WriteSnapshotFn;
 
     /// Replaces the whole state with the snapshot, which covers the log up to `last`. The implementation need
@@ -174,7 +176,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// A slow call on the main loop delays the heartbeats of all its nodes. If a batch and its callbacks take
     /// 25 ms, the node logs the event `slow_apply_on_loop`, and uses the separate thread until it restarts. It
-    /// cannot interrupt a call that hangs.
+    /// cannot interrupt a call that hangs. A pause of the whole process can also cause that event. On a main loop,
+    /// calls such as `Ticket::wait` and `Node::stop` return without waiting, for any node.
     fn may_block(&self) -> bool {
         true
     }

@@ -32,6 +32,8 @@ use crate::{
 ///
 /// The status can be serialized, for example as JSON for a metrics endpoint. The output has the public fields, with
 /// `stopped` as a message, and the conditions.
+/// Node IDs are numbers. JavaScript rounds those above 2<sup>53</sup>, such as the incarnations of logs that were
+/// created with 64-bit IDs.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {

@@ -107,8 +107,7 @@ fn compaction_runs_after_earlier_writes_are_synced() {
     assert!(matches!(report.compacted, Some(Err(_))), "a failed compaction does not stop the writer");
 }
 
-/// In another system, a failed fsync was retried and succeeded, although the kernel had already dropped the
-/// data.
+/// A failed fsync may succeed when it is retried, although the kernel has already dropped the data.
 #[test]
 fn failed_storage_is_never_used_again() {
     let full = || Err(StorageError::Io(io::Error::other("no space left")));

@@ -1,5 +1,5 @@
-//! Repairs corrupt entries and snapshots using the copies on other servers. `docs/design.md` explains why
-//! this is safe.
+//! Repairs corrupt entries and snapshots using the copies on other servers. [`plan`] and `docs/design.md`
+//! explain why this is safe.
 //!
 //! The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018),
 //! but needs no leader. The [log](crate::log) knows the index and term of each corrupt entry, and any entry

@@ -1,4 +1,37 @@
 //! Plans the next step in repairing a replica, as a pure function of all servers' log summaries.
+//!
+//! # Replacing
+//!
+//! A corrupt entry can be replaced with an entry of the same index and term from any server. By Log Matching it is the
+//! same entry, whether or not it is committed. It can also be replaced with a snapshot that covers its index, which
+//! contains only committed entries and is installed as if it came from a leader (§7).
+//!
+//! A corrupt snapshot can be replaced with any state that extends at least to the start of the log, or with an older
+//! state plus the entries in between.
+//!
+//! # Discarding
+//!
+//! A replica discards entries only while it is not running, and never one that any server knows to be committed.
+//!
+//! Let *e* be the first corrupt entry, and *T* the term of the last entry in the local log. Discarding *e* also
+//! discards all later entries. This is safe if *e* is uncommitted and no leader can commit it using an acknowledgment
+//! that this server has already sent. A leader counts replicas only for entries from its own term (§5.4.2), so only
+//! leaders of terms up to *T* can use such an acknowledgment. There are two proofs:
+//!
+//! 1. **A later leader lacks the entry.** Another server's log ends with an entry from a term above *T* and does not
+//!    contain *e*. That log is a prefix of the log of that term's leader, so the leader did not have *e*. Yet it had
+//!    every entry that a leader of an earlier term can ever commit (Leader Completeness, §5.4.3).
+//! 2. **A majority lacks the entry.** Every voter has responded, none is the leader of a term up to *T*, and a majority
+//!    lacks *e*. A corrupt copy still counts as a copy. This must hold in two consecutive rounds. The first round shows
+//!    that this server's acknowledgments can no longer be used, because a leader forgets them when it steps down. If
+//!    *e* was committed before then, a majority has held it ever since, which the second round would reveal.
+//!
+//! The voters are those that result from the entries before *e* (`voters.rs`). A server that has lost entries never
+//! counts as lacking *e*, because it may have acknowledged it. Neither does a server that lost its data and was
+//! replaced. Repair does not wait for a replaced server, which can never respond or lead again. Nor does it wait for a
+//! leader that has committed its own removal, because that leader steps down as soon as it applies the removal.
+//!
+//! `docs/design.md` explains the one case in which an entry is discarded without a proof.
 
 use std::collections::BTreeSet;
 

@@ -416,8 +416,8 @@ mod tests {
         cache.apply(MetadataCommand::Members(MemberChange::Register(moved)));
     }
 
-    /// Regression test: after two servers had moved one after the other, both started with their old tables,
-    /// and never found each other again.
+    /// Two servers that have moved one after the other both start with old tables. They find each other only through
+    /// the stored addresses.
     #[test]
     fn stored_address_is_used_until_the_table_has_caught_up() {
         let (cache, peers) = start("b:2");
@@ -429,8 +429,7 @@ mod tests {
         assert_eq!(peers.of_second(), "b:3", "an up-to-date table wins");
     }
 
-    /// Regression test: the table overwrote the new address with the old one, so the server that had moved
-    /// stopped receiving responses.
+    /// If the table overwrote the new address with the old one, the server that has moved would receive no responses.
     #[test]
     fn announced_address_is_kept_until_the_table_has_a_newer_one() {
         let (cache, peers) = start("b:1");
@@ -440,8 +439,8 @@ mod tests {
         assert_eq!(peers.of_second(), "b:2");
     }
 
-    /// Regression test: a server joined a freshly restored cluster and adopted a table in which the first
-    /// server had no address yet. It then stopped responding, so the address could never be committed.
+    /// In a freshly restored cluster, the table has no address for the first server yet. A joining server must keep
+    /// responding to it, or that address could never be committed.
     #[test]
     fn announced_address_is_kept_if_table_has_none() {
         let (cache, peers) = start("b:1");
@@ -471,7 +470,7 @@ mod tests {
         assert_eq!(peers.of_second(), "b:3");
     }
 
-    /// A server starts with the cluster's initial member table. Clients that used that table lost their
+    /// A server starts with the cluster's initial member table. Clients that used that table would lose their
     /// connection if all initial members had been replaced.
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {

@@ -1,4 +1,7 @@
 //! Wakes an [I/O thread](super::io_thread) when requests on its connections can make progress.
+//!
+//! The applier wakes that thread even for a lone response, because writing the response itself would run connection
+//! code between commands, to gain 14% on single reads and 2% on single commands.
 
 use std::{sync::Arc, task::Waker};
 

@@ -66,8 +66,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.filter(is_data).map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
 }
 
-/// In another implementation, a zeroed or truncated file was treated as an empty log, and the other
-/// files were deleted.
+/// A zeroed or truncated file must not be treated as an empty log, and the other files must not be deleted.
 #[test]
 fn corrupt_file_is_rejected_without_modifying_log() {
     let directory = directory();
@@ -88,7 +87,7 @@ fn corrupt_file_is_rejected_without_modifying_log() {
     assert_eq!(ids(&open(directory.path()).unwrap()).len(), 90, "the good files make a good log");
 }
 
-/// In another implementation, a node started despite a missing file, and voted as if it were a new node.
+/// A node that started despite a missing file would vote as if it were a new node.
 #[test]
 fn missing_file_is_not_treated_as_empty() {
     let directory = directory();
@@ -135,8 +134,7 @@ fn corrupt_snapshot_does_not_fall_back_to_older_one() {
     assert!(open(directory.path()).is_err(), "nor if the newest is gone");
 }
 
-/// In another implementation, the log was truncated in one file while its tail was in the next. The old
-/// tail reappeared after a restart.
+/// If the log is truncated in one file while its tail is in the next, the old tail must not reappear after a restart.
 #[test]
 fn tail_is_replaced_across_segments() {
     let directory = directory();
@@ -164,7 +162,7 @@ fn tail_is_replaced_across_segments() {
     assert_eq!(storage.reader().last_index().unwrap(), LogIndex(13));
 }
 
-/// In another implementation, a full file was closed with writes still in flight, and they were lost.
+/// Writes that are still in flight when a full file is closed must not be lost.
 #[test]
 fn segment_rollover_keeps_staged_writes() {
     let directory = directory();

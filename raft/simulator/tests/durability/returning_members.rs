@@ -151,8 +151,7 @@ fn empty_node_replays_its_own_removal() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// In another implementation, a re-added node still considered itself removed, although its process had
-/// never stopped.
+/// A node that is added again must not consider itself removed, even if its process has never stopped.
 #[test]
 fn removed_node_rejoins_without_restart() {
     let mut cluster = cluster_that_adds_n3_again(|cluster| cluster.pass(10 * ELECTION));

@@ -74,7 +74,7 @@ fn state_machine_fails_to_restore() {
     });
 }
 
-/// In another implementation, a snapshot was acknowledged although it could not be written to disk.
+/// A snapshot that cannot be written to disk is not acknowledged.
 #[test]
 fn disk_fails_to_store_the_snapshot() {
     for operation in [Operation::Write, Operation::SyncData, Operation::SyncAll] {

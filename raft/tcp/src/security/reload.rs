@@ -250,8 +250,8 @@ mod tests {
         }
     }
 
-    /// Reading the secret file blocked on a hung file system, and the server silently ignored all later
-    /// changes to the secret.
+    /// While a hung file system blocks the reload, later changes to the secret are ignored, so the status must report
+    /// it.
     #[test]
     fn hung_reload_is_reported_until_it_completes() {
         let file = tempfile::NamedTempFile::new().unwrap();

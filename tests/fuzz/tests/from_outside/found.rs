@@ -1,4 +1,4 @@
-//! Regression tests for bugs that the fuzzer found.
+//! Inputs that the fuzzer found.
 
 use bytes::Bytes;
 use harness::{Cluster, envelope};
@@ -7,8 +7,8 @@ use quorate::{
     consensus::{EntryId, JointConfig, MajorityConfig, Membership, Message, RawNode, Snapshot, StepError},
 };
 
-/// A node installed a joint snapshot without incoming voters and became leader. It then proposed leaving the
-/// joint configuration endlessly, because leaving would have removed all voters.
+/// A leader with a joint configuration that has no incoming voters could never leave it, because that would remove all
+/// voters.
 #[test]
 fn snapshot_without_voters_is_rejected() {
     let outgoing = MajorityConfig::new(vec![NodeId(1)]);

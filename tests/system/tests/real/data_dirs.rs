@@ -67,8 +67,8 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     }
 }
 
-/// The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
-/// full disk.
+/// A server whose data directory is deleted must not keep acknowledging writes to its open files, and must name the
+/// real cause.
 #[test]
 fn deleted_data_directory_stops_server() {
     // The deletion fails if the server creates a file meanwhile.

@@ -48,8 +48,8 @@ fn fail_over(order: &[u64], ahead: &[u64], delivers_between: bool) -> Cluster {
     cluster
 }
 
-/// The leader's process had ended and its connections were closed, but the followers waited for an
-/// election timeout. Followers that react at once do so at the same moment, and split their votes.
+/// When the leader's process exits, its followers need not wait for an election timeout. They all react at the same
+/// moment, and must not split their votes.
 #[test]
 fn three_nodes_fail_over_without_a_tick_in_any_order() {
     for order in orders(&[2, 3]) {
@@ -90,8 +90,8 @@ fn overlapping_campaigns_do_not_split_the_vote() {
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));
 }
 
-/// A broken connection was mistaken for a leader crash. A single follower could then depose a healthy
-/// leader, or the followers elected a new leader while the old one's lease was still valid.
+/// A broken connection can look like a leader crash. Such a report on a minority of the followers must not depose a
+/// healthy leader.
 #[test]
 fn false_down_hint_at_minority_does_not_depose_leader() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {

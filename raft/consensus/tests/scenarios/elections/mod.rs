@@ -64,9 +64,8 @@ fn candidate_term_survives_restart() {
     assert_eq!(cluster.term(1), term);
 }
 
-/// The simulation found this bug in an earlier version of this library: the only voter became the leader
-/// before its term was durable. After a crash, it led the same term again, and created different entries with
-/// the same ids.
+/// A sole voter that led before its term was durable could lead the same term again after a crash, and create different
+/// entries with the same IDs.
 #[test]
 fn sole_voter_leads_when_its_term_is_durable() {
     let mut cluster = Cluster::with_learners(1, 1);
@@ -279,8 +278,7 @@ fn candidate_with_a_higher_term_and_an_old_log_rejoins() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// An earlier version of this library had this bug: a learner whose election timer had expired still
-/// considered its dead leader to be alive, and so refused most requests for its vote.
+/// A learner whose election timer has expired no longer considers its leader alive, so it grants requests for its vote.
 #[test]
 fn learner_forgets_a_dead_leader() {
     let mut cluster = Cluster::with_learners(3, 1);

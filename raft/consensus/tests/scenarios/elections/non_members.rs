@@ -14,10 +14,8 @@ fn vote_request(committed: Option<EntryId>) -> Message {
     Message::VoteRequest { transfer: true, last: EntryId::new(HUGE - 1, 99), priority: 0, committed }
 }
 
-/// All members accepted and stored the term in a message from a node outside the cluster. The term was
-/// close to the highest possible number, so no further elections were possible.
-///
-/// An earlier version of this library had this bug.
+/// If the members adopted a term close to the maximum from a node outside the cluster, no further elections would be
+/// possible.
 #[test]
 fn term_near_the_maximum_does_not_stop_elections() {
     let mut cluster = Cluster::of(3);

@@ -5,8 +5,7 @@ use quorate_consensus::{Config, HardState, MemStorage, NodeId, ReadyError, StepE
 
 const ELECTION: u32 = 10;
 
-/// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who
-/// the voters were. When n1 stopped, they elected nobody.
+/// Nodes that join with empty storage must learn who the voters are, so that they can elect a leader when n1 stops.
 #[test]
 fn nodes_joining_with_empty_storage_survive_loss_of_initial_voter() {
     let mut cluster = Cluster::with_spares(1, 4);

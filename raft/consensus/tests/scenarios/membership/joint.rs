@@ -52,8 +52,7 @@ fn joint_configuration_is_left_after_leader_steps_down() {
     }
 }
 
-/// In another implementation, a leader that was being removed still counted its own copy towards the majority
-/// of the new voters.
+/// A leader that is being removed must not count its own copy towards the majority of the new voters.
 #[test]
 fn demoted_leader_counts_only_among_the_outgoing_voters() {
     let mut cluster = Cluster::of(3);
@@ -173,9 +172,8 @@ fn restart_in_joint_configuration_requires_both_majorities() {
     assert_eq!(cluster.committed(1), 5);
 }
 
-/// Random schedules found this bug in an earlier version of this library: a leader had removed itself, and
-/// had more entries in its log after that. The only remaining voter did not know that the removal was
-/// committed. So it still needed the old leader's vote, and did not get it because its log was shorter.
+/// A leader has removed itself, and has more entries in its log after that. The only remaining voter must learn that
+/// the removal is committed. Otherwise it needs the old leader's vote, which is denied because its log is shorter.
 #[test]
 fn removed_leader_with_longer_log_does_not_block_election() {
     let mut cluster = Cluster::of(2);

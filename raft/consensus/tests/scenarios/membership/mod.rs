@@ -304,8 +304,7 @@ fn last_voter_is_not_removed() {
     );
 }
 
-/// In another implementation, the leader crashed when it received a response from a member that it had just
-/// removed.
+/// A response may still arrive from a member that the leader has just removed.
 #[test]
 fn responses_from_removed_member_are_ignored() {
     let mut cluster = Cluster::of(3);
@@ -369,8 +368,7 @@ fn operations_on_a_node_without_a_cluster_are_rejected() {
     assert_eq!(transfer, Err(TransferError::NotLeader { leader: None }));
 }
 
-/// A new leader did not notice that its predecessor had left a membership change in the log. It started
-/// another change at the same time.
+/// A new leader must not start a membership change while one from its predecessor is pending in the log.
 #[test]
 fn inherited_change_blocks_new_change() {
     let mut cluster = Cluster::with_spares(3, 2);

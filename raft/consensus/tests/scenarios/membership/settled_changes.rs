@@ -46,12 +46,8 @@ fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
     assert_eq!(cluster.applied(leader).last().map(String::as_str), Some("afterwards"));
 }
 
-/// A membership change was reported as complete when only the leader knew that it was committed. The
-/// leader crashed, and the remaining nodes could not elect a new one, although they were a majority of the
-/// new membership.
-///
-/// An earlier version of this library had this bug: n2 and n3 were two of three voters, but waited for n1 for
-/// ever.
+/// Once a change is settled, a majority of the new voters can elect a leader. That would not hold if only the leader
+/// knew that the change is committed.
 #[test]
 fn settled_addition_survives_leader_crash() {
     let mut cluster = Cluster::with_spares(2, 1);
@@ -111,8 +107,7 @@ fn change_is_not_settled_while_only_leader_knows_commit() {
     assert_eq!(cluster.node(2).raw().settled(), LogIndex::ZERO, "only the leader finds out");
 }
 
-/// An earlier version of this library had this bug: a change counted as settled from the moment when it was
-/// handed out until it was applied. A leader that stepped down in between kept that answer for ever.
+/// A change is not settled while it is dispatched but not yet applied, nor after the leader steps down in between.
 #[test]
 fn change_applied_after_step_down_is_not_settled() {
     let mut cluster = Cluster::of(4);

@@ -47,8 +47,7 @@ fn membership_is_kept_across_two_snapshots() {
     assert_eq!(cluster.membership(4), "voters=[n1 n2 n3 n4]");
 }
 
-/// In another implementation, an uncommitted membership change stayed in effect although a snapshot had
-/// replaced the log.
+/// An uncommitted membership change has no effect once a snapshot has replaced the log.
 #[test]
 fn snapshot_discards_an_uncommitted_change() {
     let mut cluster = forgetful(1);
@@ -77,7 +76,7 @@ fn snapshot_discards_an_uncommitted_change() {
     assert_eq!(cluster.applied(1), ["b", "c"]);
 }
 
-/// In another implementation, a snapshot from before a membership change reverted this change.
+/// A snapshot from before a membership change must not revert that change.
 #[test]
 fn stale_snapshot_does_not_revert_membership() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -92,8 +91,8 @@ fn stale_snapshot_does_not_revert_membership() {
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n4]");
 }
 
-/// In another implementation, a node received a snapshot while it was still applying an earlier membership
-/// change. After a crash, it had the snapshot's membership together with its older state.
+/// A node receives a snapshot while it is still applying an earlier membership change. After a crash, it must not
+/// combine the snapshot's membership with its older state.
 #[test]
 fn membership_matches_state_after_crash_during_snapshot_install() {
     let mut cluster = Cluster::with_spares(3, 2);

@@ -61,8 +61,8 @@ fn batch_is_accepted_atomically() {
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
 
-/// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term
-/// was subtracted without having been added.
+/// The size of the no-op entry at the start of a term is never added to the uncommitted bytes, so it must not be
+/// subtracted either.
 #[test]
 fn noop_entry_does_not_count_as_uncommitted_bytes() {
     let mut cluster = Cluster::of(3);
@@ -90,8 +90,7 @@ fn uncommitted_bytes_remain_after_a_partial_commit() {
     assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (2, 49), "b still counts");
 }
 
-/// In another implementation, a leader with a slower disk than its followers kept all entries in memory that
-/// it had not written yet.
+/// A leader with a slower disk than its followers must not keep an unlimited number of unwritten entries in memory.
 #[test]
 fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 200);
@@ -205,9 +204,8 @@ fn lost_appends_are_retransmitted() {
     assert_eq!(cluster.progress(1, 3).matched, LogIndex(2));
 }
 
-/// The simulation found this bug in an earlier version of this library: every heartbeat response was taken as
-/// a sign that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries
-/// were sent again and again to followers that were only busy writing.
+/// Each read causes a round of heartbeats. Their responses are no sign that appends were lost, because the followers
+/// may only be busy writing.
 #[test]
 fn heartbeats_for_reads_cause_no_retransmission() {
     let mut cluster = Cluster::of(3);
@@ -227,7 +225,7 @@ fn heartbeats_for_reads_cause_no_retransmission() {
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
-/// When the leader began to probe, a delayed acknowledgement from before opened the whole window at once.
+/// A delayed acknowledgement from before the leader began to probe must not open the whole window at once.
 #[test]
 fn late_acknowledgement_does_not_end_probing() {
     let mut cluster = Cluster::of(3);
@@ -249,7 +247,7 @@ fn late_acknowledgement_does_not_end_probing() {
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
-/// An earlier version of this library sent every entry several times to a follower with a slow disk.
+/// A follower with a slow disk receives each entry only once.
 #[test]
 fn slow_follower_disk_causes_no_retransmission() {
     for sync_ticks in [2, 5, 10] {
@@ -275,8 +273,7 @@ fn slow_follower_disk_causes_no_retransmission() {
     }
 }
 
-/// In another implementation, and in an earlier version of this library, it took three heartbeats until all
-/// nodes knew the commit index if acknowledgements had been lost.
+/// After acknowledgements are lost, one heartbeat is enough for all nodes to learn the commit index.
 #[test]
 fn lost_acknowledgements_cost_one_heartbeat() {
     let heartbeat_ticks = 3;

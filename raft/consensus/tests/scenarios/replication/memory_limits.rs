@@ -103,7 +103,7 @@ fn inflight_window_limits_bytes() {
     assert_eq!(cluster.applied(3).len(), 100);
 }
 
-/// An earlier version of this library kept all entries in memory until they were applied.
+/// Entries that wait to be applied need not stay in memory.
 #[test]
 fn backlog_of_a_slow_state_machine_is_read_back_from_storage() {
     let mut disk = MemStorage::with_voters([NodeId(1)]);

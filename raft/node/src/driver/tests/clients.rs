@@ -62,8 +62,8 @@ fn command_committed_by_next_leader_is_not_rejected() {
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
 
-/// Each applied entry completed the oldest pending request. After a leader change, clients received
-/// responses to other clients' commands.
+/// An applied entry must complete its own request, not the oldest pending one, which may belong to another client after
+/// a leader change.
 #[test]
 fn each_client_gets_its_own_response_after_a_leader_change() {
     let mut cluster = Cluster::new(3, &options());

@@ -117,8 +117,8 @@ impl Cluster {
     }
 }
 
-/// In another library, the log was compacted while a large snapshot was being sent. The follower then needed
-/// another snapshot, again and again.
+/// The leader keeps the entries after a snapshot while it is being sent. Otherwise the follower would need one snapshot
+/// after another.
 #[test]
 fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
     let (mut cluster, snapshot) = Cluster::with_snapshot_in_flight(u64::MAX);

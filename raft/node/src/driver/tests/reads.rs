@@ -112,7 +112,7 @@ fn read_completes_when_its_index_is_being_applied() {
     assert!(reads.iter_mut().all(|read| read.try_take() == answer(&["a"])), "needs no tick or write");
 }
 
-/// A read of an index covered by a received snapshot used to wait for the next heartbeat.
+/// A read of an index that a received snapshot covers does not wait for the next heartbeat.
 #[test]
 fn read_completes_when_snapshot_covers_its_index() {
     let mut cluster = Cluster::new(3, &compaction::short_log());

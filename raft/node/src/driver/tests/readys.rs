@@ -148,8 +148,7 @@ fn several_readys_are_written_with_one_sync() {
     assert_eq!(node.driver.status().core.durable, LogIndex(3));
 }
 
-/// In another library, a duplicate append was acknowledged immediately, while the original was still being
-/// written.
+/// A duplicate append must not be acknowledged while the original is still being written.
 #[test]
 fn duplicate_append_ack_waits_for_earlier_writes() {
     let mut node = Node::new();

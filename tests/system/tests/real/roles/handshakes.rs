@@ -88,8 +88,7 @@ fn derived_secret_cannot_escalate_or_connect_as_peer() {
     }
 }
 
-/// Clients had the same secret as the servers. Each of them could send Raft messages, and pose as a server to other
-/// clients.
+/// A client must not be able to send Raft messages, or to pose as a server to other clients.
 #[test]
 fn peer_connection_requires_server_certificate() {
     let (data, [address], authority) = (tempfile::tempdir().unwrap(), real_addresses(), Authority::new("a"));

@@ -152,8 +152,8 @@ impl Caller {
     }
 }
 
-/// Every caller that had authenticated could send every request. A client could remove servers, and its bytes could
-/// be read as an internal command: one small request removed all groups.
+/// Authentication alone must not allow every request. A client must not be able to remove servers, or to have its bytes
+/// read as an internal command.
 #[test]
 fn every_request_enforces_its_role() {
     with_each_protection(|credential| {

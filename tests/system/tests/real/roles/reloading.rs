@@ -20,8 +20,7 @@ fn is_open(connection: &mut RawClient) -> bool {
     connection.send(0, &[1, 0, 1, 2]).is_ok() && connection.receive().is_ok()
 }
 
-/// A certificate expired without a warning. New keys needed a restart, and the connections of a key that was
-/// removed stayed open.
+/// New keys take effect without a restart, and the connections of a removed key are closed.
 #[test]
 fn secret_rotates_without_restart() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());

@@ -43,8 +43,8 @@ fn queued_reads_do_not_starve_other_clients() {
     [Load::Query, Load::Watch].into_iter().for_each(modest_client_waits_for_one_window);
 }
 
-/// Cheap commands widened the window of a client, which then filled the log with expensive ones. All other clients
-/// waited until those were applied.
+/// Cheap commands widen the window of a client, which can then fill the log with expensive ones. All other clients wait
+/// until those are applied.
 ///
 /// No server can foresee that, so one wait is as long as the cap allows. The credit ends after half a second.
 #[test]
@@ -67,8 +67,7 @@ fn expensive_burst_after_cheap_commands_causes_bounded_delay() {
     }
 }
 
-/// A leader worked off all waiting reads or commands before it did anything else. A burst of expensive ones
-/// starved the other clients, and delayed the heartbeats until another leader was elected.
+/// A burst of expensive reads or commands must neither starve the other clients nor delay the leader's heartbeats.
 #[test]
 fn main_loop_ticks_during_apply_backlog() {
     simulate(|| {

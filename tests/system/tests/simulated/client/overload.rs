@@ -22,8 +22,8 @@ fn held(server: &Server<Costly>) -> usize {
     metric(server, "quorate_client_bytes")
 }
 
-/// A server limited the number of a client's requests, but not the size of their replies. A few clients that asked
-/// for much and read nothing used up its memory.
+/// A server limits the size of the replies as well as the number of requests. Otherwise a few clients that ask for much
+/// and read nothing would use up its memory.
 #[test]
 fn unread_replies_stay_within_memory_budget() {
     simulate(|| {
@@ -114,10 +114,8 @@ fn batches_keep_order_and_replies_with_a_small_window_and_small_messages() {
     });
 }
 
-/// A quota was kept for each id that a client had chosen itself. One connection invented many ids, and displaced
-/// the sessions of all others.
-///
-/// This library has no quotas, and a client replaces a session that was displaced.
+/// One connection can open many sessions, and so evict those of all others. There are no quotas, so a client replaces a
+/// session that was evicted.
 #[test]
 fn client_reopens_evicted_session() {
     simulate(|| {
@@ -190,8 +188,7 @@ fn oversized_replies_and_states_return_errors() {
     });
 }
 
-/// A reply was larger than the client or the server allowed. The command was applied, but the error did not say
-/// so, or the client repeated it until its timeout.
+/// The size limit of a reply is the server's, even if it is higher than the default.
 #[test]
 fn client_accepts_replies_up_to_server_limit() {
     simulate(|| {

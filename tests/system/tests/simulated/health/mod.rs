@@ -40,8 +40,8 @@ fn has_failed(server: &Server<Words>) -> bool {
     server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::StateMachineFailed)
 }
 
-/// A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
-/// stopped the cluster.
+/// A follower whose disk hangs still answers heartbeats. It must not count as healthy, because the next failure would
+/// stop the cluster.
 #[test]
 fn hung_follower_disk_reduces_fault_tolerance() {
     simulate(|| {
@@ -79,8 +79,7 @@ fn hung_follower_disk_reduces_fault_tolerance() {
     });
 }
 
-/// A state machine was stuck, and nothing reported it, because the code that would have done so ran on the same
-/// thread.
+/// A stuck state machine must be reported, so the code that detects it cannot run on the same thread.
 #[test]
 fn stuck_query_or_apply_is_reported() {
     simulate(|| {
@@ -148,8 +147,7 @@ fn permission_error_is_not_reported_as_full_disk() {
     });
 }
 
-/// A server that had just started was reported as healthy, before it had reached the command at which its state
-/// fails.
+/// A server that has just started may not have reached the command at which its state machine fails.
 #[test]
 fn server_is_not_healthy_before_it_has_applied_its_log() {
     simulate_with_panics(|| {
@@ -175,8 +173,7 @@ fn server_is_not_healthy_before_it_has_applied_its_log() {
     });
 }
 
-/// A follower heard its leader, but could not send to it. It fell behind for ever, and its readiness probe still
-/// succeeded.
+/// A follower that hears its leader but cannot send to it falls behind forever, so its readiness probe must fail.
 #[test]
 fn follower_that_cannot_send_to_its_leader_is_not_ready() {
     simulate(|| {

@@ -17,8 +17,8 @@ fn await_obstacle(operation: &mut Operation, words: &str) {
     });
 }
 
-/// Operations asked only whether a server answers. So they gave a vote or the leadership to a replica that had
-/// failed, or removed a healthy voter beside it.
+/// A server whose replica has failed still responds. Operations must not give it a vote or the leadership, or remove a
+/// healthy voter beside it.
 #[test]
 fn failed_replica_gets_neither_the_leadership_nor_a_vote() {
     simulate_with_panics(|| {

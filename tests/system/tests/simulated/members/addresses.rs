@@ -20,8 +20,8 @@ fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addr
     }
 }
 
-/// All servers came back with their data at new addresses. The new addresses had to be committed, which needed a
-/// leader, which needed the new addresses. The cluster never had a leader again.
+/// All servers come back with their data at new addresses. They must elect a leader before the new addresses are
+/// committed, because committing them needs one.
 #[test]
 fn all_servers_move_while_old_addresses_are_reused() {
     simulate(|| {
@@ -47,8 +47,8 @@ fn all_servers_move_while_old_addresses_are_reused() {
     });
 }
 
-/// Servers swapped their addresses. Each was refused because the other one was still listed at its new address,
-/// and the answer of one server was taken for that of the other.
+/// Servers that swap their addresses must not be rejected because another one is still listed there, and the response
+/// of one must not be taken for that of another.
 #[test]
 fn servers_that_rotate_their_addresses_keep_their_ids() {
     simulate(|| {

@@ -82,8 +82,8 @@ impl Inbox for Forgetful {
     fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
 }
 
-/// The network once did not report a snapshot that had arrived. If the node lost it, for example because it was being
-/// stopped, its leader waited for ten election timeouts.
+/// The network reports a snapshot that has arrived. If the node then loses it, for example because it is being stopped,
+/// its leader need not wait for ten election timeouts.
 #[test]
 fn lost_snapshot_is_retransmitted_before_timeout() {
     simulate(|| {

@@ -100,8 +100,8 @@ fn node_that_was_restarted_with_its_disk_is_accepted() {
     });
 }
 
-/// An earlier version of this library had this bug: by default, a node forgot the incarnations of its peers when it
-/// restarted. An emptied node and a lagging one restarted together, and elected a leader without an acknowledged write.
+/// Without the file, a node forgets the incarnations of its peers when it restarts. A wiped node and a lagging one that
+/// restart together could then elect a leader without an acknowledged write.
 #[test]
 fn incarnations_file_is_required_by_default() {
     simulate(|| {

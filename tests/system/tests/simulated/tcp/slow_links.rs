@@ -213,8 +213,7 @@ impl Behind {
     }
 }
 
-/// In another implementation, and in an earlier version of this library, the leader cancelled the transfer after a
-/// fixed time, and started again with a newer snapshot.
+/// The leader must not cancel a slow transfer after a fixed time, or start again with a newer snapshot.
 #[test]
 fn large_snapshot_completes_under_writes() {
     simulate(|| {

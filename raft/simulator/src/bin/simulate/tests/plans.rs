@@ -1,6 +1,6 @@
-//! Regression plans: each once caused a violation that random seeds rarely trigger.
+//! Stored plans for situations that random seeds rarely produce.
 //!
-//! A plan reproduces its bug only as long as the thread schedule stays the same.
+//! A plan produces its situation only as long as the thread schedule stays the same.
 
 use std::time::Duration;
 
@@ -35,51 +35,49 @@ stored! {
     /// schedule in eight, the two queues delay heartbeats enough to trigger an election.
     #[ignore = "known limitation: see \"Slow links\" in docs/guide/limits.md"]
     burst_delays_heartbeats,
-    /// A server with a blocked state machine timed out some reads and rejected the next ones as busy. The
-    /// client mistook that for a recovery and never tried another server.
+    /// A server with a blocked state machine times out some reads and rejects the next ones as busy. The client must
+    /// not mistake that for a recovery, and must try another server.
     busy_rejection_hides_a_blocked_state,
-    /// All servers had corrupt entries and new addresses, and only one was given the new address list. The
-    /// others tried only the old addresses, because peer discovery did not start until after the repair.
+    /// All servers have corrupt entries and new addresses, and only one is given the new address list. Peer discovery
+    /// must not wait for the repair.
     corrupt_server_misses_new_addresses,
-    /// A leader with a hung on-disk state machine looked for a successor every five election timeouts. Each
-    /// time, its quorum check had just reset the set of active followers, so it found none.
+    /// A leader with a hung on-disk state machine must find a successor, even if its quorum check has just reset the
+    /// set of active followers.
     hung_leader_finds_no_successor,
-    /// A server whose only pending request was a hung watch correctly sent no pongs. When the client sent
-    /// another request, it treated the server as unresponsive and retried the watch on a second server.
+    /// A server whose only pending request is a hung watch sends no pongs. When the client sends another request, it
+    /// must not treat the server as unresponsive and retry the watch on a second server.
     hung_watch_reaches_a_second_server,
-    /// A group was removed and recreated after a backup. The simulated client obtained a handle to the
-    /// recreated group from the pre-restore servers and kept it, although the restored cluster treats that
-    /// group as removed.
+    /// A group is removed and recreated after a backup. The restored cluster treats the recreated group as removed, so
+    /// the simulated client must not keep a handle to it from the pre-restore servers.
     old_servers_show_a_group_newer_than_the_backup,
-    /// A power failure brought back the on-disk marker of a call that had already completed. After a second
-    /// power failure, the server wrongly concluded that this call had crashed the process.
+    /// A power failure brings back the on-disk marker of a call that has already completed. After a second power
+    /// failure, the server must not conclude that this call crashed the process.
     power_failure_revives_a_marker,
-    /// In a two-voter group, a replica rebuild stopped the leader before the follower learned the latest
-    /// commit index. Each retry of the rebuild stopped that node again before the next election.
+    /// In a two-voter group, a replica rebuild stops the leader before the follower learns the latest commit index.
+    /// Retries of the rebuild must not keep stopping that node before the next election.
     rebuild_waits_for_a_commit_without_a_quorum,
-    /// Right after being elected, the sole voter stopped to rebuild its replica, before the learner had been
-    /// told of a commit.
+    /// Right after being elected, the sole voter stops to rebuild its replica, before the learner has been told of a
+    /// commit. The learner must still catch up.
     rebuilt_sole_voter_leaves_its_learner_behind,
-    /// A recovery kept an on-disk state machine that had applied an entry since lost from the log. A new
-    /// server replayed the log without that entry and diverged.
+    /// A recovery keeps an on-disk state machine that has applied an entry since lost from the log. A new server must
+    /// not replay the log without that entry, or it would diverge.
     recovered_state_has_a_lost_entry,
-    /// A server started from a snapshot that covered every committed entry. The checker wrongly reported the
-    /// server as lagging.
+    /// A server starts from a snapshot that covers every committed entry. The checker must not report it as lagging.
     server_is_current_with_only_its_snapshot,
     /// A known limitation: the only intact copy of some corrupt entries is in a failed on-disk state machine,
     /// which takes no snapshots. Skipping the failed command must wait for the repair. The workaround is to
     /// fix the application.
     skip_waits_for_a_repair,
-    /// A repair waited for a response from a server that had been replaced.
+    /// A repair must not wait for a response from a server that has been replaced.
     torn_write_waits_for_a_lost_server,
-    /// One server lost its data directory and began rejoining under a new identity. Meanwhile, a power
-    /// failure caused a torn write on another server.
+    /// One server loses its data directory and starts to rejoin under a new identity. Meanwhile, a power failure causes
+    /// a torn write on another server.
     torn_write_waits_for_lost_voter,
-    /// One server lost its data directory, and a failed fsync caused a torn write on another. A new server
-    /// could not join in the meantime.
+    /// One server loses its data directory, and a failed fsync causes a torn write on another. A new server cannot join
+    /// in the meantime.
     torn_write_waits_while_another_server_joins,
-    /// Watches kept a server's memory usage for clients above half the limit, so the server never read a
-    /// large incoming command.
+    /// A server must read a large incoming command even if watches keep its memory usage for clients above half the
+    /// limit.
     watches_starve_a_large_command,
 }
 
