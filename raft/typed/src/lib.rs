@@ -54,8 +54,13 @@
 //!
 //! # Large states
 //! To take a snapshot, the library clones the state on the state machine's thread and encodes the clone on
-//! another thread. No commands are applied during cloning, and two copies of the state are in memory during
-//! encoding.
+//! another thread. No commands are applied during cloning, and [verification](Replicated::VERIFY_SNAPSHOTS) decodes
+//! another copy of the state. `docs/guide/operations.md` says how much memory to allow. Two kinds of types need more:
+//!
+//! - If a type deserializes from a borrowed string, as `SmolStr` does, its strings are in memory once more while a
+//!   snapshot is decoded. Use `String` or `Arc<str>` for large values.
+//! - A state with `tag`, `untagged`, `flatten` or a `Value` is decoded twice when it is loaded, to check that it has
+//!   lost no field. The encoding of those parts is then in memory twice as well.
 //!
 //! These costs are negligible for a few tens of megabytes. Keep larger state in persistent maps (the `rpds`
 //! or `imbl` crate with the `serde` feature), whose clones share memory with the original. If even writing
@@ -202,6 +207,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Increment the version when a new release applies commands differently from the deployed ones. Servers
     /// keep the old behavior until all of them support the new version, then all switch at the same log
     /// entry. See `docs/guide/upgrades.md`.
+    ///
+    /// Only a `Server` negotiates versions. A bare [`Node`](quorate_node::Node) fails to start if the version is above
+    /// 1: see `docs/guide/nodes.md`, and [how to change the types](self#changing-the-types) without versions.
     const VERSION: u32 = 1;
 
     /// Whether each snapshot and backup is decoded as it is written, and compared with the state.
@@ -350,6 +358,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
 
     /// Returns the digest that servers use to compare their replicas. Called on a background thread, on a
     /// clone of the state. If it returns `None`, the replicas are reported as unchecked.
+    ///
+    /// The group pauses while the state is cloned, and a slow clone is reported as a stall in `apply`. A comparison
+    /// skips a replica that needs more than ten seconds to reach the comparison's log entry.
     ///
     /// The default implementation calls [`Digest::of`]. Equal states must have equal digests in all builds
     /// with the same [`VERSION`](Self::VERSION).

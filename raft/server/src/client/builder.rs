@@ -75,7 +75,12 @@ impl<T> ClientBuilder<T> {
     /// Sets the expected cluster ID. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
     /// `quorate status` shows it in hexadecimal. By default, the client adopts the cluster ID of the first
     /// server that responds. A [`Client`](super::Client) rejects a single-server cluster if another of its addresses
-    /// responds as a different cluster.
+    /// responds as a different cluster within three seconds. An [`Admin`](crate::admin::Admin) does not check this.
+    ///
+    /// Servers of other clusters are skipped. If all servers belong to other clusters, a call fails immediately with
+    /// [`OtherCluster`](super::CallError::OtherCluster). If some are down, it times out with
+    /// [`Unreachable`](super::CallError::Unreachable). Both errors contain the IDs. A command that may already have
+    /// been sent fails with [`Unknown`](super::CallError::Unknown).
     ///
     /// Requests are sent only to this cluster. Set the ID in production, so that clients cannot end up in
     /// different clusters: see the guide (`docs/guide/clients.md`).

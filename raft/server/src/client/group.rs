@@ -198,6 +198,9 @@ impl<S: State> Group<S> {
     /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect
     /// exactly once, even if it is retried because of leader changes (thesis §6.3).
     ///
+    /// If the leader's disk is full, the command is retried for two seconds, during which a server with free space
+    /// can become the leader.
+    ///
     /// # Errors
     /// [`CallError`]. Use [`may_have_taken_effect`](CallError::may_have_taken_effect) to check whether the
     /// command may have been applied or may still be.
@@ -303,16 +306,23 @@ impl<S: State> Group<S> {
     /// the order of a map or set counts as a change. The decoding runs on one of the library's threads and delays
     /// other requests meanwhile, so keep watched answers small.
     ///
+    /// The server reruns the query after every state change, and every two seconds when idle. If equal answers have
+    /// different encodings, such as a newly built `HashMap`, the client polls up to five times per second instead, so
+    /// prefer `BTreeMap` and `BTreeSet`.
+    ///
     /// # Errors
     /// [`CallError::WaitTimedOut`] if the answer does not change before the timeout; call again to keep
     /// waiting. Other errors are the same as for [`query`](Self::query). The cluster is reported as
     /// unavailable only if it was unresponsive for the entire timeout, so a shorter failover does not break
-    /// the loop above.
+    /// the loop above, and an outage is reported one to two timeouts after it starts. Replacing a hung leader takes
+    /// about a second. With a timeout of less than a few seconds, therefore also retry on
+    /// [`ReadTimedOut`](CallError::ReadTimedOut) and [`Unreachable`](CallError::Unreachable).
     pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
         self.watch_async(query, seen).wait(self.timeout)
     }
 
-    /// Like [`watch`](Self::watch), but does not block.
+    /// Like [`watch`](Self::watch), but does not block. While a watch waits for a change, it does not count against
+    /// the limit of 1,024 reads in flight.
     pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
         let watch =
             state::encode_query(query.borrow()).and_then(|query| self.reader().watch::<S>(query, seen));
@@ -324,6 +334,10 @@ impl<S: State> Group<S> {
     ///
     /// `read` must be fast, because it blocks the replica from applying commands unless it runs [in the
     /// background](Self::with_background_reads). A panic in `read` is propagated to the caller's thread.
+    ///
+    /// `read` must not make a blocking call to the group that it is reading, which fails with
+    /// [`WouldDeadlock`](CallError::WouldDeadlock). Nor can it start a group, or wait for an operation such as a
+    /// backup. Through a [`Client`](super::Client), the deadlock is not detected, and the request times out.
     ///
     /// # Errors
     /// [`CallError`] if no leader confirms within the timeout that the state is current.

@@ -54,7 +54,18 @@ use crate::{node::Consistency, protocol::CALL_TIMEOUT, state::State};
 /// the leader. If a server is unresponsive, the client fails over to another one without any command taking
 /// effect twice. It never sends requests to servers of another cluster (`docs/guide/clients.md`).
 ///
-/// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
+/// The client also retains the configured addresses. If one of them is a proxy, it therefore works even if it cannot
+/// reach the servers directly.
+///
+/// A server counts as unresponsive once the client has received nothing from it for three seconds. Servers send several
+/// keepalives per second, even while their state machine is busy, so a slow read or a slow link causes no failover.
+///
+/// If connections to an address keep failing, the client backs off before retrying a request there. The backoff is at
+/// most a quarter of the time since the address started failing, and never more than two seconds. New requests are
+/// attempted immediately.
+///
+/// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads. A connection
+/// that no group uses is closed within a minute.
 ///
 /// Dropping the last handle closes the client's sessions (`docs/guide/limits.md`). The drop waits up to one
 /// second for the cluster's response, so that the process can exit right afterward.

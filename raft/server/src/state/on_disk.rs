@@ -79,13 +79,14 @@ impl<R> Commit<R> {
 ///
 /// # Reads
 /// Reads use a [`View`](Self::View) on other threads, so they can neither delay commands nor change the
-/// state.
+/// state. They are still linearizable. The local replica restarts when a command is skipped and when it is repaired
+/// or rebuilt, and [`Group::read`](crate::Group::read) waits for such a restart.
 ///
 /// # Errors
 /// If a command, a timer, a migration or the subsequent commit returns an error, the replica [stops
 /// applying](crate::node::Failure) and reports the log index. If this happens in a
-/// [batch](Self::BATCH_COMMITS), the replica first reopens the database and commits those commands one at a
-/// time to find that index.
+/// [batch](Self::BATCH_COMMITS), none of its commands is acknowledged. The replica first reopens the database and
+/// commits those commands one at a time to find that index.
 ///
 /// Any other error stops the server or the group with [`StopReason::State`](crate::node::StopReason::State).
 /// No data is lost: after a restart, the state machine resumes from its last commit, and the log has all
@@ -212,6 +213,9 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// [`begin_sync`](Self::begin_sync) is implemented, it also calls this one second after a commit and
     /// before compacting the log. No commands are applied during the call.
     ///
+    /// A leader whose sync takes five election timeouts longer than a follower's transfers leadership. If the syncs
+    /// are equally slow on all servers, the leader stays.
+    ///
     /// # Errors
     /// If the database fails.
     fn sync(&mut self) -> Result<(), DatabaseError>;
@@ -235,6 +239,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     ///
     /// This is called for each read, so it must be fast. The view is used on another thread and may outlive
     /// the state machine, so it must not hold the database's lock, or a handle that keeps its files locked.
+    /// Otherwise, the replica cannot reopen its database until the read ends. The same applies to a snapshot.
     ///
     /// # Errors
     /// If the database fails. The error affects only this read.
@@ -266,6 +271,9 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// This must be fast. The snapshot is read later on another thread while commands continue to be applied.
     /// It may be read more than once and must yield the same bytes each time. It is dropped when its transfer
     /// finishes.
+    ///
+    /// While a new server receives the snapshot, it needs disk space for three copies of the state: the incoming
+    /// snapshot, the copy in its Raft log, and the database.
     ///
     /// # Errors
     /// If the database fails.

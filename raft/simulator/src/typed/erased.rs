@@ -49,7 +49,9 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 /// database, to check [its contract](crate::Violation::DATABASE_CONTRACT): atomic commits, isolated views, complete and
 /// stable snapshots, background syncs, reopening, batch boundaries, and determinism. States are compared by their
 /// digests, their deadlines, and the answers to the workload's queries. With neither digests nor answers, the
-/// [summary](crate::CheckSummary) says "database not checked".
+/// [summary](crate::CheckSummary) says "database not checked". The digest must not cover the library's metadata.
+/// Answers and deadlines must survive reopening and restoring, so the workload must not query the engine's own
+/// statistics, such as its file size.
 ///
 /// A method that blocks for 20 seconds of real time while a view is open is reported as a deadlock with that view.
 ///
@@ -61,7 +63,7 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 /// - [Extreme arguments](crate::Simulation::extreme_arguments), which require copying an in-memory state
 ///   machine.
 ///
-/// Each sync copies all files, so keep the state small.
+/// Each sync copies all files, so keep the state small, and configure the engine to preallocate little.
 pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workload: W) -> Typed {
     Typed(Box::new(ErasedWorkload {
         workload,
@@ -94,7 +96,8 @@ impl Typed {
     /// The simulation fails if a client cannot decode a reply or an answer, if the previous release cannot
     /// decode a command that is not [gated on a new version](Replicated::introduced_in), if the new release
     /// cannot decode an old client's request, if the releases reply differently to a command, or if the
-    /// replicas have diverged after the upgrade.
+    /// replicas have diverged after the upgrade. It also fails if a release would lose a field of the other's state. A
+    /// forbidden `alias` or `skip_serializing_if` is found only if the old clients send the affected values.
     #[must_use]
     pub fn upgraded_from(mut self, earlier: Self) -> Self {
         let is_same_kind = earlier.0.state().is_on_disk() == self.0.state().is_on_disk();

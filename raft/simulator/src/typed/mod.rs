@@ -119,6 +119,9 @@ pub trait TypedWorkload: 'static {
     /// No new task starts after the fault phase ends or after 400 commands. Running tasks get ten more
     /// seconds and 200 more commands, and are then aborted as if the client had crashed.
     ///
+    /// Shrinking removes the tasks that a violation does not need. `plan.json` lists the remaining ones, each with its
+    /// own seed and start time.
+    ///
     /// # Errors
     /// An error ends only this task. It is not a violation, because requests are expected to fail during
     /// faults.
@@ -130,7 +133,8 @@ pub trait TypedWorkload: 'static {
     ///
     /// The rules for blocking code and the command limit of [`run_client`](Self::run_client) apply. Every
     /// loop must send a request or sleep, or simulated time cannot advance. The thread is killed with its
-    /// server.
+    /// server, and is stopped along with the clients at the end of a run, so [`check_end`](Self::check_end) must allow
+    /// for unfinished work.
     ///
     /// # Errors
     /// An error is not a violation. If the guard is still held, this method is called again after a backoff.
