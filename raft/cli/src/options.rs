@@ -53,7 +53,7 @@ pub(crate) struct Options {
     /// The certificate's private key
     #[arg(long, global = true, env = "QUORATE_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Print JSON (status, members, groups, verify and inspect only)
+    /// Print JSON (status, members, groups, verify, compact and inspect only)
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// Skip confirmation prompts, for use in scripts

@@ -23,8 +23,20 @@ use crate::{
     util::list,
 };
 
-/// The health of a cluster at a point in time. Displays as one sentence. The guide
-/// (`docs/guide/operations.md`) explains how it is computed.
+/// The health of a cluster at a point in time. Displays as one sentence.
+///
+/// The fault tolerance follows these rules:
+///
+/// - **Only healthy voters count.** A voter is unhealthy if it does not respond, has a critical condition, or is
+///   reported by its leader as unresponsive or behind. Read replicas and other learners do not count.
+/// - **The weakest group determines the result.** A five-server cluster with a three-replica group tolerates
+///   only one failure.
+/// - **Connectivity between followers matters.** If the two followers in a three-server cluster cannot reach each
+///   other, the cluster works, but they could not elect a new leader.
+///
+/// The result can be too low: a server counts as failed if the caller cannot reach it, and a group has no healthy
+/// majority during an election or a leadership transfer. The rules ignore that servers may fail together, for
+/// example because they share a rack or a power supply.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Health {

@@ -254,7 +254,10 @@ impl Admin {
     ///
     /// The operation is rejected if it would leave the cluster or any group without a
     /// [healthy](crate::admin::Health) majority, or if one of the server's replicas could move only to an
-    /// unhealthy server.
+    /// unhealthy server. The majority check is skipped if the server to be removed is unresponsive.
+    ///
+    /// The server's replicas first move to other servers, where each becomes a voter once it has applied the
+    /// log. While the operation waits for that, the departing server does not vote in the metadata group.
     pub fn remove(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::RemoveServer(server)))
     }
@@ -305,9 +308,16 @@ impl Admin {
     /// in-process server if there is one, and otherwise preferably by a follower. If that server fails, the
     /// backup restarts.
     ///
+    /// The pause is needed only if there are named groups. It also holds up timers, and usually takes a few
+    /// round trips, and at most 4 seconds per attempt. The server clones its state machines, as for a snapshot.
+    ///
     /// The file is renamed into place only once it is complete and durable. Symlinks are followed, and pipes
-    /// and devices are written to directly. If some groups cannot be saved, the rest are still saved and the
-    /// operation fails with the names of the missing groups; see the guide (`docs/guide/recovery.md`).
+    /// and devices are written to directly. A descriptor path such as `/dev/fd/3` is rejected if it refers to
+    /// a regular file that is not empty.
+    ///
+    /// A group is omitted if its state machine has failed or cannot be encoded, or if it has had no leader for
+    /// a minute. The rest are still saved, and the operation fails with the names of the missing groups. Such a
+    /// backup does not overwrite an existing file, but gets the suffix `.incomplete`.
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let admin = self.clone();
         let path = env::fs::absolute(path);
@@ -397,10 +407,13 @@ impl GroupAdmin {
     /// restarts its replica, which then replays the log without the command. Servers other than the one that
     /// handled the request may finish this slightly after the operation completes.
     ///
-    /// Every replica must first confirm that it has not applied the command. The operation is rejected if a
-    /// replica has applied it or does not respond, so [remove](Admin::remove) any permanently lost server
-    /// first. Only commands can be skipped: a failure in `advance_time` or `begin_version` requires fixing
-    /// the application.
+    /// Every replica must first confirm that it failed at exactly this index, or that its log ends before it.
+    /// The operation is rejected if the index is wrong, or if a replica has applied the command or does not
+    /// respond, so [remove](Admin::remove) any permanently lost server first. Only commands can be skipped: a
+    /// failure in `advance_time` or `begin_version` requires fixing the application.
+    ///
+    /// A caller that waits on the command again gets [`CallError::Skipped`](crate::client::CallError::Skipped),
+    /// or an unknown outcome if its handle has sent another command since.
     pub fn skip(&self, index: LogIndex) -> Operation {
         self.begin([], move |group, []| AdminCommand::Skip { group, index: index.0 })
     }

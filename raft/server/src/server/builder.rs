@@ -79,6 +79,9 @@ pub struct ServerConfig {
     ///
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients
     /// that do not read their replies can use that much memory.
+    ///
+    /// A reply that exceeds the limit blocks its connection's reads until memory is available. If the state
+    /// machine also hangs, reads queued behind commands wait until those time out.
     pub max_client_bytes: usize,
     /// Maximum number of client commands that this server has submitted to a group and that are not yet
     /// applied. The effective limit adapts to the group's speed: it is 1/32 of this value plus the number of
@@ -252,6 +255,11 @@ impl<R: State> ServerBuilder<R> {
     /// members, at least one of which must be running. A DNS name with several IP addresses expands to all of
     /// them, and may include this server.
     ///
+    /// The server joins as a learner. It votes in no group until it has restored the state of each of its groups
+    /// and applied their logs up to a recent commit index. If a group has failed or lost quorum on the other
+    /// servers, the join waits ten election timeouts and then continues without it. If a group fails only on this
+    /// server, or the application does not start it here, the join is blocked.
+    ///
     /// A server that already belongs to a cluster uses these addresses to find members that have moved, and
     /// reports an address at which another cluster responds (`docs/guide/membership.md`). It never leaves its
     /// cluster. All servers can use the same list, provided that one of them already has a cluster.
@@ -281,9 +289,17 @@ impl<R: State> ServerBuilder<R> {
     /// priority may change between restarts. Default: 0.
     ///
     /// In every group, a healthy voter campaigns itself instead of voting for a server with a lower priority,
-    /// unless that server has a newer log. A server that is elected anyway transfers leadership (thesis §3.10)
-    /// to a higher-priority voter that has caught up. A voter that has failed must first stay healthy for
-    /// 5 seconds. This delay doubles with each attempt, up to 320 seconds.
+    /// unless that server has a newer log. A voter whose state machine has failed or is stuck, or whose disk is
+    /// full, ranks below all others. One that cannot reach a majority gives way after an election timeout. For a
+    /// leader, this requires `check_quorum`, which is on by default.
+    ///
+    /// A server that is elected anyway transfers leadership (thesis §3.10) to a higher-priority voter that is
+    /// healthy, is connected to a majority, and lags by less than a second. A voter that was the previous leader
+    /// or has just restarted, even gracefully, must first stay that way for 5 seconds. This delay doubles with
+    /// each attempt, up to 320 seconds, and resets after half an hour in which no transfer to it was needed.
+    ///
+    /// A leader that is shutting down prefers a successor with a high priority. A leader that is slow, has a full
+    /// disk or whose state machine fails chooses the voter that can serve soonest, regardless of priority.
     pub fn leader_priority(mut self, priority: u32) -> Self {
         self.settings.priority = priority;
         self
