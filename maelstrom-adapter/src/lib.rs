@@ -72,7 +72,7 @@
 //! | the request definitely had no effect: there is no leader, the cluster is overloaded, or a new leader dropped it | error 11 |
 //! | fields are missing or invalid, or the request exceeds a [limit](#limits) | error 12 |
 //! | the outcome is unknown: the leader failed, or the node stopped | error 13 |
-//! | a `commit_offsets` request had no effect; with error 11, Maelstrom's `kafka` workload would report a skip | error 13 |
+//! | a `commit_offsets` request had no effect; with error 11, Maelstrom's `kafka` workload could report a skip | error 13 |
 //! | `apply` or `query` panicked; the request had no effect on any node | error 13 |
 //! | on `init`: the data directory is in use, is corrupt, or belongs to another cluster | error 13 |
 //!
