@@ -402,7 +402,7 @@ impl SessionState {
         outcome: Result<Replies, Failure>,
     ) -> Vec<WakeUp> {
         if batch.sequences.is_empty() {
-            return self.on_opened(batch, outcome);
+            return self.on_opened(batch, &outcome);
         }
         let sequences = batch.sequences.iter().copied();
         let callers = match outcome {
@@ -432,7 +432,7 @@ impl SessionState {
 
     /// Handles the outcome of opening a session. A failure counts as a failed attempt for each waiting
     /// command. If the session was opened after all, the next attempt replaces it.
-    fn on_opened(&mut self, batch: &CommandBatch, outcome: Result<Replies, Failure>) -> Vec<WakeUp> {
+    fn on_opened(&mut self, batch: &CommandBatch, outcome: &Result<Replies, Failure>) -> Vec<WakeUp> {
         use SessionResponse::{Closed, Opened};
         self.is_opening = false;
         let failure = match outcome.as_deref() {

@@ -182,7 +182,7 @@ impl Client {
             session: self.session,
             sequence,
             first_outstanding: self.outstanding.first().copied().unwrap(),
-            is_ordered: self.session.index.0 % 2 == 0,
+            is_ordered: self.session.index.0.is_multiple_of(2),
             command: self.name(sequence),
         }
     }

@@ -68,7 +68,7 @@ fn add_between_reads(counter: &impl GroupApi<Counter>) -> Result<(), CallError> 
 
 #[test]
 fn pipelined_reads_keep_their_place_only_on_an_ordered_handle() {
-    let found = violation(|client| add_between_reads(client)).unwrap();
+    let found = violation(add_between_reads).unwrap();
     assert!(found.contains("out of order"), "{found}");
     assert_eq!(violation(|client| add_between_reads(&client.ordered())), None);
 }
