@@ -166,6 +166,11 @@ impl Dispatch {
             && is_interval_boundary(self.stalled_ticks, ticks)
     }
 
+    /// Returns whether the state machine has been taking a snapshot for longer than an election timeout.
+    pub(super) const fn is_in_slow_snapshot(&self, context: &Context) -> bool {
+        matches!(self.call, Some((Call::Snapshot, _))) && self.stalled_ticks > context.election_ticks
+    }
+
     /// Returns whether the requests that wait for the state machine time out in this tick.
     pub(crate) fn has_timed_out(&self, role: StateRole, context: &Context) -> bool {
         is_timeout(self.stalled_ticks, role, context)

@@ -5,7 +5,6 @@ use slog::{debug, info, warn};
 
 use super::{contacts::Contacts, context::Context, dispatch::Dispatch};
 use crate::{
-    applier::activity::Call,
     consensus::{
         LogIndex, NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError,
         TransferOutcome,
@@ -26,6 +25,8 @@ pub(crate) struct Transfers {
     /// An index that another voter has completed but this leader has not, and the tick at which the leader
     /// noticed.
     lag: Option<(LogIndex, u64)>,
+    /// The last tick at which the state machine was slow to take a snapshot. The resulting lag outlasts the call.
+    slow_snapshot_at: Option<u64>,
     /// The last transfer's target, if the transfer timed out. That node may be unable to win an election.
     failed_target: Option<NodeId>,
     /// During shutdown, the tick by which the node must stop.
@@ -39,8 +40,10 @@ pub(crate) struct Transfers {
 pub(super) enum TransferReason {
     Stop,
     DiskFull,
-    /// The state machine is stuck, or lags far behind another voter's. Holds the call that it is in.
-    Slow(Option<Call>),
+    /// The state machine is stuck, or lags far behind another voter's.
+    Slow,
+    /// Like `Slow`, during or soon after a slow snapshot.
+    SlowSnapshot,
 }
 
 impl Transfers {
@@ -137,6 +140,9 @@ impl Transfers {
         contacts: &Contacts,
         context: &Context,
     ) {
+        if dispatch.is_in_slow_snapshot(context) {
+            self.slow_snapshot_at = Some(context.now());
+        }
         let lag = self.lag.take().filter(|(index, _)| dispatch.completed() < *index);
         let Some((_, theirs)) = contacts.successor(None, raw, context) else { return };
         let Some(theirs) = theirs else {
@@ -152,8 +158,13 @@ impl Transfers {
         let is_stuck =
             dispatch.is_stuck_without_lag(context.stall_ticks()) && theirs >= raw.hard_state().commit;
         if is_behind || is_stuck {
-            let call = dispatch.activity.current().map(|(call, _)| call);
-            self.transfer_to_successor(TransferReason::Slow(call), raw, contacts, context);
+            let is_recent = |tick| context.now() <= tick + 2 * context.stall_ticks();
+            let reason = if self.slow_snapshot_at.is_some_and(is_recent) {
+                TransferReason::SlowSnapshot
+            } else {
+                TransferReason::Slow
+            };
+            self.transfer_to_successor(reason, raw, contacts, context);
         } else {
             self.lag = Some((index, since));
         }
@@ -181,12 +192,12 @@ impl Transfers {
             (TransferReason::DiskFull, Ok(())) => {
                 debug!(logger, "transferring leadership because the storage is full"; "to" => %to);
             }
-            (TransferReason::Slow(Some(Call::Snapshot)), Ok(())) => warn!(
+            (TransferReason::SlowSnapshot, Ok(())) => warn!(
                 logger,
-                "transferring leadership to {to} because the local state machine is still copying its state for a \
-                 snapshot; make that fast, for example with persistent maps that are cheap to clone"
+                "transferring leadership to {to} because the local state machine fell behind while \
+                 copying its state for a snapshot; make that fast, for example with persistent maps"
             ),
-            (TransferReason::Slow(_), Ok(())) => warn!(
+            (TransferReason::Slow, Ok(())) => warn!(
                 logger,
                 "transferring leadership to {to} because the local state machine is stuck or lagging; \
                  check for an overloaded host or a slow disk"

@@ -159,18 +159,24 @@ fn leader_that_is_slow_to_clone_its_state_names_the_snapshot() {
     simulate(|| {
         let log = Log::default();
         let logger = log.logger();
-        let servers = cluster_on_machines::<Words>(move |builder| {
-            builder.logger(logger.clone()).configure(|config| config.node.compact_after_bytes = 10_000)
-        });
+        let servers = cluster_on_machines::<Words>(move |builder| builder.logger(logger.clone()));
         // A small state would also be cloned for its first commands.
         servers[0].run(|server| server.call(add(&"x".repeat(100_000)))).unwrap();
         sleep(15 * SECOND);
-        let _hold = Hold::new(CLONE);
+        let mut hold = Hold::new(CLONE);
+        let _compaction = spawn(|| admin(&ON_MACHINES).compact());
         let mut writes = Vec::new();
-        within(60 * SECOND, "the leader hands over", || {
-            writes.push(servers[0].run(|server| server.call_async(add(&"x".repeat(1_000)))));
-            (log.count("transferring leadership") > 0).then_some(())
-        });
+        // The replicas take their snapshots in turn, and each clone takes 3 s.
+        while log.count("transferring leadership") == 0 {
+            wait_until("a replica clones its state", || hold.calls() > 0);
+            for _ in 0..30 {
+                writes.push(servers[0].run(|server| server.call_async(add("a"))));
+                sleep(100 * MILLISECOND);
+            }
+            drop(hold);
+            sleep(5 * MILLISECOND);
+            hold = Hold::new(CLONE);
+        }
         assert!(log.count("copying its state for a snapshot") > 0, "{:#?}", warnings(&log));
     });
 }
