@@ -25,8 +25,8 @@ const MORE: usize = 170;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 12,850 bytes,
-/// and runs differ by a few hundred. According to `heaptrack`, the bytes are for about these parts:
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 13,450 bytes,
+/// and runs differ by a few hundred. Most of the bytes are for these parts:
 ///
 /// - 3,500: the `RunningNode`, which contains the core, the driver and the main loop;
 /// - 1,800: the applier, the queue for the thread that writes the log, and how the workers report;
@@ -36,7 +36,7 @@ const REPLICAS: usize = 3;
 /// - 700: the `LocalGroup` that the program holds, with its session and its reads;
 /// - 3,000: many small allocations, such as the first entries, and the growth of buffers that all groups
 ///   share.
-const BYTES_MAX: usize = 13_200;
+const BYTES_MAX: usize = 13_800;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -97,7 +97,7 @@ pub enum SessionCommand {
         /// The lowest sequence number whose response the client is still waiting for. It is at most
         /// `sequence`. For lower numbers, nodes discard the stored responses and reject the commands.
         first_outstanding: u64,
-        /// Whether the command is applied only [in its place](super#order).
+        /// Whether the command is applied only after its predecessor.
         is_ordered: bool,
         /// The command for the state machine.
         command: Bytes,

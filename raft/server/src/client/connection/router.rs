@@ -259,6 +259,9 @@ struct RouterState {
     /// In-flight requests, keyed by transmission number.
     in_flight: BTreeMap<u64, InFlight>,
     next_number: u64,
+    /// Commands with a lower number were in flight when another command was lost. They return to their session
+    /// instead of trying the next server, where they would arrive [out of order](crate::sessions#order).
+    behind_lost_command: u64,
     /// Whether the timer that checks for stalls is running.
     has_timer: bool,
     /// The decisions made for the current event.
@@ -344,6 +347,7 @@ impl RouterState {
             leader_waiters: Vec::new(),
             in_flight: BTreeMap::new(),
             next_number: 0,
+            behind_lost_command: 0,
             has_timer: false,
             actions: Vec::new(),
         }
@@ -431,11 +435,19 @@ impl RouterState {
         // Record the outcome even if a failover has abandoned the request. A late response still proves that
         // the server works, and the requests queued behind it would otherwise be moved over and over.
         self.record(&sent.connection, outcome.as_ref().err(), sent.is_read, sent.sent_at.elapsed());
-        let Some(InFlight { mut routed, .. }) = self.in_flight.remove(&sent.number) else { return };
+        let Some(InFlight { mut routed, is_command, .. }) = self.in_flight.remove(&sent.number) else {
+            return;
+        };
         if let Err(RpcError::Server(ErrorResponse::Rejected { redirect: Some(address), .. })) = &outcome {
             self.probe(address, ProbeKind::Immediate, Attempt::First);
         }
+        if is_command && matches!(outcome, Err(RpcError::NoResponse)) {
+            self.behind_lost_command = self.next_number;
+        }
         match outcome {
+            Err(error) if may_try_another(&error) && is_command && sent.number < self.behind_lost_command => {
+                self.actions.push(Action::Complete(routed.on_response, Err(RpcError::Unavailable)));
+            }
             Err(error) if may_try_another(&error) => {
                 routed.skipped.push((sent.connection.address.clone(), error));
                 self.send(routed);

@@ -60,10 +60,15 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
         assert_eq!(numbers(&server), Vec::from_iter(expected.into_iter().flatten()));
 
         let mut poisoned = server.call_async(Push(POISON));
-        poisoned.wait(TIMEOUT).unwrap_err();
+        let unknown = poisoned.wait(TIMEOUT).unwrap_err();
         let Err(CallError::Rejected(rejection)) = server.call(Push(4)) else { panic!("it was not refused") };
         let RejectionReason::StateMachineFailed { index } = rejection.reason else { panic!("{rejection}") };
         skip(&server, index).wait(TIMEOUT).unwrap();
+        assert_eq!(poisoned.wait(TIMEOUT), Err(unknown), "a command is not retried behind a later one");
+
+        let mut poisoned = server.call_async(Push(POISON));
+        poisoned.wait(TIMEOUT).unwrap_err();
+        skip(&server, failure_of(&server).index).wait(TIMEOUT).unwrap();
         assert_eq!(poisoned.wait(TIMEOUT), Err(CallError::Skipped));
     });
 }
