@@ -247,7 +247,11 @@ fn rejection(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> 
         AuthAction::Insert { .. } if context.database_name == Some("temp") => {
             Some("temporary objects are not replicated")
         }
-        AuthAction::Pragma { pragma_name, .. } if !is_writer && QUERY_PRAGMAS.iter().any(|it| it.eq_ignore_ascii_case(pragma_name)) => None,
+        AuthAction::Pragma { pragma_name, .. }
+            if !is_writer && QUERY_PRAGMAS.iter().any(|it| it.eq_ignore_ascii_case(pragma_name)) =>
+        {
+            None
+        }
         // `ALTER TABLE` uses this pragma to check the rows against a new column.
         AuthAction::Pragma { pragma_name: "quick_check", pragma_value: Some(_) } => None,
         AuthAction::Pragma { .. } => Some("this PRAGMA is not replicated"),
