@@ -52,6 +52,8 @@ const PEER_REQUESTS: Variants = &[
     ("state", SERVER),
     ("progress", SERVER),
     ("stop removed", SERVER),
+    ("accepts ordered", SERVER),
+    ("join ordered", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
