@@ -17,17 +17,16 @@ impl Log {
     }
 
     /// The last applicable entry that the driver does not hold back.
+    #[inline]
     fn dispatchable(&self) -> LogIndex {
-        match self.apply_limit {
-            Some(limit) => self.applicable().min(limit),
-            None => self.applicable(),
-        }
+        self.applicable().min(self.apply_limit)
     }
 
     pub(crate) fn limit_apply(&mut self, last: Option<LogIndex>) {
-        self.apply_limit = last;
+        self.apply_limit = last.unwrap_or(LogIndex(u64::MAX));
     }
 
+    #[inline]
     pub(crate) fn has_applicable(&self) -> bool {
         let is_behind = self.applying_bytes >= self.max_applying_bytes;
         self.applying < self.dispatchable() && !is_behind && self.restoring.is_none() && !self.awaits_retry

@@ -68,8 +68,8 @@ pub(super) struct Log {
     last_restore: LogIndex,
     /// Whether the next entry to apply could not be read in this tick.
     awaits_retry: bool,
-    /// The last entry that may be dispatched, if the driver holds back the later ones.
-    apply_limit: Option<LogIndex>,
+    /// The last entry that may be dispatched. The driver lowers this to hold back later ones.
+    apply_limit: LogIndex,
     storage: Box<dyn Storage>,
 }
 
@@ -116,7 +116,7 @@ impl Log {
             restoring: restore.is_some().then_some(snapshot),
             restore,
             awaits_retry: false,
-            apply_limit: None,
+            apply_limit: LogIndex(u64::MAX),
             last_restore: LogIndex::ZERO,
             changes,
             // A snapshot contains only committed entries, and so does the state machine. The commit index on
