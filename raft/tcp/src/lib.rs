@@ -282,21 +282,29 @@ impl TcpTransport {
             options,
             logger,
         });
-        let running = Arc::new(Running(Arc::clone(&shared)));
-        let own = Arc::clone(&shared);
+        Self::spawn_threads(&shared, poller_thread, listener)
+    }
+
+    fn spawn_threads(
+        shared: &Arc<Shared>,
+        poller_thread: poller::PollerThread,
+        listener: env::net::TcpListener,
+    ) -> Result<Self, TcpError> {
+        let running = Arc::new(Running(Arc::clone(shared)));
+        let own = Arc::clone(shared);
         shared
             .threads
             .spawn(shared.thread_name("poller"), move || poller_thread.run(&own))
             .map_err(TcpError::Thread)?;
-        let own = Arc::clone(&shared);
+        let own = Arc::clone(shared);
         let name = shared.thread_name("listen");
         let backoff = shared.backoff(0);
         let listen = move || inbound::listener::run(&own, &listener);
         shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
 
         inbound::credentials::watch(&running.0).map_err(TcpError::Thread)?;
-        if identity.assigned_node().is_some() {
-            info!(running.0.logger, "listening at {local_address}");
+        if shared.identity.assigned_node().is_some() {
+            info!(shared.logger, "listening at {}", shared.local_address);
         }
         Ok(Self { running })
     }
