@@ -118,10 +118,8 @@ impl Driver {
         let mut applier = Applier::new(state_machine, &context.options);
         applier.recover(&log, snapshot, &mut config.applied)?;
         let records_initial_state = initial::is_enabled(&context.options, applier.is_durable);
-        if records_initial_state && snapshot_index > LogIndex::ZERO {
-            // A snapshot of an earlier release may have left the first entry in the log.
-            config.overrides.learners_need_snapshot = true;
-        }
+        // A snapshot of an earlier release may have left the first entry in the log.
+        config.overrides.learners_need_snapshot |= records_initial_state && snapshot_index > LogIndex::ZERO;
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
