@@ -1,8 +1,11 @@
-//! Takes snapshots of a state from clones of it, unless it shares mutable data with them.
+//! Takes snapshots of a state that may share mutable data with its clones.
+//!
+//! A small state is encoded on the state machine's thread, where no command can change it. A large one is encoded from
+//! a clone, unless a clone was ever seen to change.
 
 use std::{
     any::type_name,
-    io::{self, Write},
+    io::{self, Read, Write},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -11,13 +14,18 @@ use std::{
 };
 
 use quorate_consensus::WriteSnapshotFn;
-use quorate_env::{logging::default_logger, util::panics::panic_message};
+use quorate_env::{
+    logging::default_logger,
+    util::{panics::panic_message, tap::Tap},
+};
 use serde::Serialize;
 use slog::{Logger, error};
 
 use crate::{
-    EncodingError, Replicated,
-    encoding::{Fingerprint, WriteError, encoded_size, fingerprint, sample, write, write_verified},
+    EncodingError, Replicated, decode,
+    encoding::{
+        Fingerprint, WriteError, fingerprint, read_state, sample, state_to_vec, verify, write, write_verified,
+    },
 };
 
 /// The problem and the remedy, for every check that finds a clone changing with its original.
@@ -31,8 +39,11 @@ const BUDGET_BYTES: usize = 32 << 10;
 /// The size that a smaller state counts as, which limits the check to 128 commands.
 const STATE_BYTES_MIN: usize = 256;
 
+/// The size up to which a state is encoded on the state machine's thread, which takes a few milliseconds.
+const SMALL_STATE_BYTES_MAX: usize = 1 << 20;
+
 /// Watches for a clone that changes with its original: during the first commands of a small state, and during each
-/// snapshot. From then on, snapshots are encoded on the state machine's thread, where no command can change them.
+/// snapshot. From then on, a state of any size is encoded on the state machine's thread.
 #[derive(Clone, Default, Debug)]
 pub struct CloneCheck {
     /// `None` stands for the default logger.
@@ -45,6 +56,14 @@ pub struct CloneCheck {
 struct Progress {
     spent_bytes: AtomicUsize,
     has_found_shared_data: AtomicBool,
+    /// Whether the last snapshot that was written or restored exceeded [`SMALL_STATE_BYTES_MAX`].
+    is_large: AtomicBool,
+}
+
+/// An encoded state, and the fingerprint to verify it against.
+struct Encoded<R> {
+    bytes: Vec<u8>,
+    fingerprint: Option<Fingerprint<R>>,
 }
 
 impl CloneCheck {
@@ -57,27 +76,72 @@ impl CloneCheck {
     /// Returns a function that writes the current `state`, or fails if it cannot do so faithfully.
     pub fn snapshot<R: Replicated>(&self, state: &R) -> WriteSnapshotFn {
         if self.progress.has_found_shared_data.load(Ordering::Relaxed) {
-            let encoded = encode_state(state);
+            let encoded = Encoded::new(state, usize::MAX);
             return Box::new(move |output| match &encoded {
-                Ok(bytes) => output.write_all(bytes),
-                Err(message) => Err(io::Error::other(message.clone())),
+                Ok(encoded) => encoded.write(output).map_err(|error| describe::<R>(error.into())),
+                Err(error) => Err(describe::<R>(io::Error::other(error.clone()).into())),
             });
         }
+        // The state may have outgrown its last snapshot. If this fails, the clone is written instead.
+        let is_large = self.progress.is_large.load(Ordering::Relaxed);
+        let encoded = if is_large { None } else { Encoded::new(state, SMALL_STATE_BYTES_MAX).ok() };
         let check = self.clone();
         let clone = state.clone();
-        let before = stable_sample(&clone);
+        // On any other thread, the next command could come first, and its change would go unnoticed.
+        let before = first_sample(&clone);
         Box::new(move |output| {
-            let mut written = write_state(&clone, output);
-            if let Some(before) = before
-                && sample(&clone).is_ok_and(|after| after != before)
-            {
-                written = Err(WriteError::Changed);
+            let mut bytes = 0;
+            let on_written = |written: &[u8]| {
+                bytes += written.len() as u64;
+                Ok(())
+            };
+            let output = &mut Tap { output, on_written };
+            let mut written = match &encoded {
+                Some(encoded) => encoded.write(output).map_err(WriteError::Io),
+                None if R::VERIFY_SNAPSHOTS => write_verified(&clone, output),
+                None => write(&clone, output).map_err(WriteError::Io),
+            };
+            if written.is_ok() {
+                check.note_size(bytes);
             }
-            if matches!(written, Err(WriteError::Changed)) {
+            let has_changed = match &written {
+                Ok(()) => before.is_some_and(|before| has_changed(&clone, before)),
+                Err(error) => matches!(error, WriteError::Changed),
+            };
+            if has_changed {
                 check.on_shared_data::<R>();
+                if encoded.is_none() {
+                    written = Err(WriteError::Changed);
+                }
             }
             written.map_err(describe::<R>)
         })
+    }
+
+    /// Decodes a snapshot.
+    ///
+    /// # Errors
+    /// The same as for [`read_state`].
+    pub fn restore<R: Replicated>(&self, snapshot: &mut dyn Read) -> io::Result<R> {
+        let mut counted = snapshot.take(u64::MAX);
+        let state = read_state(&mut counted, R::REMOVED_FIELDS)?;
+        self.note_size(u64::MAX - counted.limit());
+        Ok(state)
+    }
+
+    /// Returns `state` as a restart would restore it from a snapshot, or `None` if no snapshot of it can succeed.
+    pub(crate) fn round_trip<R: Replicated>(&self, state: &R) -> Option<R> {
+        let round_trip = || {
+            let Encoded { bytes, fingerprint: original } = Encoded::new(state, usize::MAX).ok()?;
+            self.note_size(bytes.len() as u64);
+            let restored: R = decode(&bytes).ok()?;
+            if original.is_none() || fingerprint(&restored).ok() == original { Some(restored) } else { None }
+        };
+        catch_unwind(AssertUnwindSafe(round_trip)).ok()?
+    }
+
+    fn note_size(&self, bytes: u64) {
+        self.progress.is_large.store(bytes > SMALL_STATE_BYTES_MAX as u64, Ordering::Relaxed);
     }
 
     /// Calls `apply`, and logs an error if that changes a clone of `state`. If the application's `Clone` or
@@ -103,7 +167,7 @@ impl CloneCheck {
 
     /// Returns a clone of `state` and its fingerprint, unless the state is too large or cannot be serialized.
     fn clone_if_small<R: Clone + Serialize>(&self, state: &R) -> Option<(R, Fingerprint<R>)> {
-        let bytes = encoded_size(state, BUDGET_BYTES).ok()?;
+        let bytes = state_to_vec(state, BUDGET_BYTES).ok()?.len();
         self.progress.spent_bytes.fetch_add(bytes.max(STATE_BYTES_MIN), Ordering::Relaxed);
         let clone = state.clone();
         let fingerprint = fingerprint(&clone).ok()?;
@@ -123,24 +187,42 @@ impl CloneCheck {
     }
 }
 
-/// Returns the [`sample`] of `state`, unless its `Serialize` panics or does not give the same result twice.
-fn stable_sample(state: &impl Serialize) -> Option<u64> {
-    let [first, second] = catch_unwind(AssertUnwindSafe(|| [sample(state).ok(), sample(state).ok()])).ok()?;
-    if first == second { first } else { None }
-}
+impl<R: Replicated> Encoded<R> {
+    /// Fails early above `max_bytes`. A panic must fail only the snapshot, so it is returned as an error.
+    fn new(state: &R, max_bytes: usize) -> Result<Self, EncodingError> {
+        let encode = || {
+            let bytes = state_to_vec(state, max_bytes)?;
+            Ok(Self { bytes, fingerprint: R::VERIFY_SNAPSHOTS.then(|| fingerprint(state)).transpose()? })
+        };
+        catch_unwind(AssertUnwindSafe(encode)).unwrap_or_else(|panic| {
+            Err(EncodingError::NotSerialized(format!("it panicked: {}", panic_message(&*panic)).into()))
+        })
+    }
 
-/// Returns the encoded state, or why there is none. A panic must fail only the snapshot.
-fn encode_state<R: Replicated>(state: &R) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    match catch_unwind(AssertUnwindSafe(|| write_state(state, &mut bytes))) {
-        Ok(Ok(())) => Ok(bytes),
-        Ok(Err(error)) => Err(describe::<R>(error).to_string()),
-        Err(panic) => Err(format!("encoding the state panicked: {}", panic_message(&*panic))),
+    fn write(&self, output: &mut dyn Write) -> io::Result<()> {
+        match self.fingerprint {
+            Some(original) => verify::<R>(original, output, |output| output.write_all(&self.bytes)),
+            None => output.write_all(&self.bytes),
+        }
     }
 }
 
-fn write_state<R: Replicated>(state: &R, output: &mut dyn Write) -> Result<(), WriteError> {
-    if R::VERIFY_SNAPSHOTS { write_verified(state, output) } else { Ok(write(state, output)?) }
+/// Returns the [`sample`] of `state`, unless its `Serialize` panics, or [`has_changed`] could not rely on it.
+fn first_sample<R: Replicated>(state: &R) -> Option<u64> {
+    let take = || catch_unwind(AssertUnwindSafe(|| sample(state).ok())).ok()?;
+    let first = take();
+    // Verification proves that the fingerprint is repeatable. Without it, the sample must be.
+    if R::VERIFY_SNAPSHOTS || take() == first { first } else { None }
+}
+
+/// Returns whether `clone` has changed since it had the sample `before`.
+fn has_changed(clone: &impl Serialize, before: u64) -> bool {
+    if !sample(clone).is_ok_and(|after| after != before) {
+        return false;
+    }
+    // A `Serialize` that collects into a new hash map gives another sample each time, but the same fingerprint.
+    let whole = fingerprint(clone).ok();
+    sample(clone).ok() == sample(clone).ok() || fingerprint(clone).ok() != whole
 }
 
 fn describe<R>(error: WriteError) -> io::Error {

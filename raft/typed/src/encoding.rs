@@ -18,8 +18,10 @@ mod keys;
 mod limit_tests;
 mod limits;
 mod lost_fields;
+mod normalization;
 #[cfg(test)]
 mod normalization_tests;
+mod probe;
 #[cfg(test)]
 mod request_tests;
 mod residue;
@@ -43,6 +45,8 @@ use self::{
     error::{Error, reason},
     input::Input,
     limits::Limits,
+    normalization::require_read,
+    probe::decodes_to,
     serializer::{Overflow, serialize},
     unknown_fields::{require_all_reappear, require_none_ignored},
 };
@@ -53,7 +57,7 @@ pub use self::{
 };
 pub(crate) use self::{
     digest::{Fingerprint, fingerprint, sample},
-    snapshot::{WriteError, write, write_verified},
+    snapshot::{WriteError, verify, write, write_verified},
 };
 
 const FORMAT: u8 = 0x02;
@@ -99,14 +103,14 @@ pub fn encode_within<T: Serialize + DeserializeOwned>(
 /// [`EncodingError`] if the command would not be preserved, or exceeds a limit.
 pub fn encode_new_command<T: Serialize + DeserializeOwned>(command: &T) -> Result<Vec<u8>, EncodingError> {
     let bytes = to_vec(command, usize::MAX, Limits::NEW_COMMAND)?;
-    let decoded = decode_own::<T>(&bytes, Limits::NEW_COMMAND)?;
-    let as_applied = fingerprint(&decoded)?;
-    if as_applied != fingerprint(command)? {
-        require_equal(shape(&decoded)?, shape(command)?)?;
+    let (decoded, may_have_ignored) = decode_own::<T>(&bytes, Limits::NEW_COMMAND)?;
+    if fingerprint(&decoded)? != fingerprint(command)? {
+        require_equal(shape(&decoded)?.0, shape(command)?.0)?;
         // The state may store the decoded command's data, and a snapshot must preserve that exactly.
-        let reencoded = to_vec(&decoded, usize::MAX, Limits::NEW_COMMAND)?;
-        drop(decoded);
-        require_decodes_to::<T>(&reencoded, as_applied, Limits::NEW_COMMAND)?;
+        let decoded = require_storable(decoded, &bytes)?;
+        if may_have_ignored {
+            require_read(&bytes, decoded)?;
+        }
     }
     Ok(bytes)
 }
@@ -131,29 +135,47 @@ fn encode_with_same_shape<T: Serialize + DeserializeOwned>(
     limits: Limits,
 ) -> Result<Vec<u8>, EncodingError> {
     let bytes = to_vec::<T>(value.borrow(), max_bytes, limits)?;
-    let original = shape::<T>(value.borrow())?;
+    let (original_shape, original_content) = shape::<T>(value.borrow())?;
     // Drop an owned value before decoding, so that a large reply is in memory twice rather than three times.
     drop(value);
-    require_equal(shape(&decode_own::<T>(&bytes, limits)?)?, original)?;
+    let (decoded, may_have_ignored) = decode_own::<T>(&bytes, limits)?;
+    let (decoded_shape, decoded_content) = shape(&decoded)?;
+    require_equal(decoded_shape, original_shape)?;
+    if may_have_ignored && decoded_content != original_content {
+        require_read(&bytes, decoded)?;
+    }
     Ok(bytes)
+}
+
+/// Returns a `command` that was decoded from `bytes`, if it round-trips exactly.
+fn require_storable<T: Serialize + DeserializeOwned>(command: T, bytes: &[u8]) -> Result<T, EncodingError> {
+    let reencoded = to_vec(&command, usize::MAX, Limits::COMMAND_DEPTH)?;
+    if reencoded == bytes {
+        return Ok(command);
+    }
+    let original = fingerprint(&command)?;
+    // A command can be a hundred times larger than its encoding, so keep only one copy.
+    drop(command);
+    require_decodes_to(&reencoded, original, Limits::COMMAND_DEPTH)
 }
 
 fn require_decodes_to<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     original: Fingerprint<T>,
     limits: Limits,
-) -> Result<(), EncodingError> {
-    require_equal(fingerprint(&decode_own::<T>(bytes, limits)?)?, original)
+) -> Result<T, EncodingError> {
+    let (decoded, _) = decode_own::<T>(bytes, limits)?;
+    require_equal(fingerprint(&decoded)?, original)?;
+    Ok(decoded)
 }
 
 fn require_equal<T>(decoded: Fingerprint<T>, original: Fingerprint<T>) -> Result<(), EncodingError> {
     if decoded == original { Ok(()) } else { Err(EncodingError::RoundTripMismatch(OTHER_VALUE.into())) }
 }
 
-/// Decodes what a value of the same type was just encoded to.
-fn decode_own<T: DeserializeOwned>(bytes: &[u8], limits: Limits) -> Result<T, EncodingError> {
-    let (decoded, _) = decode_noting_ignored(bytes, limits).map_err(|error| not_preserved(error.into()))?;
-    Ok(decoded)
+/// Like [`decode_noting_ignored`], for what a value of the same type was just encoded to.
+fn decode_own<T: DeserializeOwned>(bytes: &[u8], limits: Limits) -> Result<(T, bool), EncodingError> {
+    decode_noting_ignored(bytes, limits).map_err(|error| not_preserved(error.into()))
 }
 
 /// Decodes a value, such as a reply. Fields that the type does not have are ignored, as serde does by default.
@@ -175,9 +197,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let (command, reencoded) = decode_and_reencode::<T>(bytes, Limits::VALUE)?;
     if let Some(reencoded) = reencoded {
-        require_none_ignored(bytes, &reencoded, |probe| {
-            decode::<T>(probe).is_ok_and(|decoded| fingerprint(&decoded).ok() == fingerprint(&command).ok())
-        })?;
+        require_none_ignored(bytes, &reencoded, decodes_to(fingerprint(&command)?, bytes))?;
     }
     Ok(command)
 }
@@ -189,13 +209,8 @@ pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T
 /// [`EncodingError`] if the command has an [unknown field](super#unknown-fields), or [would not be
 /// preserved](super#which-types).
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
-    let command = decode_forwarded_command(bytes)?;
     // A foreign client can send a value that ours would reject, and that no snapshot could store.
-    let reencoded = to_vec(&command, usize::MAX, Limits::NEW_COMMAND)?;
-    if reencoded != bytes {
-        require_decodes_to::<T>(&reencoded, fingerprint(&command)?, Limits::NEW_COMMAND)?;
-    }
-    Ok(command)
+    require_storable(decode_forwarded_command(bytes)?, bytes)
 }
 
 /// Like [`decode_new_command`], without the round trip, which the follower has already checked.
@@ -244,9 +259,9 @@ fn to_vec<T: Serialize>(value: &T, max_bytes: usize, limits: Limits) -> Result<V
     Ok(bytes)
 }
 
-/// Returns the size of the encoded `value`. Fails early for a large value, like [`encode_within`].
-pub(super) fn encoded_size<T: Serialize>(value: &T, max_bytes: usize) -> Result<usize, Error> {
-    Ok(to_vec(value, max_bytes, Limits::VALUE)?.len())
+/// Encodes a state without verifying it. Fails early for a large one, like [`encode_within`].
+pub(super) fn state_to_vec<T: Serialize>(state: &T, max_bytes: usize) -> Result<Vec<u8>, EncodingError> {
+    Ok(to_vec(state, max_bytes, Limits::VALUE)?)
 }
 
 /// Returns the error for a value whose own encoding could not be decoded.

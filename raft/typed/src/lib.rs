@@ -53,14 +53,18 @@
 //! ```
 //!
 //! # Large states
-//! To take a snapshot, the library clones the state on the state machine's thread and encodes the clone on
-//! another thread. No commands are applied during cloning, and [verification](Replicated::VERIFY_SNAPSHOTS) decodes
-//! another copy of the state. `docs/guide/operations.md` says how much memory to allow. Two kinds of types need more:
+//! A state of up to 1 MiB is encoded for a snapshot on the state machine's thread. A larger one is cloned there, and the
+//! clone is encoded on another thread. No commands are applied during cloning, and
+//! [verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state. `docs/guide/operations.md` says how
+//! much memory to allow. Three kinds of types need more:
 //!
 //! - If a type deserializes from a borrowed string, as `SmolStr` does, its strings are in memory once more while a
 //!   snapshot is decoded. Use `String` or `Arc<str>` for large values.
-//! - A state with `tag`, `untagged`, `flatten` or a `Value` is decoded twice when it is loaded, to check that it has
-//!   lost no field. The encoding of those parts is then in memory twice as well.
+//! - When a state with `tag`, `untagged`, `flatten` or a `Value` is loaded, the encoding of those parts stays in memory
+//!   until the library has checked that no field is lost. The state is decoded a second time if those parts have
+//!   changed, other than by gaining or [removing](Replicated::REMOVED_FIELDS) a field, or are inside a tuple.
+//! - If a `Serialize` implementation sorts or copies a whole collection, commands wait for that at the start of each
+//!   snapshot, when the library samples the [clone](Replicated). Use an ordered map instead.
 //!
 //! These costs are negligible for a few tens of megabytes. Keep larger state in persistent maps (the `rpds`
 //! or `imbl` crate with the `serde` feature), whose clones share memory with the original. If even writing
@@ -76,9 +80,10 @@
 //! **The encoding never changes a value.** The library decodes each value right after encoding it, and compares the
 //! result with the original. It rejects a value if:
 //!
-//! - it is a new command or a query with more than 250,000 non-empty maps, not counting structs, or with more than
-//!   1,250,000 lists, maps and structs inside `tag`, `untagged`, `flatten` or a `Value`. The limit keeps a small
-//!   request from exhausting a server's memory;
+//! - it is a new command or a query that would take more than 320 MiB when decoded, or has more than 1,250,000 lists,
+//!   maps and structs inside `tag`, `untagged`, `flatten` or a `Value`. The memory is estimated from the sizes of its
+//!   types, and a non-empty map may count as 512 bytes. The limit keeps a small request from exhausting a server's
+//!   memory;
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
@@ -86,12 +91,12 @@
 //! - it cannot be decoded, such as an empty list with `skip_serializing_if` but without `default`, or a
 //!   128-bit integer inside `tag`, `untagged` or `flatten`, where serde does not support it;
 //! - it would decode to a different value, such as an untagged enum variant that an earlier variant also
-//!   matches.
+//!   matches, or a `skip_deserializing` field that does not have its default value.
 //!
-//! Some types **normalize** a float or a string when they are decoded, for example by rounding a decimal. Such a
-//! difference is accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself
-//! round-trips exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a
-//! restored replica would otherwise diverge.
+//! Some types **normalize** a float or a string that they read, for example by rounding a decimal. Such a difference is
+//! accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself round-trips
+//! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
+//! replica would otherwise diverge.
 //!
 //! | rejected value | consequence |
 //! |---|---|
@@ -118,8 +123,8 @@
 //! - an `alias`, a duplicate key, or a key that the type normalizes, for example to lower case;
 //! - an explicit value such as `[]`, `0` or `false` for a field that `skip_serializing_if` then omits.
 //!
-//! A command in the log may use all of these. A replica halts on it only if a key does not reappear, and another value
-//! in its place decodes to the same command.
+//! A command in the log may use all of these. A replica halts on it only if a key does not reappear, and other values
+//! in its place decode to the same command.
 //!
 //! # Changing the types
 //! The log and the client sessions contain values encoded by earlier versions of the application, and old and
@@ -130,8 +135,11 @@
 //! - **Fields and variants are identified by name**, so their order does not matter. To rename one, keep the
 //!   old name on the wire with `#[serde(rename)]`. Tuple fields have no names, so never reorder them.
 //! - **Give a new field `#[serde(default)]`**, so that earlier commands, replies and snapshots can still be
-//!   decoded. In a state, keep it empty while older binaries run, because they stop at a snapshot that they would
-//!   lose data from. To remove a field from a state, list it in [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
+//!   decoded.
+//! - **In a state, a new field is an `Option`, or has `skip_serializing_if`.** Leave it unset while older binaries run,
+//!   because they stop at a snapshot that they would lose data from. They cannot tell a default from data if it is an
+//!   enum variant, a `Duration` or a decimal, for example. To remove a field from a state, list it in
+//!   [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
 //! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
 //!   `skip_serializing_if`, so that older servers accept commands that do not use it.
 //! - In a command with `tag`, `untagged`, `flatten` or a `Value`, **never add `alias` or `skip_serializing_if` to an
@@ -182,11 +190,11 @@ pub mod internals {
 
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 ///
-/// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a snapshot
-/// is written from a clone. Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library logs an error,
-/// fails that snapshot, and encodes later ones while commands wait. It can miss a change that happens just before a
-/// snapshot is encoded, past the first 1,024 elements of a collection or the first 4,096 of the state. A restart would
-/// then apply that command again.
+/// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a state
+/// above 1 MiB is snapshotted from a clone. Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library
+/// logs an error, fails any snapshot of that clone, and encodes later ones while commands wait. It can miss a change that
+/// happens just before a clone is encoded, past the first 1,024 elements of a collection or the first 4,096 of the state.
+/// A restart would then apply that command again.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",
@@ -224,14 +232,17 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// A replica stops if a snapshot or the initial state has data in a field that the type ignores, because its next
     /// snapshot would lose that data for good. The error names the field. To discard the data, list the name here, and
-    /// keep it for as long as older snapshots, backups or the initial state may be loaded. A name matches at any depth.
+    /// keep it for as long as older snapshots, backups or the initial state may be loaded. `"name"` matches at any depth,
+    /// and `".name"` only at the top level, so prefer that for a field of the state itself.
     ///
-    /// Zero, `false`, `None`, an empty string, and a collection or struct of such values count as no data. Data that
-    /// reappears under another name, as with `alias`, is not lost.
+    /// Zero, `false`, `None`, an empty string and an empty collection count as no data. A collection or struct that has
+    /// elements is data, whatever they are. Data that reappears under another name, as with `alias`, is not lost.
     ///
-    /// Two kinds of fields can be reported although nothing is lost, and must then be listed too: one with
-    /// `skip_deserializing` that only some elements of a list or tuple have, and one inside `tag`, `untagged` or
-    /// `flatten` whose stored value a new `skip_serializing_if` omits.
+    /// These fields can be reported although nothing is lost, and must then be listed too:
+    ///
+    /// - inside `tag`, `untagged` or `flatten`, one that `#[serde(from)]` converts to another field and value, or whose
+    ///   stored value a new `skip_serializing_if` omits;
+    /// - one with `skip_deserializing` that only some elements of a list or tuple have.
     const REMOVED_FIELDS: &'static [&'static str] = &[];
 
     /// Whether [`apply`](Self::apply), or a method that handles time or epochs, may block or take more than a few

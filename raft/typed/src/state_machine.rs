@@ -13,7 +13,7 @@ use quorate_node::{
 use crate::{
     Replicated,
     clone_check::CloneCheck,
-    encoding::{decode_command, decode_forwarded_command, decode_new_command, read_state, sample},
+    encoding::{decode_command, decode_forwarded_command, decode_new_command, sample},
     verify::SharedVerifier,
 };
 
@@ -89,7 +89,8 @@ impl Header {
 
 impl<R: Replicated> Typed<R> {
     /// Creates a state machine with the initial `state` of a new cluster. A node ignores it once it has a snapshot:
-    /// see [`Node::start`](quorate_node::Node::start).
+    /// see [`Node::start`](quorate_node::Node::start). A new node starts from the state as that snapshot restores it, so
+    /// a `#[serde(skip)]` field has its default value from the first run on.
     #[must_use]
     pub fn new(state: R) -> Self {
         Self {
@@ -171,7 +172,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
         snapshot.take(Header::BYTES as u64).read_to_end(&mut beginning)?;
         let mut rest = &beginning[..];
         self.header = Header::take(&mut rest);
-        self.state = read_state(&mut Read::chain(rest, snapshot), R::REMOVED_FIELDS)?;
+        self.state = self.clone_check.restore(&mut Read::chain(rest, snapshot))?;
         Ok(())
     }
 
@@ -201,6 +202,12 @@ impl<R: Replicated> Extension for Typed<R> {
         self.clone_check = CloneCheck::new(logger);
         let stamp = |command: Bytes, time, epoch| Header { time, epoch }.before(&command);
         Ok(Setup { checks: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
+    }
+
+    fn begin_new_log(&mut self) {
+        if let Some(restored) = self.clone_check.round_trip(&self.state) {
+            self.state = restored;
+        }
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {

@@ -228,6 +228,13 @@ impl<S: StateMachine> Applier<S> {
         Report { epoch, ..report }
     }
 
+    /// See [`Extension::begin_new_log`](crate::state_machine::extension::Extension::begin_new_log).
+    pub(crate) fn begin_new_log(&mut self) {
+        if let Some(extension) = self.state_machine.extension() {
+            extension.begin_new_log();
+        }
+    }
+
     /// Removes the header from a snapshot's data, if there is one, and adopts its epoch.
     fn take_epoch_header(&mut self, data: &mut SnapshotData) -> Result<(), StorageError> {
         if self.uses_epoch_header {

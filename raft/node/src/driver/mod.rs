@@ -166,7 +166,7 @@ impl Driver {
             context,
         };
         if records_initial_state {
-            driver.snapshots.record_initial_state(&mut driver.raw, &log)?;
+            driver.snapshots.record_initial_state(&mut driver.raw, &log, &mut applier)?;
         }
         Ok((driver, applier))
     }

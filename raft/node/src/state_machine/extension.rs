@@ -35,6 +35,10 @@ pub trait Extension {
     /// An error prevents the node from starting.
     fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError>;
 
+    /// Called after [`setup`](Self::setup) if the log has no command, and the node is about to snapshot its initial
+    /// state. A restart restores that snapshot, so the state must now become what `restore` would make of it.
+    fn begin_new_log(&mut self) {}
+
     /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
     /// extension applied the entry itself, without a reply. An on-disk state machine then stores the
     /// entry's ID as it would a command's.

@@ -17,10 +17,7 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{
-        SyncFn, UnknownCommand,
-        typed::internals::{CloneCheck, read_state},
-    },
+    node::{SyncFn, UnknownCommand, typed::internals::CloneCheck},
     sessions::Reply,
 };
 
@@ -247,7 +244,7 @@ impl<R: Replicated> UserState for InMemory<R> {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        self.state = read_state(snapshot, R::REMOVED_FIELDS)?;
+        self.state = self.clone_check.restore(snapshot)?;
         Ok(())
     }
 }

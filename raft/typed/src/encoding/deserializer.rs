@@ -16,7 +16,7 @@ use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,
     error::{EncodingError, Error},
     input::Input,
-    limits::{Counted, Level, Limits},
+    limits::{Budget, Collection, Level, Limits},
     residue::{Mark, Residue},
 };
 
@@ -30,9 +30,8 @@ const BIG_NEGATIVE_TAG: u64 = 3;
 /// The first byte of a tag whose number has four bytes, such as [`SOME_TAG`].
 const SOME_TAG_HEAD: u8 = 0xda;
 
-/// The range of initial bytes for text strings whose length is embedded in that byte.
-const SHORT_TEXT_FIRST: u8 = 0x60;
-const SHORT_TEXT_LAST: u8 = 0x77;
+/// Numbers and lengths below this are embedded in an item's first byte. Most are, so they have fast paths.
+pub(super) const SHORT_END: usize = 24;
 
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
@@ -42,13 +41,20 @@ pub(super) struct Deserializer<'de> {
     pub(super) may_have_ignored: bool,
     /// Whether the map key that is being read may name a field of a struct.
     may_be_field: bool,
+    /// Whether the next item is decoded into a pointer, such as a `Box`, which hides its size from its container.
+    is_behind_pointer: bool,
 }
 
 impl<'de> Deserializer<'de> {
     /// Reads the format byte at the start of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
-        let mut deserializer =
-            Self { input, limits: Limits::VALUE, may_have_ignored: false, may_be_field: false };
+        let mut deserializer = Self {
+            input,
+            limits: Limits::VALUE,
+            may_have_ignored: false,
+            may_be_field: false,
+            is_behind_pointer: false,
+        };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
             other => return Err(EncodingError::UnknownFormat(other).into()),
@@ -71,6 +77,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Returns the length of the rest of a slice, or of what a stream has buffered.
+    #[inline]
     pub(super) fn bytes_left(&mut self) -> Result<usize, Error> {
         Ok(self.input.fill(1)?.as_ref().len())
     }
@@ -90,8 +97,24 @@ impl<'de> Deserializer<'de> {
         Ok(Tag::tag(&mut self.input)?)
     }
 
+    /// Decodes an element, a field or the data of a variant, whose container accounts for its size.
+    #[inline]
+    fn part<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.is_behind_pointer = is_pointer::<S::Value>();
+        seed.deserialize(self)
+    }
+
+    /// Charges the size of a `T` that is about to be decoded, if no container does.
+    #[inline]
+    fn charge_if_boxed<T>(&mut self) -> Result<(), Error> {
+        let is_boxed = self.is_behind_pointer && !is_pointer::<T>();
+        self.is_behind_pointer = is_pointer::<T>();
+        if is_boxed { self.limits.charge(Budget::Memory, size_of::<T>()) } else { Ok(()) }
+    }
+
     /// Reads the value inside a `Some` or a newtype struct.
     fn wrapped<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        self.charge_if_boxed::<T>()?;
         self.limits.enter(Level::Wrapper)?;
         let value = read(self);
         self.limits.leave(Level::Wrapper);
@@ -103,6 +126,7 @@ impl<'de> Deserializer<'de> {
         &mut self,
         read: impl FnOnce(&mut Elements<'_, 'de>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.charge_if_boxed::<T>()?;
         let mut elements = self.begin_container()?;
         let value = read(&mut elements);
         elements.deserializer.limits.leave(Level::Container);
@@ -116,6 +140,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Calls `read` for each element of the array that comes next, or for each entry of the map.
+    #[inline]
     pub(super) fn for_each_element(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<(), Error>,
@@ -130,13 +155,21 @@ impl<'de> Deserializer<'de> {
 
     #[inline]
     fn begin_container(&mut self) -> Result<Elements<'_, 'de>, Error> {
-        let is_map = dec::if_major(self.peek()?) == major::MAP;
-        let left = if is_map { Map::len(&mut self.input)? } else { Array::len(&mut self.input)? };
+        let first = self.peek()?;
+        let is_map = dec::if_major(first) == major::MAP;
+        let left = match embedded(first) {
+            Some(length) => {
+                self.input.advance(1);
+                Some(length)
+            }
+            None if is_map => Map::len(&mut self.input)?,
+            None => Array::len(&mut self.input)?,
+        };
         self.limits.enter(Level::Container)?;
         if let Some(residue) = self.input.residue() {
             residue.begin_container(is_map);
         }
-        Ok(Elements { deserializer: self, left, is_first: true, entry: Mark::default() })
+        Ok(Elements { deserializer: self, left, collection: None, key_bytes: 0, entry: Mark::default() })
     }
 
     /// Like [`item`](Self::item), for an item that the type may drop.
@@ -144,7 +177,7 @@ impl<'de> Deserializer<'de> {
         if let Some(residue) = self.input.residue() {
             residue.keep();
         }
-        let value = self.copied(|deserializer| deserializer.item(visitor));
+        let value = self.copied(|deserializer| deserializer.collection(visitor));
         self.may_be_field = true;
         value
     }
@@ -177,14 +210,23 @@ impl<'de> Deserializer<'de> {
         }
     }
 
+    /// Like [`item`](Self::item), for a visitor that stores its elements on the heap, unless they turn out to be fields.
+    fn collection<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        let major = dec::if_major(self.peek()?);
+        if major != major::ARRAY && major != major::MAP {
+            return self.item(visitor);
+        }
+        self.container(|elements| {
+            elements.collection = Some(Collection::of::<V::Value>());
+            if major == major::MAP { visitor.visit_map(elements) } else { visitor.visit_seq(elements) }
+        })
+    }
+
     /// Reads a string. Most are short field names, which are taken directly from the input buffer.
     #[inline]
     fn text<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         let available = self.input.fill(1)?;
-        let end = match available.as_ref() {
-            [first @ SHORT_TEXT_FIRST..=SHORT_TEXT_LAST, ..] => usize::from(first - SHORT_TEXT_FIRST) + 1,
-            _ => usize::MAX,
-        };
+        let end = short_text_end(available.as_ref());
         let value = match available {
             Reference::Long(bytes) if end <= bytes.len() => visitor.visit_borrowed_str(utf8(&bytes[1..end])?),
             Reference::Short(bytes) if end <= bytes.len() => visitor.visit_str(utf8(&bytes[1..end])?),
@@ -197,9 +239,29 @@ impl<'de> Deserializer<'de> {
         value
     }
 
+    /// Reads a string without validating it. A short one is copied to `buffer`, which spares a stream an allocation.
+    #[inline]
+    pub(super) fn text_bytes<'a>(&mut self, buffer: &'a mut [u8; SHORT_END]) -> Result<Cow<'a, [u8]>, Error>
+    where
+        'de: 'a,
+    {
+        let available = self.input.fill(1)?;
+        let end = short_text_end(available.as_ref());
+        match available.as_ref().first_chunk() {
+            Some(bytes) if end <= SHORT_END => *buffer = *bytes,
+            Some(_) | None => return Ok(self.take::<UncheckedStr<Cow<'de, [u8]>>>()?.0),
+        }
+        self.input.advance(end);
+        Ok(Cow::Borrowed(&buffer[1..end]))
+    }
+
     fn scalar<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         let first = self.peek()?;
         match (dec::if_major(first), first) {
+            (major::UNSIGNED, _) if embedded(first).is_some() => {
+                self.input.advance(1);
+                visitor.visit_u64(first.into())
+            }
             (major::UNSIGNED, _) => visitor.visit_u64(self.take()?),
             (major::NEGATIVE, _) => {
                 let number = -1 - i128::from(self.take::<Negative<u64>>()?.0);
@@ -245,6 +307,24 @@ impl<'de> Deserializer<'de> {
     }
 }
 
+/// Returns whether `T` consists of one owning pointer, as a `Box`, an `Arc` and an `Option` of either do.
+const fn is_pointer<T>() -> bool {
+    size_of::<T>() == size_of::<usize>() && mem::needs_drop::<T>()
+}
+
+/// Returns the number or the length that is embedded in the `first` byte of an item, if any.
+#[inline]
+fn embedded(first: u8) -> Option<usize> {
+    let argument = usize::from(first & 0x1f);
+    if argument < SHORT_END { Some(argument) } else { None }
+}
+
+/// Returns where the string at the start of `bytes` ends, or `usize::MAX` if its length is not embedded.
+#[inline]
+fn short_text_end(bytes: &[u8]) -> usize {
+    bytes.first().and_then(|first| embedded(*first)).map_or(usize::MAX, |length| length + 1)
+}
+
 #[inline]
 fn utf8(bytes: &[u8]) -> Result<&str, Error> {
     str::from_utf8(bytes).map_err(Error::custom)
@@ -281,14 +361,21 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_string() deserialize_byte_buf() deserialize_unit() deserialize_unit_struct(&str)
-        deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
-        deserialize_map() deserialize_struct(&str, &[&str])
+        deserialize_tuple(usize) deserialize_tuple_struct(&str, usize) deserialize_struct(&str, &[&str])
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.collection(visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.collection(visitor)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.may_have_ignored = true;
         if matches!(dec::if_major(self.peek()?), major::ARRAY | major::MAP) {
-            self.limits.count(Counted::Untyped)?;
+            self.limits.charge(Budget::Untyped, 1)?;
         }
         self.untyped(visitor)
     }
@@ -338,6 +425,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.peek()? {
             marker::NULL => {
+                self.charge_if_boxed::<V::Value>()?;
                 self.input.advance(1);
                 visitor.visit_none()
             }
@@ -354,6 +442,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
         if dec::if_major(self.peek()?) != major::MAP {
+            self.charge_if_boxed::<V::Value>()?;
             return visitor.visit_enum(Variant { deserializer: self, has_data: false });
         }
         self.container(|entries| {
@@ -370,8 +459,10 @@ struct Elements<'d, 'de> {
     deserializer: &'d mut Deserializer<'de>,
     /// Number of elements remaining, or `None` for an indefinite-length container.
     left: Option<usize>,
-    /// Whether no map key has been read yet.
-    is_first: bool,
+    /// `None` for a tuple or a struct, which holds its elements inline.
+    collection: Option<Collection>,
+    /// The size of the current map key.
+    key_bytes: usize,
     /// Where the current map entry starts in the residue.
     entry: Mark,
 }
@@ -387,6 +478,18 @@ impl Elements<'_, '_> {
         self.left = self.left.map(|left| left.saturating_sub(1));
         Ok(has_next)
     }
+
+    /// Charges the memory of an element or a map entry of this size.
+    #[inline]
+    fn charge(&mut self, bytes: usize, is_map: bool) -> Result<(), Error> {
+        let limits = &mut self.deserializer.limits;
+        match &mut self.collection {
+            Some(collection) if limits.budgets.is_some() => {
+                limits.charge(Budget::Memory, collection.add(bytes, is_map))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
 }
 
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
@@ -396,10 +499,11 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         if !self.has_next()? {
             return Ok(None);
         }
+        self.charge(size_of::<S::Value>(), false)?;
         let start = self.deserializer.mark();
-        let element = seed.deserialize(&mut *self.deserializer);
+        let element = self.deserializer.part(seed);
         if let Some(residue) = self.deserializer.input.residue() {
-            residue.end_element(start);
+            residue.end_element(start, self.collection.is_none());
         }
         element.map(Some)
     }
@@ -418,16 +522,18 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
         }
         self.entry = self.deserializer.mark();
         self.deserializer.may_be_field = false;
-        let key = self.deserializer.copied(|deserializer| seed.deserialize(deserializer))?;
-        if mem::take(&mut self.is_first) && !self.deserializer.may_be_field {
-            self.deserializer.limits.count(Counted::Map)?;
+        let key = self.deserializer.copied(|deserializer| deserializer.part(seed))?;
+        self.key_bytes = size_of::<S::Value>();
+        if self.deserializer.may_be_field && !self.collection.as_ref().is_some_and(Collection::is_standard) {
+            self.collection = None;
         }
         Ok(Some(key))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.charge(self.key_bytes + size_of::<S::Value>(), true)?;
         let start = self.deserializer.mark();
-        let value = seed.deserialize(&mut *self.deserializer);
+        let value = self.deserializer.part(seed);
         if let Some(residue) = self.deserializer.input.residue() {
             residue.end_entry(self.entry, start);
         }
@@ -474,7 +580,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.data()?)
+        self.data()?.part(seed)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _length: usize, visitor: V) -> Result<V::Value, Error> {

@@ -102,15 +102,34 @@ pub(super) fn fingerprint_within<T: Serialize>(value: &T, limits: Limits) -> Res
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
 
-/// Like [`fingerprint`], but ignores the content of floats and strings, except in map keys. The encoding carries that
-/// content exactly, so only the type itself can change it, for example by rounding.
-pub(super) fn shape<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher = Hasher::<true> { ignores_content: true, ..Hasher::new(Limits::NONE) };
-    Ok((hasher.hash_of(START, value)?, discriminant(value)))
+/// Splits a [`fingerprint`] in two. The first part ignores the content of floats and strings, except in map keys. The
+/// second is a hash of that content, which covers the length and the start of a long string.
+pub(super) fn shape<T: Serialize>(value: &T) -> Result<(Fingerprint<T>, u64), Error> {
+    let mut hasher = Hasher::<true> { contents: Some(0), ..Hasher::new(Limits::NONE) };
+    Ok(((hasher.hash_of(START, value)?, discriminant(value)), hasher.contents.unwrap_or_default()))
 }
 
-/// Like [`fingerprint`], but takes bounded time, because it covers only the length and the start of large collections
-/// and strings. Samples are comparable only for one and the same value, whose hash maps keep their order.
+/// The second part of a [`shape`] covers this many bytes of one string, which is enough to tell it from a default.
+const SHAPE_PREFIX: usize = 64;
+
+/// Returns the [`text_hash`] of each field name and variant name in `value`. An encoding does not tell those from the
+/// keys of collections.
+pub(super) fn field_names<T: Serialize>(value: &T) -> Result<BTreeSet<u64>, Error> {
+    let mut hasher = Hasher::<true> { lists_names: true, ..Hasher::new(Limits::VALUE) };
+    hasher.hash_of(START, value)?;
+    Ok(hasher.layout)
+}
+
+/// Returns the hash that a fingerprint has for this string as a map key.
+#[inline]
+pub(super) fn text_hash(text: impl AsRef<[u8]>) -> u64 {
+    mix_bytes::<true>(mix::<true>(START, Kind::Text as u64), text)
+}
+
+/// Like [`fingerprint`], but covers only the length and the start of large collections and strings. This takes bounded
+/// time, unless a `Serialize` implementation first copies or sorts its whole collection.
+///
+/// Samples are comparable only for one and the same value, whose hash maps keep their order.
 pub(crate) fn sample<T: Serialize>(value: &T) -> Result<u64, Error> {
     let mut hasher = Hasher::<true> { sample_left: Some(SAMPLE_ELEMENTS), ..Hasher::new(Limits::VALUE) };
     hasher.hash_of(START, value)
@@ -159,7 +178,7 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Adds a word to a hash, so that each bit affects all others.
 #[inline]
 #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
-fn mix<const IS_EXACT: bool>(hash: u64, word: u64) -> u64 {
+pub(super) fn mix<const IS_EXACT: bool>(hash: u64, word: u64) -> u64 {
     if IS_EXACT {
         // Each command needs two fingerprints, and one folded multiply is more than twice as fast as the code
         // below.
@@ -208,12 +227,14 @@ enum Kind {
 struct Hasher<const IS_EXACT: bool> {
     hash: u64,
     limits: Limits,
-    /// Stays empty for a fingerprint.
+    /// Stays empty for a fingerprint, unless it `lists_names`.
     layout: BTreeSet<u64>,
+    /// Whether this collects the [`field_names`].
+    lists_names: bool,
     /// Whether element order matters in a sequence that is not known to be a list or a set.
     is_ordered_by_default: bool,
-    /// Whether this is a [`shape`].
-    ignores_content: bool,
+    /// For a [`shape`], the sum of the hashes of the floats and strings.
+    contents: Option<u64>,
     /// For a [`sample`], the number of elements that it may still cover.
     sample_left: Option<u32>,
     /// Whether the error that is being returned only ends the sample of a collection.
@@ -238,7 +259,8 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
             limits,
             layout: BTreeSet::new(),
             is_ordered_by_default: false,
-            ignores_content: false,
+            lists_names: false,
+            contents: None,
             sample_left: None,
             is_leaving: false,
         }
@@ -276,10 +298,15 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
 
     /// Adds the content of a float, a string or a byte string.
     fn content(&mut self, kind: Kind, bytes: &[u8]) -> &mut Self {
-        if self.ignores_content && !matches!(kind, Kind::Bytes) {
+        let prefix = |length: usize| &bytes[..bytes.len().min(length)];
+        if let Some(contents) = &mut self.contents
+            && !matches!(kind, Kind::Bytes)
+        {
+            let hash = mix_bytes::<IS_EXACT>(self.hash ^ bytes.len() as u64, prefix(SHAPE_PREFIX));
+            *contents = contents.wrapping_add(hash);
             self.word(kind, 0)
         } else if self.sample_left.is_some() {
-            self.word(kind, bytes.len() as u64).bytes(kind, &bytes[..bytes.len().min(SAMPLE_PREFIX as usize)])
+            self.word(kind, bytes.len() as u64).bytes(kind, prefix(SAMPLE_PREFIX as usize))
         } else {
             self.bytes(kind, bytes)
         }
@@ -300,6 +327,7 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
     }
 
     fn variant(&mut self, name: &str, index: u32, variant: &str) -> &mut Self {
+        self.note_name(variant);
         // Two variants may have been renamed to the same name, so a fingerprint needs the index.
         if IS_EXACT {
             self.bytes(Kind::Variant, name).word(Kind::Variant, index.into())
@@ -330,6 +358,13 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
     fn note_field<T: ?Sized>(&mut self, name: u64) {
         if !IS_EXACT {
             self.layout.insert(mix_bytes::<IS_EXACT>(name, type_name::<T>()));
+        }
+    }
+
+    #[inline]
+    fn note_name(&mut self, name: &str) {
+        if self.lists_names {
+            self.layout.insert(text_hash(name));
         }
     }
 
@@ -385,6 +420,7 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     }
 
     fn add_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
+        self.hasher.note_name(name);
         let name = mix_bytes::<IS_EXACT>(START, name);
         self.hasher.note_field::<T>(name);
         // Untagged variants may differ only in field order, so fingerprints depend on it.
@@ -573,12 +609,12 @@ impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.next_element()?;
-        let ignores_content = mem::take(&mut self.hasher.ignores_content);
+        let contents = self.hasher.contents.take();
         self.key = self.hasher.hash_of(START, key)?;
-        self.hasher.ignores_content = ignores_content;
+        self.hasher.contents = contents;
         // Add `str` keys to the layout, because they are field names: serde presents a struct with `flatten`
         // as a map with `str` keys, whereas collections have owned keys.
-        if !IS_EXACT && type_name::<T>() == type_name::<str>() {
+        if (!IS_EXACT || self.hasher.lists_names) && type_name::<T>() == type_name::<str>() {
             self.hasher.layout.insert(self.key);
         }
         Ok(())

@@ -25,14 +25,17 @@ pub enum EncodingError {
     /// There are trailing bytes after the value.
     #[error("trailing bytes after the value, which may be from another version")]
     TrailingBytes,
-    /// A command or query has an [unknown field](crate#unknown-fields). The string is its path: the enclosing
-    /// keys and its own, joined by dots.
+    /// A command or query has an [unknown field](crate#unknown-fields). The string is its name.
     #[error("unknown field `{0}`: this version ignores it, or encodes the value without that key")]
     UnknownField(Arc<str>),
-    /// A stored state has data in this field, which its type [would lose](crate::Replicated::REMOVED_FIELDS).
+    /// A stored state has data in this field, which its type [would lose](crate::Replicated::REMOVED_FIELDS). The
+    /// string is the name to list there, so it starts with a dot if the field is at the top level.
     #[error(
-        "the stored state has data in the field `{0}`, which this build would lose; keep the field, with \
-         `#[serde(rename)]` if it has a new name, or to discard the data, add {0:?} to `Replicated::REMOVED_FIELDS`"
+        "the stored state has data in the field `{name}`, which this build would lose; if a later build added it, run that \
+         build, where a new field must be an `Option` or have `skip_serializing_if`; if it was renamed, keep its \
+         name with `#[serde(rename)]`; if it was removed, or `#[serde(from)]` converts it, add {0:?} to \
+         `Replicated::REMOVED_FIELDS`",
+        name = .0.strip_prefix('.').unwrap_or(.0)
     )]
     LostField(Arc<str>),
     /// The value is [nested too deeply](crate#which-types).
@@ -41,10 +44,10 @@ pub enum EncodingError {
          into a list or map, or send it as text or bytes"
     )]
     TooDeep,
-    /// A new command or query has [too many maps or lists](crate#which-types).
+    /// A new command or query [would take too much memory](crate#which-types).
     #[error(
-        "the request has more than 250,000 maps, or 1,250,000 lists, maps and structs inside `tag`, `untagged`, \
-         `flatten` or a `Value`; split it, or send it as text or bytes"
+        "the request would take more than 320 MiB when decoded, or has more than 1,250,000 lists, maps and structs \
+         inside `tag`, `untagged`, `flatten` or a `Value`; split it, or send it as text or bytes"
     )]
     TooComplex,
     /// The value's `Serialize` implementation failed with this message.

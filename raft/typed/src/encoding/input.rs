@@ -8,7 +8,7 @@ use std::{
 
 use cbor4ii::core::dec::{self, Reference};
 
-use super::{error::Error, residue::Residue};
+use super::{BUFFER_BYTES, error::Error, residue::Residue};
 
 /// One type for both kinds of input, so that each `Deserialize` implementation is monomorphized only once.
 pub(super) enum Input<'de> {
@@ -29,6 +29,14 @@ pub(super) struct Lent {
 }
 
 impl<'de> Input<'de> {
+    pub(super) fn stream(
+        source: &'de mut dyn io::Read,
+        lent: &'de Lent,
+        residue: Option<&'de mut Residue>,
+    ) -> Self {
+        Self::Stream { stream: BufReader::with_capacity(BUFFER_BYTES, source as _), last_lent: lent, residue }
+    }
+
     #[inline]
     pub(super) fn residue(&mut self) -> Option<&mut Residue> {
         match self {

@@ -1,16 +1,26 @@
-//! Limits the nesting depth of values, because serde uses stack space for each level, and the number of containers in
-//! a request, because a few bytes of input can make a container of hundreds of bytes.
+//! Limits the nesting depth of values, because serde uses stack space for each level, and the memory of a request,
+//! because one byte of input can make a struct of hundreds of bytes.
 //!
 //! The limits are part of the format. If they depended on the size of a thread's stack or on the free memory, one server
 //! would accept a command that another one cannot apply.
 
+use std::any::type_name;
+
 use super::error::{EncodingError, Error};
 
-/// The number of non-empty maps in a request, not counting structs. A `BTreeMap` takes about 600 bytes.
-const MAPS_MAX: u32 = 250_000;
+/// The memory that a decoded request may take. It is estimated from the sizes of the types, without spare capacity and
+/// without the text, which takes no more than it does in the encoding.
+const MEMORY_BYTES_MAX: u32 = 320 << 20;
+
+/// The estimate for a non-empty map whose layout is unknown. One in a `serde_json::Value` takes over 600 bytes.
+pub(super) const MAP_BYTES: usize = 512;
+
+/// Elements of lists are free up to this size, which is that of an item in serde's buffer. That buffer is freed after
+/// each value, so its total size says nothing.
+const FREE_ELEMENT_BYTES_MAX: usize = 32;
 
 /// The number of lists, maps and structs in a request that are read without their type. Serde buffers those inside `tag`,
-/// `untagged` and `flatten`, and only then can maps be told from structs.
+/// `untagged` and `flatten`, where the decoder cannot see what they become.
 const UNTYPED_MAX: u32 = 1_250_000;
 
 /// The two kinds of nesting, which are counted separately.
@@ -23,11 +33,11 @@ pub(super) enum Level {
     Wrapper,
 }
 
-/// The two kinds of containers whose number is limited.
+/// The two amounts that are limited in a request.
 #[derive(Clone, Copy)]
-pub(super) enum Counted {
-    /// See [`MAPS_MAX`].
-    Map,
+pub(super) enum Budget {
+    /// See [`MEMORY_BYTES_MAX`].
+    Memory,
     /// See [`UNTYPED_MAX`].
     Untyped,
 }
@@ -37,8 +47,8 @@ pub(super) enum Counted {
 pub(super) struct Limits {
     /// The number of levels of each kind that may still be entered.
     levels: [u16; 2],
-    /// The number of containers of each kind that may still follow, or `None` for any number.
-    containers: Option<[u32; 2]>,
+    /// What is left of each [`Budget`], or `None` if there is no limit.
+    pub(super) budgets: Option<[u32; 2]>,
     is_too_deep: bool,
     is_too_complex: bool,
 }
@@ -50,13 +60,16 @@ impl Limits {
     /// The limits for any value. The container limit matches `serde_json`'s. The wrapper limit allows one `Option` and
     /// one newtype per container.
     pub(super) const VALUE: Self =
-        Self { levels: [128, 256], containers: None, is_too_deep: false, is_too_complex: false };
+        Self { levels: [128, 256], budgets: None, is_too_deep: false, is_too_complex: false };
 
-    pub(super) const QUERY: Self = Self { containers: Some([MAPS_MAX, UNTYPED_MAX]), ..Self::VALUE };
+    pub(super) const QUERY: Self = Self { budgets: Some([MEMORY_BYTES_MAX, UNTYPED_MAX]), ..Self::VALUE };
 
     /// The limits for a command that is not in the log yet. They leave room for the containers in which a
     /// state stores the command's data, because a state that is too deep cannot be snapshotted.
     pub(super) const NEW_COMMAND: Self = Self { levels: [100, 200], ..Self::QUERY };
+
+    /// The limits for a new command that was already found to be within its budgets.
+    pub(super) const COMMAND_DEPTH: Self = Self { budgets: None, ..Self::NEW_COMMAND };
 
     #[inline]
     pub(super) fn enter(&mut self, level: Level) -> Result<(), Error> {
@@ -74,16 +87,15 @@ impl Limits {
         self.levels[level as usize] += 1;
     }
 
-    /// Counts one more container.
     #[inline]
-    pub(super) fn count(&mut self, kind: Counted) -> Result<(), Error> {
-        let Some(containers) = &mut self.containers else { return Ok(()) };
-        let left = &mut containers[kind as usize];
-        if *left == 0 {
+    pub(super) fn charge(&mut self, budget: Budget, amount: usize) -> Result<(), Error> {
+        let Some(budgets) = &mut self.budgets else { return Ok(()) };
+        let left = &mut budgets[budget as usize];
+        let Some(rest) = u32::try_from(amount).ok().and_then(|amount| left.checked_sub(amount)) else {
             self.is_too_complex = true;
             return Err(EncodingError::TooComplex.into());
-        }
-        *left -= 1;
+        };
+        *left = rest;
         Ok(())
     }
 
@@ -96,5 +108,43 @@ impl Limits {
         } else {
             Ok(())
         }
+    }
+}
+
+/// Estimates the memory of a list, set or map while it is decoded.
+pub(super) struct Collection {
+    /// The number of elements that its first allocation holds.
+    slots: usize,
+    /// The unused part of that allocation, or `None` before the first element.
+    spare_bytes: Option<usize>,
+}
+
+impl Collection {
+    #[inline]
+    pub(super) fn of<T>() -> Self {
+        let slots = match type_name::<T>() {
+            name if name.starts_with("alloc::collections::btree::") => 11,
+            name if name.starts_with("std::collections::hash::") => 4,
+            _ => 1,
+        };
+        Self { slots, spare_bytes: None }
+    }
+
+    /// Returns whether the type is one of the standard library's maps or sets.
+    pub(super) const fn is_standard(&self) -> bool {
+        self.slots > 1
+    }
+
+    /// Returns the memory that another element or map entry of this size adds.
+    #[inline]
+    pub(super) fn add(&mut self, bytes: usize, is_map: bool) -> usize {
+        let allocated = match self.spare_bytes {
+            None if self.is_standard() => self.slots * bytes,
+            None if is_map => MAP_BYTES.max(bytes),
+            _ if bytes <= FREE_ELEMENT_BYTES_MAX => return 0,
+            spare => bytes.saturating_sub(spare.unwrap_or_default()),
+        };
+        self.spare_bytes = Some((self.spare_bytes.unwrap_or_default() + allocated).saturating_sub(bytes));
+        allocated
     }
 }

@@ -103,15 +103,80 @@ fn other_differences_are_rejected() {
     assert!(!is_sent(&Named { name: String::new() }));
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+struct User {
+    #[serde(skip_deserializing)]
+    id: String,
+    name: String,
+}
+
+fn user(id: &str) -> User {
+    User { id: id.to_owned(), name: "ann".to_owned() }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Step {
+    Create(User),
+    Delete { id: String },
+    Pay { id: Amount },
+    Prices { prices: BTreeMap<String, Amount> },
+}
+
+/// Returns the error for `value`, which must be the same for a command, a query and an answer.
+fn refusal<T: Serialize + DeserializeOwned>(value: &T) -> Option<EncodingError> {
+    let error = encode_new_command(value).err();
+    assert_eq!(encode_query(value).err(), error);
+    assert_eq!(encode_answer::<T>(value, usize::MAX).err(), error);
+    error
+}
+
+fn ignores(field: &str) -> Option<EncodingError> {
+    Some(EncodingError::RoundTripMismatch(format!("decoding ignores `{field}`").into()))
+}
+
 #[test]
-fn state_error_names_the_path_and_no_shared_clone() {
-    #[derive(Serialize, Deserialize)]
-    struct Item {
-        count: u8,
-        tags: Tags,
+fn value_that_decoding_ignores_is_refused() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default, rename_all(serialize = "camelCase"))]
+    struct Quote {
+        unit_price: f64,
     }
+    assert_eq!(refusal(&user("u1")), ignores("id"));
+    assert_eq!(refusal(&[user(""), user(&"u".repeat(5_000))]), ignores("id"));
+    assert_eq!(refusal(&Step::Create(user("u1"))), ignores("id"));
+    assert_eq!(refusal(&Quote { unit_price: 0.5 }), ignores("unitPrice"));
+    assert_eq!(refusal(&(user(""), Quote::default())), None);
+}
+
+#[test]
+fn normalized_values_do_not_hide_an_ignored_one() {
+    let zero = || Amount("-0.00".to_owned());
+    let prices = Step::Prices { prices: (0..1_000).map(|key| (key.to_string(), zero())).collect() };
+    for other in [prices, Step::Pay { id: zero() }, Step::Delete { id: String::new() }] {
+        assert_eq!(refusal(&other), None);
+        assert_eq!(refusal(&[other.clone(), Step::Create(user("u1"))]), ignores("id"));
+        assert_eq!(refusal(&[Step::Create(user("u1")), other]), ignores("id"));
+    }
+}
+
+#[test]
+fn entries_of_a_map_share_their_probes() {
+    let cost = |amount: &str| {
+        let prices = (0..2_000).map(|key| (key.to_string(), Amount(amount.to_owned()))).collect();
+        let answer = Step::Prices { prices };
+        allocation_counter::measure(|| assert!(is_sent(&answer))).count_total
+    };
+    assert!(cost("-0.00") < 4 * cost("0.00"));
+}
+
+#[test]
+fn state_error_shows_no_key_and_blames_no_shared_clone() {
     let tags = Tags((0..30).map(|tag| tag.to_string()).collect());
-    let state = BTreeMap::from([("items".to_owned(), [Item { count: 1, tags }])]);
-    let Err(WriteError::Io(error)) = write_verified(&state, &mut io::sink()) else { panic!() };
-    assert!(error.to_string().contains("`items.tags` decodes to a different value"), "{error}");
+    let state = BTreeMap::from([("secret token".to_owned(), Amount("-0.00".to_owned()))]);
+    for written in [write_verified(&state, &mut io::sink()), write_verified(&tags, &mut io::sink())] {
+        let Err(WriteError::Io(error)) = written else { panic!() };
+        let message = error.to_string();
+        assert!(message.contains("decodes to a different value") && !message.contains("secret"), "{error}");
+    }
 }

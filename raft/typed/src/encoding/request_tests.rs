@@ -48,20 +48,20 @@ fn admit<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), EncodingEr
     admitted
 }
 
-/// Returns the path of the field in `command` that `T` does not know. A replica must halt on the same field.
+/// Returns the field in `command` that `T` does not know. A replica must halt on the same field.
 fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
     let bytes = encode(command).unwrap();
     assert_eq!(decode_command::<T>(&bytes).err(), admit::<T>(&bytes).err());
     rejected_field::<T>(command)
 }
 
-/// Returns the path of the field for which `command` is not admitted.
+/// Returns the field for which `command` is not admitted.
 fn rejected_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<String> {
     let bytes = encode(command).unwrap();
     assert!(decode::<T>(&bytes).is_ok(), "replies and states may have unknown fields");
     admit::<T>(&bytes).err().map(|error| {
-        let EncodingError::UnknownField(path) = error else { panic!("{error}") };
-        path.to_string()
+        let EncodingError::UnknownField(name) = error else { panic!("{error}") };
+        name.to_string()
     })
 }
 
@@ -78,7 +78,7 @@ fn unknown_field_is_detected_at_any_depth() {
 
     let fields = BTreeMap::from([("key".to_owned(), 1), ("ttl".to_owned(), 5)]);
     let in_key = encode(&BTreeMap::from([(fields, ())])).unwrap();
-    assert_eq!(admit::<BTreeMap<Target, ()>>(&in_key), Err(EncodingError::UnknownField("*.ttl".into())));
+    assert_eq!(admit::<BTreeMap<Target, ()>>(&in_key), Err(EncodingError::UnknownField("ttl".into())));
     assert_eq!(
         decode_command::<BTreeMap<Target, ()>>(&in_key).err(),
         admit::<BTreeMap<Target, ()>>(&in_key).err()
@@ -95,7 +95,7 @@ fn field_of_another_variant_does_not_hide_an_unknown_one() {
         for place in [0, count - 1] {
             let mut orders = vec![put.clone(); count];
             orders[place] = json!({ "type": "Delete", "key": 1, field: 5 });
-            assert_eq!(unknown_field::<Order>(&batch(&orders)), Some(format!("orders.{field}")));
+            assert_eq!(unknown_field::<Order>(&batch(&orders)), Some(field.to_owned()));
         }
     }
 }
@@ -197,36 +197,85 @@ fn replay<T: Serialize + DeserializeOwned>(command: &Value) -> (Result<Value, En
 fn logged_command_may_use_an_alias_or_an_omitted_value() {
     let logged = |key| json!({ "type": "Put", "name": key, "tags": [] });
     let applied = |key| json!({ "type": "Put", "key": key, "owner": null });
-    assert_eq!(replay::<Order>(&logged(1)), (Ok(applied(1)), 3));
+    assert_eq!(replay::<Order>(&logged(1)), (Ok(applied(1)), 6));
     assert_eq!(replay::<Order>(&applied(1)), (Ok(applied(1)), 1), "nothing is missing, so nothing is probed");
 
     let tagged = json!({ "type": "Put", "key": 1, "tags": [7], "owner": null });
     let orders = |order: &dyn Fn(u8) -> Value| {
         batch(&(1..=255).map(order).chain([tagged.clone()]).collect::<Vec<_>>())
     };
-    assert_eq!(replay::<Order>(&orders(&logged)), (Ok(orders(&applied)), 3), "one probe for each path");
+    assert_eq!(replay::<Order>(&orders(&logged)), (Ok(orders(&applied)), 6), "each path is probed once");
 }
 
 #[test]
 fn logged_map_of_records_is_probed_a_bounded_number_of_times() {
     let record = |key: u32| (key.to_string(), json!({ "type": "Put", "name": 1 }));
     let (decoded, decodes) = replay::<BTreeMap<String, Order>>(&(0..1_000).map(record).collect());
-    assert_eq!((decoded.unwrap()["999"]["key"].as_u64(), decodes), (Some(1), 65));
+    assert_eq!((decoded.unwrap()["999"]["key"].as_u64(), decodes), (Some(1), 129));
 }
 
 #[test]
 fn new_field_in_a_logged_command_halts_an_old_replica() {
-    let unknown = |path: &str| Err(EncodingError::UnknownField(path.into()));
+    let unknown = |name: &str| Err(EncodingError::UnknownField(name.into()));
     let put = json!({ "type": "Put", "name": 1, "tags": [] });
     for value in
         [json!(5), json!(false), json!([]), (0..100).map(|key| (key.to_string(), json!(1))).collect()]
     {
         assert_eq!(replay::<Order>(&json!({ "type": "Put", "name": 1, "newer": value })).0, unknown("newer"));
         let delete = json!({ "type": "Delete", "key": 1, "newer": value });
-        assert_eq!(replay::<Order>(&batch(&[put.clone(), delete])).0, unknown("orders.newer"));
+        assert_eq!(replay::<Order>(&batch(&[put.clone(), delete])).0, unknown("newer"));
     }
     let delete = json!({ "type": "Delete", "key": 1, "tags": [1] });
-    assert_eq!(replay::<Order>(&batch(&[put, delete])).0, unknown("orders.tags"));
+    assert_eq!(replay::<Order>(&batch(&[put, delete])).0, unknown("tags"));
+}
+
+/// Reads two fields by hand, and tolerates any value in the second.
+#[derive(Serialize, Deserialize)]
+#[serde(try_from = "Value")]
+struct Parsed {
+    key: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    force: bool,
+}
+
+impl TryFrom<Value> for Parsed {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let key = value["key"].as_u64().or(value["name"].as_u64()).ok_or("no key")?;
+        Ok(Self { key, force: value["force"].as_bool().unwrap_or(false) })
+    }
+}
+
+#[test]
+fn type_that_is_parsed_from_json_halts_only_at_a_field_that_it_ignores() {
+    for value in [json!(true), json!(false), json!(7), json!("x"), json!([]), json!({ "a": 1 })] {
+        let command = json!({ "key": 1, "only_if_absent": value });
+        assert_eq!(unknown_field::<Parsed>(&command).unwrap(), "only_if_absent");
+        assert_eq!(unknown_field::<Vec<Parsed>>(&json!([{ "key": 2 }, command])).unwrap(), "only_if_absent");
+    }
+    assert_eq!(replay::<Parsed>(&json!({ "name": 1, "force": false })).0, Ok(json!({ "key": 1 })));
+}
+
+#[test]
+fn logged_field_that_is_read_but_no_longer_written_is_applied() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Command {
+        Put {
+            #[serde(default, skip_serializing)]
+            legacy: String,
+        },
+    }
+    let bytes = encode(&json!({ "type": "Put", "legacy": "x" })).unwrap();
+    let Command::Put { legacy } = decode_command(&bytes).unwrap();
+    assert_eq!(legacy, "x");
+}
+
+#[test]
+fn error_shows_no_key_around_the_unknown_one() {
+    let command = json!({ "secret token": { "key": 1, "ttl": 5 } });
+    assert_eq!(unknown_field::<BTreeMap<String, Target>>(&command).unwrap(), "ttl");
 }
 
 #[test]

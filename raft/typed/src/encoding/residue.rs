@@ -16,7 +16,9 @@ pub(super) const UNTYPED_TAG: u8 = 6;
 /// The deserializer appends each container and key as it reads them. Those that turn out to hold no such item are
 /// removed again.
 pub(super) struct Residue {
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
+    /// Whether an item that stays is inside a tuple. Its path may then also belong to an element of another type.
+    pub(super) is_in_tuple: bool,
     /// The number of items that must stay.
     kept: u64,
     /// Whether the input is appended as it is read. It then brings its own containers.
@@ -32,12 +34,12 @@ pub(super) struct Mark {
 
 impl Residue {
     pub(super) fn new() -> Self {
-        Self { bytes: vec![FORMAT], kept: 0, is_copying: false }
+        Self { bytes: vec![FORMAT], is_in_tuple: false, kept: 0, is_copying: false }
     }
 
-    /// Returns the encoded value, or `None` if the type has read every item itself.
-    pub(super) fn finish(self) -> Option<Vec<u8>> {
-        if self.kept == 0 { None } else { Some(self.bytes) }
+    /// Returns whether the type has read every item itself. The bytes are then no valid encoding.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.kept == 0
     }
 
     /// Returns the previous setting.
@@ -82,16 +84,21 @@ impl Residue {
 
     /// Removes what was appended since `start`, unless some of it must stay.
     #[inline]
-    pub(super) fn end_element(&mut self, start: Mark) {
-        if !self.is_copying && self.kept == start.kept {
+    pub(super) fn end_element(&mut self, start: Mark, is_in_tuple: bool) {
+        if self.is_copying {
+            return;
+        }
+        if self.kept == start.kept {
             self.bytes.truncate(start.length);
+        } else {
+            self.is_in_tuple |= is_in_tuple;
         }
     }
 
     /// Like [`end_element`](Self::end_element), for the map entry whose key and value start at these marks.
     #[inline]
     pub(super) fn end_entry(&mut self, key: Mark, value: Mark) {
-        self.end_element(key);
+        self.end_element(key, false);
         let is_only_key_kept = key.kept < value.kept && value.kept == self.kept;
         if !self.is_copying && is_only_key_kept {
             self.bytes.truncate(value.length);

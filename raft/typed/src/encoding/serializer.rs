@@ -12,7 +12,7 @@ use serde::ser::{self, Serialize};
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,
     error::{EncodingError, Error},
-    limits::{Counted, Level, Limits},
+    limits::{Budget, Level, Limits, MAP_BYTES},
 };
 
 /// Spare buffer capacity, reserved initially and after a long string, to avoid frequent reallocation.
@@ -266,7 +266,7 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     fn serialize_map(self, length: Option<usize>) -> Result<Container<'s, 'a>, Error> {
         // A struct with a flattened field is a map of unknown length.
         if length.is_some_and(|length| length > 0) {
-            self.limits.count(Counted::Map)?;
+            self.limits.charge(Budget::Memory, MAP_BYTES)?;
         }
         self.begin(major::MAP, length)
     }
@@ -299,9 +299,16 @@ impl Container<'_, '_> {
         value.serialize(&mut *self.serializer)
     }
 
+    /// Also estimates the field's memory, which the decoder cannot see inside `tag`, `untagged` and `flatten`.
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
         self.serializer.put(&name)?;
-        self.item(value)
+        let before = self.serializer.limits.budgets;
+        self.item(value)?;
+        // If the value has fields of its own, they have accounted for it.
+        if before.is_some() && self.serializer.limits.budgets == before {
+            self.serializer.limits.charge(Budget::Memory, size_of_val(value))?;
+        }
+        Ok(())
     }
 
     #[inline]

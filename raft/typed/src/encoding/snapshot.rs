@@ -1,25 +1,20 @@
 //! Encodes and decodes a state as a stream, without holding all its bytes in memory.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, BufReader, Read, Write},
-};
+use std::io::{self, Read, Write};
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    BUFFER_BYTES, OTHER_VALUE,
+    Fingerprint, OTHER_VALUE,
     deserializer::Deserializer,
     digest::fingerprint_within,
-    error::{EncodingError, Error, reason},
+    error::{EncodingError, Error},
     fingerprint,
     input::{Input, Lent},
-    keys::for_each_key,
     limits::Limits,
     not_preserved,
     residue::Residue,
     serializer::{Overflow, serialize},
-    to_vec,
 };
 use crate::verify::write_and_verify;
 
@@ -59,45 +54,26 @@ pub(crate) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
             fingerprint(value)?
         }
     };
-    // Returns the encoding of the decoded value, if that differs.
-    let verify = move |source: &mut dyn Read| {
-        let decoded = read::<T>(source, None)?;
-        if fingerprint(&decoded)? == original {
-            Ok(None)
-        } else {
-            to_vec(&decoded, usize::MAX, Limits::VALUE).map(Some)
-        }
-    };
-    let verified = write_and_verify(output, |output| write(value, output), verify)?;
-    let Some(decoded) = verified.map_err(|error| io::Error::other(not_preserved(error.into())))? else {
-        return Ok(());
-    };
-    if fingerprint(value)? != original {
+    let verified = verify::<T>(original, output, |output| write(value, output));
+    let is_mismatch = |error: &io::Error| error.get_ref().is_some_and(|cause| cause.is::<EncodingError>());
+    if verified.as_ref().is_err_and(is_mismatch) && fingerprint(value)? != original {
         return Err(WriteError::Changed);
     }
-    let mismatch = match first_difference(&to_vec(value, usize::MAX, Limits::VALUE)?, &decoded)? {
-        Some(path) if !path.is_empty() => reason(format_args!("`{path}` decodes to a different value")),
-        Some(_) | None => OTHER_VALUE.into(),
-    };
-    Err(io::Error::other(EncodingError::RoundTripMismatch(mismatch)).into())
+    Ok(verified?)
 }
 
-/// Returns the path of the first key in `original` that has other data in `decoded`.
-fn first_difference(original: &[u8], decoded: &[u8]) -> Result<Option<String>, Error> {
-    let mut differences = BTreeMap::<u64, u64>::new();
-    for (encoded, sign) in [(original, 1), (decoded, u64::MAX)] {
-        for_each_key(encoded, |key| {
-            let difference = differences.entry(key.path.hash).or_default();
-            *difference = difference.wrapping_add(key.data.wrapping_mul(sign));
-        })?;
+/// Calls `write` with `output`, and fails unless the bytes decode to a value with the `original` fingerprint.
+pub(crate) fn verify<T: Serialize + DeserializeOwned + 'static>(
+    original: Fingerprint<T>,
+    output: &mut dyn Write,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let read_back = |source: &mut dyn Read| fingerprint(&read::<T>(source, None)?);
+    match write_and_verify(output, write, read_back)? {
+        Ok(decoded) if decoded == original => Ok(()),
+        Ok(_) => Err(io::Error::other(EncodingError::RoundTripMismatch(OTHER_VALUE.into()))),
+        Err(error) => Err(io::Error::other(not_preserved(error.into()))),
     }
-    let mut first = None;
-    for_each_key(original, |key| {
-        if first.is_none() && differences[&key.path.hash] != 0 {
-            first = Some(key.path.text());
-        }
-    })?;
-    Ok(first)
 }
 
 /// Decodes a value, and adds to `residue` what its type may have dropped.
@@ -105,7 +81,5 @@ pub(super) fn read<T: DeserializeOwned>(
     source: &mut dyn Read,
     residue: Option<&mut Residue>,
 ) -> Result<T, Error> {
-    let lent = Lent::default();
-    let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
-    Deserializer::new(Input::Stream { stream, last_lent: &lent, residue })?.read_all()
+    Deserializer::new(Input::stream(source, &Lent::default(), residue))?.read_all()
 }

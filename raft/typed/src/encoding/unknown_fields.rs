@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use super::{
     error::{EncodingError, Error},
     keys::{Key, KeyCounts, for_each_key},
+    probe::{PROBE, accepts_any_json, replace},
 };
 
-/// Replaces a value to test whether the type reads it. This is a byte string that is not UTF-8, which most types reject.
-const PROBE: &[u8] = b"\x46\xffprobe";
+/// A key that no type knows.
+const OTHER_NAME: &[u8] = b"\x66\0probe";
 
 /// The most paths that are probed because none of their keys reappears. Each entry of a map has paths of its own, so
 /// without a limit, the cost could be quadratic. The limit hides no field of a newer application version: that version
@@ -51,16 +52,23 @@ pub(super) fn require_none_ignored(
             // Some variants of an enum know this key, so a probe says nothing about its other occurrences.
             Some(_) => true,
         };
-        if must_probe
-            && decodes_the_same(&[&original[..key.value.start], PROBE, &original[key.value.end..]].concat())
-        {
+        if must_probe && is_ignored(original, key, &decodes_the_same) {
             first.offer(key);
         }
     })?;
     first.into_result()
 }
 
-/// The position and the path of the first unknown key in the encoding, which encloses any others that it overlaps.
+fn is_ignored(original: &[u8], key: &Key<'_>, decodes_the_same: impl Fn(&[u8]) -> bool) -> bool {
+    if decodes_the_same(&replace(original, key.value.clone(), PROBE)) {
+        return true;
+    }
+    // An entry that a duplicate key overwrites accepts any value too, but shows once it has a name of its own.
+    decodes_the_same(&replace(original, key.start..key.value.start, OTHER_NAME))
+        && accepts_any_json(original, key, &decodes_the_same)
+}
+
+/// The position and the name of the first unknown key in the encoding, which encloses any others that it overlaps.
 #[derive(Default)]
 struct FirstKey(Option<(usize, String)>);
 
@@ -71,13 +79,13 @@ impl FirstKey {
 
     fn offer(&mut self, key: &Key<'_>) {
         if self.would_take(key) {
-            self.0 = Some((key.value.start, key.path.text()));
+            self.0 = Some((key.value.start, key.path.name().into()));
         }
     }
 
     fn into_result(self) -> Result<(), Error> {
         match self.0 {
-            Some((_, path)) => Err(EncodingError::UnknownField(path.into()).into()),
+            Some((_, name)) => Err(EncodingError::UnknownField(name.into()).into()),
             None => Ok(()),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     io, panic,
     sync::{
         Arc,
@@ -21,6 +21,9 @@ use quorate::{
 use serde::{Deserialize, Serialize, Serializer, ser::Error as _};
 
 use crate::support::{nodes::*, *};
+
+/// The size of a state that is snapshotted from a clone.
+const LARGE: usize = 3 << 20;
 
 /// A number that its clones share.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -41,6 +44,7 @@ impl From<Shared> for u64 {
 
 thread_local! {
     static CLONES: Cell<u32> = const { Cell::new(0) };
+    static SERIALIZATIONS: Cell<u32> = const { Cell::new(0) };
 }
 
 /// A field that counts its clones, and fails in the way that it names.
@@ -195,8 +199,7 @@ fn snapshot_of_a_changing_state_names_shared_data() {
     }
 
     simulate(|| {
-        // The state is too large for the check of the first commands.
-        let faulty = Faulty("x".repeat(40_000));
+        let faulty = Faulty("x".repeat(LARGE));
         let typed = without_log(Accounts { shared: [(1, 0.into())].into(), faulty, ..Accounts::default() });
         let write = typed.snapshot();
         assert_contains(&write(&mut Output(Some(typed))).unwrap_err(), "share mutable data");
@@ -215,7 +218,7 @@ fn restored_count(write: &WriteSnapshotFn) -> io::Result<u64> {
 #[test]
 fn snapshot_never_includes_a_later_command() {
     let command = encode(&Change::Shared(1)).unwrap();
-    for owned_bytes in [0, 40_000] {
+    for owned_bytes in [0, 40_000, LARGE] {
         simulate(|| {
             let faulty = Faulty("x".repeat(owned_bytes));
             let mut typed =
@@ -229,9 +232,74 @@ fn snapshot_never_includes_a_later_command() {
             });
             match first {
                 Ok(count) => assert_eq!(count, 1),
-                Err(error) => assert_contains(&error, "share mutable data"),
+                Err(error) if owned_bytes == LARGE => assert_contains(&error, "share mutable data"),
+                Err(error) => panic!("{error}"),
             }
             assert_eq!(second.unwrap(), 2);
         });
     }
+}
+
+/// Counters that clones share, next to a set that is rebuilt in a new order whenever it is serialized.
+#[derive(Clone, Serialize, Deserialize)]
+struct Table {
+    #[serde(serialize_with = "rebuild")]
+    keys: Vec<u16>,
+    padding: String,
+    counters: Vec<Shared>,
+}
+
+fn rebuild<S: Serializer>(keys: &[u16], serializer: S) -> Result<S::Ok, S::Error> {
+    SERIALIZATIONS.set(SERIALIZATIONS.get() + 1);
+    keys.iter().collect::<HashSet<_>>().serialize(serializer)
+}
+
+impl Replicated for Table {
+    type Command = usize;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, counter: usize) {
+        self.counters[counter].0.fetch_add(1, Relaxed);
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+fn table(keys: u16, padding: usize) -> Typed<Table> {
+    let counters = (0..12_000).map(|_| Shared::default()).collect();
+    let mut typed = Typed::new(Table { keys: (0..keys).collect(), padding: "x".repeat(padding), counters });
+    typed.extension().unwrap().setup(&Options::default(), &logging::discard()).unwrap();
+    typed
+}
+
+#[test]
+fn snapshot_of_a_small_state_is_exact_wherever_it_changes() {
+    simulate(|| {
+        let mut typed = table(0, 100_000);
+        let write = typed.snapshot();
+        typed.apply(EntryId::ZERO, &encode(&11_000_usize).unwrap()).unwrap();
+        let mut bytes = Vec::new();
+        write(&mut bytes).unwrap();
+        typed.restore(EntryId::ZERO, &mut &bytes[..]).unwrap();
+        assert_eq!(typed.state().counters[11_000].0.load(Relaxed), 0);
+    });
+}
+
+#[test]
+fn large_state_is_serialized_once_while_commands_wait_and_its_order_may_vary() {
+    simulate(|| {
+        let mut written = table(3_000, LARGE);
+        let mut bytes = Vec::new();
+        written.snapshot()(&mut bytes).unwrap();
+        let mut restored = table(0, 0);
+        restored.restore(EntryId::ZERO, &mut &bytes[..]).unwrap();
+        for typed in [&mut written, &mut restored] {
+            SERIALIZATIONS.set(0);
+            let write = typed.snapshot();
+            assert_eq!(SERIALIZATIONS.get(), 1);
+            write(&mut io::sink()).unwrap();
+        }
+    });
 }

@@ -14,7 +14,8 @@ use slog::debug;
 use self::{compaction::Compaction, initial::FIRST_ENTRY, streaming::StreamedSnapshots};
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
-    applier::{ApplyJob, ApplyReport},
+    StateMachine,
+    applier::{Applier, ApplyJob, ApplyReport},
     consensus::{LogIndex, RawNode, Snapshot, SnapshotSaver, Storage, StorageError},
     env::sync::Mutex,
     health::{Kind, event, raise},
@@ -68,9 +69,11 @@ impl Snapshots {
         &mut self,
         raw: &mut RawNode,
         log: &impl Storage,
+        applier: &mut Applier<impl StateMachine>,
     ) -> Result<(), StorageError> {
         self.compaction.discarded = FIRST_ENTRY;
         if initial::is_new(raw, log)? {
+            applier.begin_new_log();
             self.compaction.awaits_initial = true;
             raw.limit_apply(Some(FIRST_ENTRY));
         }

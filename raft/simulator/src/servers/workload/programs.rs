@@ -236,7 +236,11 @@ pub(super) fn check_snapshot(group: usize, view: &View, state: &dyn AnyState) {
     let Err(error) = loaded.restore(&state.encode()) else { return };
     let problem = match (other, error.downcast()) {
         (Release::Earlier, Ok(EncodingError::LostField(field))) => {
-            format!("it would lose the field `{field}`; keep a new field empty until its `VERSION` is active")
+            format!(
+                "it would lose the field `{}`; make a new field an `Option`, or give it `skip_serializing_if`, and \
+                 leave it unset until its `VERSION` is active",
+                field.trim_start_matches('.')
+            )
         }
         (_, Ok(error)) => reason(&error),
         (_, Err(error)) => error.to_string(),

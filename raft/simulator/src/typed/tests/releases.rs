@@ -257,12 +257,12 @@ fn new_alias_or_omission_in_a_tagged_command_is_detected() {
 
 /// Declares a release with this version, whose state has a field for the sum, and perhaps other fields and constants.
 macro_rules! summing_release {
-    ($name:ident, $version:literal, $sum:ident $(, $other:ident = $value:literal)? $(; $removed:literal)?) => {
+    ($name:ident, $version:literal, $sum:ident $(, $(#[$attribute:meta])? $other:ident: $type:ty = $value:expr)? $(; $removed:literal)?) => {
         #[derive(Clone, Default, Serialize, Deserialize)]
         #[serde(default)]
         struct $name {
             $sum: u64,
-            $($other: u64,)?
+            $($(#[$attribute])? $other: $type,)?
         }
 
         impl Replicated for $name {
@@ -300,11 +300,26 @@ macro_rules! summing_release {
 }
 
 summing_release!(Summing, 1, sum);
-summing_release!(Flagged, 1, sum, flag = 1);
+summing_release!(Flagged, 1, sum, flag: u64 = 1);
 summing_release!(Unflagged, 2, sum; "flag");
 summing_release!(Renamed, 2, total);
-summing_release!(WithEarlyField, 2, sum, flag = 1);
-summing_release!(WithEmptyField, 2, sum, flag = 0);
+summing_release!(WithEarlyField, 2, sum, flag: u64 = 1);
+summing_release!(WithEmptyField, 2, sum, flag: u64 = 0);
+summing_release!(WithMode, 2, sum, mode: Mode = Mode::Normal);
+summing_release!(WithOptionalMode, 2, sum, mode: Option<Mode> = None);
+summing_release!(WithOmittedMode, 2, sum, #[serde(skip_serializing_if = "Mode::is_normal")] mode: Mode = Mode::Normal);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+enum Mode {
+    #[default]
+    Normal,
+}
+
+impl Mode {
+    const fn is_normal(&self) -> bool {
+        matches!(self, Self::Normal)
+    }
+}
 
 /// Like [`upgrade_to`], for two workloads that are their own states.
 fn upgrade<O, N>() -> String
@@ -320,10 +335,21 @@ where
 #[test]
 fn state_field_that_a_release_would_lose_is_detected() {
     let found = upgrade::<Summing, Renamed>();
-    assert!(found.contains("add \"sum\" to `Replicated::REMOVED_FIELDS`"), "{found}");
+    assert!(found.contains("add \".sum\" to `Replicated::REMOVED_FIELDS`"), "{found}");
     let found = upgrade::<Summing, WithEarlyField>();
-    assert!(found.contains("`flag`; keep a new field empty"), "{found}");
+    assert!(found.contains("leave it unset until its `VERSION` is active"), "{found}");
     assert_eq!(upgrade::<Summing, WithEmptyField>(), "");
+}
+
+#[test]
+fn new_state_field_with_a_default_must_be_optional_or_omitted() {
+    let found = upgrade::<Summing, WithMode>();
+    assert!(
+        found.contains("`mode`; make a new field an `Option`, or give it `skip_serializing_if`"),
+        "{found}"
+    );
+    assert_eq!(upgrade::<Summing, WithOptionalMode>(), "");
+    assert_eq!(upgrade::<Summing, WithOmittedMode>(), "");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -11,15 +12,19 @@ use serde_json::{Value, json};
 use super::*;
 use crate::encode;
 
-/// Returns the field that `T` would lose from `state`. Listing that field as removed must let the state load.
+/// Returns the field that `T` would lose from `state`, without a leading dot. Following the error's advice must let the
+/// state load.
 fn lost<T: Serialize + DeserializeOwned + 'static>(
     state: &(impl Serialize + DeserializeOwned),
 ) -> Option<String> {
     let bytes = encode(state).unwrap();
     let error = read_state::<T>(&mut &bytes[..], &[]).err()?;
     let Ok(EncodingError::LostField(name)) = error.downcast() else { panic!("another error") };
-    assert!(read_state::<T>(&mut &bytes[..], &[&name]).is_ok(), "{name}");
-    Some(name.to_string())
+    assert!(
+        read_state::<T>(&mut &bytes[..], Box::leak(Box::new([&*name.to_string().leak()]))).is_ok(),
+        "{name}"
+    );
+    Some(name.trim_start_matches('.').to_owned())
 }
 
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -97,10 +102,100 @@ fn field_with_data_is_named_however_it_is_embedded() {
 
 #[test]
 fn empty_and_aliased_fields_are_not_lost() {
-    let zero = serde_json::to_value(Duration::ZERO).unwrap();
-    for empty in [json!(null), json!(0), json!(0.0), json!(false), json!(""), json!([[], 0]), zero] {
+    for empty in [json!(null), json!(0), json!(0.0), json!(false), json!(""), json!([]), json!({})] {
         assert_eq!(lost_from(&json!({ "title": "ann", "cents": 450, "balance": empty })), None);
+        assert_eq!(lost_from(&json!({ "balance": empty })), None);
     }
+}
+
+#[test]
+fn collection_of_empty_values_is_data() {
+    let zero = serde_json::to_value(Duration::ZERO).unwrap();
+    let accounts = json!({ "ann": { "balance": 0 }, "bob": { "balance": 0 } });
+    for data in [json!([0]), json!([null]), json!([[]]), json!([{}]), json!({ "ann": null }), accounts, zero]
+    {
+        assert_eq!(lost_from(&json!({ "name": "ann", "balance": data })).unwrap(), "balance");
+        assert_eq!(lost_from(&json!({ "balance": data })).unwrap(), "balance");
+    }
+    fn field<T>(value: T) -> BTreeMap<String, T> {
+        BTreeMap::from([("jobs".to_owned(), value)])
+    }
+    assert_eq!(lost::<Account>(&field(vec![0_u8; 15])).unwrap(), "jobs");
+    assert_eq!(lost::<Untagged>(&field(BTreeMap::from([(7, 0)]))).unwrap(), "jobs");
+    assert_eq!(lost::<Account>(&field(Vec::<u8>::new())), None);
+}
+
+#[test]
+fn aliased_collection_of_empty_values_is_not_lost() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Renamed<T> {
+        V1 {
+            #[serde(alias = "old")]
+            new: T,
+        },
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Grown {
+        balance: u64,
+        #[serde(default)]
+        a_new_field: Duration,
+    }
+    let state = |old| json!({ "type": "V1", "old": old });
+    let account = json!({ "balance": 0 });
+    assert_eq!(lost::<Renamed<Vec<u8>>>(&state(json!([0, 0]))), None);
+    assert_eq!(lost::<Renamed<Vec<Grown>>>(&state(json!([account, account]))), None);
+    assert_eq!(
+        lost::<Renamed<HashMap<String, Grown>>>(&state(json!({ "ann": account, "bob": account }))),
+        None
+    );
+}
+
+#[test]
+fn name_with_a_dot_matches_only_at_the_top_level() {
+    #[derive(Serialize, Deserialize)]
+    struct Shop {
+        users: Vec<Account>,
+    }
+    let load = |state: &Value, removed| {
+        let error = read_state::<Shop>(&mut &encode(state).unwrap()[..], removed).err()?;
+        Some(error.to_string())
+    };
+    let own = json!({ "note": "a", "users": [{}] });
+    let both = json!({ "note": "a", "users": [{ "note": "b" }] });
+    let error = load(&own, &[]).unwrap();
+    assert!(error.contains("the field `note`") && error.contains(r#"add ".note" to"#), "{error}");
+    assert_eq!(load(&own, &[".note"]), None);
+    assert!(load(&both, &[".note"]).unwrap().contains(r#"add "note" to"#));
+    assert_eq!(load(&both, &["note"]), None);
+}
+
+#[test]
+fn migration_inside_a_tag_loads_once_its_old_field_is_listed() {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        New { cents: u64 },
+        Old { dollars: u64 },
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "Stored")]
+    struct Price {
+        cents: u64,
+    }
+    impl From<Stored> for Price {
+        fn from(stored: Stored) -> Self {
+            match stored {
+                Stored::New { cents } => Self { cents },
+                Stored::Old { dollars } => Self { cents: 100 * dollars },
+            }
+        }
+    }
+    let bytes = encode(&json!({ "tea": { "dollars": 4 } })).unwrap();
+    let load = |removed| read_state::<BTreeMap<String, Price>>(&mut &bytes[..], removed);
+    let error = load(&[]).map(drop).unwrap_err().to_string();
+    assert!(error.contains(r#"`#[serde(from)]` converts it, add "dollars" to"#), "{error}");
+    assert_eq!(load(&["dollars"]).unwrap()["tea"].cents, 400);
 }
 
 #[test]
@@ -149,4 +244,44 @@ fn plain_state_is_loaded_without_a_copy_of_its_bytes() {
     let checked =
         allocation_counter::measure(|| drop(read_state::<Vec<Account>>(&mut &bytes[..], &[]))).bytes_max;
     assert!(checked <= plain + 1_000, "{checked} bytes instead of {plain}");
+}
+
+#[test]
+fn tagged_records_are_decoded_once_even_if_they_gain_a_field() {
+    static DECODES: AtomicUsize = AtomicUsize::new(0);
+    fn count<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+        DECODES.fetch_add(1, Ordering::Relaxed);
+        String::deserialize(deserializer)
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    enum Mode {
+        #[default]
+        Normal,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Record {
+        User {
+            #[serde(deserialize_with = "count")]
+            name: String,
+            #[serde(default)]
+            mode: Mode,
+        },
+    }
+    #[derive(Serialize, Deserialize)]
+    struct State {
+        accounts: BTreeMap<String, Account>,
+        records: HashMap<String, Record>,
+    }
+    for record in
+        [json!({ "type": "User", "name": "ann", "mode": "Normal" }), json!({ "type": "User", "name": "ann" })]
+    {
+        let records: Value = (0..1_000).map(|key| (key.to_string(), record.clone())).collect();
+        DECODES.store(0, Ordering::Relaxed);
+        assert_eq!(
+            lost::<State>(&json!({ "accounts": { "1": { "name": "bob" } }, "records": records })),
+            None
+        );
+        assert_eq!(DECODES.load(Ordering::Relaxed), 1_000);
+    }
 }

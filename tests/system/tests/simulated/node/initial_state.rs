@@ -316,3 +316,54 @@ fn node_without_automatic_snapshots_takes_no_initial_snapshot() {
         assert_eq!(snapshot_index(&nodes, N1), LogIndex::ZERO);
     });
 }
+
+/// Sells seats up to a capacity that snapshots do not store.
+#[derive(Clone, Serialize, Deserialize)]
+struct Hall {
+    sold: u32,
+    #[serde(skip)]
+    capacity: u32,
+}
+
+impl Replicated for Hall {
+    type Command = ();
+    type Reply = u32;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) -> u32 {
+        self.sold += u32::from(self.sold < self.capacity);
+        self.sold
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+/// Starts node 1 with 100 seats, and tries to sell three. Returns how many are sold in all.
+fn run_hall(nodes: &Nodes) -> u32 {
+    let node = nodes.launch(N1, Typed::new(Hall { sold: 0, capacity: 100 }));
+    [(); 3].map(|()| outcome(node.handle().propose(encode(&()).unwrap())).into_result().unwrap())[2]
+}
+
+#[test]
+fn skipped_field_has_its_default_from_the_first_run_on() {
+    simulate(|| {
+        let nodes = Nodes::new(1);
+        assert_eq!([run_hall(&nodes), run_hall(&nodes)], [0, 0]);
+
+        let nodes = Nodes::new(1);
+        nodes.disk(N1).fail_in(Method::Save, || StorageError::Full(std::io::ErrorKind::StorageFull.into()));
+        assert_eq!(run_hall(&nodes), 0, "a node whose snapshot fails must agree with its peers");
+    });
+}
+
+#[test]
+fn skipped_field_is_kept_for_a_log_without_a_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::new(1);
+        nodes.options.compact_after_bytes = usize::MAX;
+        assert_eq!(run_hall(&nodes), 3);
+        nodes.options = Options::default();
+        assert_eq!(run_hall(&nodes), 6);
+    });
+}

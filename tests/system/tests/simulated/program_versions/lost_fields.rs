@@ -40,9 +40,9 @@ macro_rules! account {
 
 account!(Old, balance);
 account!(Renamed, cents);
-account!(Removed, cents, "balance");
+account!(Removed, cents, ".balance");
 
-const ADVICE: &str = "add \"balance\" to `Replicated::REMOVED_FIELDS`";
+const ADVICE: &str = "add \".balance\" to `Replicated::REMOVED_FIELDS`";
 
 #[test]
 fn server_stops_at_a_lost_field_and_the_right_build_finds_all_data() {

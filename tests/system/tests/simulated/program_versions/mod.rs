@@ -5,6 +5,7 @@
 mod clients;
 mod lost_fields;
 mod mixed;
+mod new_fields;
 mod switch;
 mod version_1;
 mod version_2;
