@@ -122,11 +122,6 @@ impl<S: Replicated> Extension for PanicSafe<S> {
         Ok(setup)
     }
 
-    fn begin_new_log(&mut self) {
-        self.state.begin_new_log();
-        self.backup.replace(Backup::of(&self.state));
-    }
-
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {
         let is_applied = self.state.intercept(entry)?;
         if is_applied {

@@ -22,7 +22,7 @@ use serde::Serialize;
 use slog::{Logger, error};
 
 use crate::{
-    EncodingError, Replicated, decode,
+    EncodingError, Replicated,
     encoding::{
         Fingerprint, WriteError, fingerprint, read_state, sample, state_to_vec, verify, write, write_verified,
     },
@@ -127,17 +127,6 @@ impl CloneCheck {
         let state = read_state(&mut counted, R::REMOVED_FIELDS)?;
         self.note_size(u64::MAX - counted.limit());
         Ok(state)
-    }
-
-    /// Returns `state` as a restart would restore it from a snapshot, or `None` if no snapshot of it can succeed.
-    pub(crate) fn round_trip<R: Replicated>(&self, state: &R) -> Option<R> {
-        let round_trip = || {
-            let Encoded { bytes, fingerprint: original } = Encoded::new(state, usize::MAX).ok()?;
-            self.note_size(bytes.len() as u64);
-            let restored: R = decode(&bytes).ok()?;
-            if original.is_none() || fingerprint(&restored).ok() == original { Some(restored) } else { None }
-        };
-        catch_unwind(AssertUnwindSafe(round_trip)).ok()?
     }
 
     fn note_size(&self, bytes: u64) {

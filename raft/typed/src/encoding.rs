@@ -46,7 +46,6 @@ use self::{
     input::Input,
     limits::Limits,
     normalization::require_read,
-    probe::decodes_to,
     serializer::{Overflow, serialize},
     unknown_fields::{require_all_reappear, require_none_ignored},
 };
@@ -197,7 +196,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let (command, reencoded) = decode_and_reencode::<T>(bytes, Limits::VALUE)?;
     if let Some(reencoded) = reencoded {
-        require_none_ignored(bytes, &reencoded, decodes_to(fingerprint(&command)?, bytes))?;
+        require_none_ignored(bytes, &reencoded, fingerprint(&command)?)?;
     }
     Ok(command)
 }

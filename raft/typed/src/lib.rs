@@ -53,10 +53,10 @@
 //! ```
 //!
 //! # Large states
-//! A state of up to 1 MiB is encoded for a snapshot on the state machine's thread. A larger one is cloned there, and the
-//! clone is encoded on another thread. No commands are applied during cloning, and
-//! [verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state. `docs/guide/operations.md` says how
-//! much memory to allow. Three kinds of types need more:
+//! To take a snapshot, the library clones the state on the state machine's thread, while no commands are applied. A
+//! state within 1 MiB is encoded there too, unless its last snapshot was larger. Otherwise, the clone is encoded on
+//! another thread. [Verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state.
+//! `docs/guide/operations.md` says how much memory to allow. Three kinds of types need more:
 //!
 //! - If a type deserializes from a borrowed string, as `SmolStr` does, its strings are in memory once more while a
 //!   snapshot is decoded. Use `String` or `Arc<str>` for large values.
@@ -82,8 +82,8 @@
 //!
 //! - it is a new command or a query that would take more than 320 MiB when decoded, or has more than 1,250,000 lists,
 //!   maps and structs inside `tag`, `untagged`, `flatten` or a `Value`. The memory is estimated from the sizes of its
-//!   types, and a non-empty map may count as 512 bytes. The limit keeps a small request from exhausting a server's
-//!   memory;
+//!   types. A non-empty map counts as at least 512 bytes, and a non-empty B-tree as at least 11 elements. The limit
+//!   keeps a small request from exhausting a server's memory;
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
@@ -96,7 +96,8 @@
 //! Some types **normalize** a float or a string that they read, for example by rounding a decimal. Such a difference is
 //! accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself round-trips
 //! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
-//! replica would otherwise diverge.
+//! replica would otherwise diverge. If a value has both such a difference and `tag`, `untagged`, `flatten` or a `Value`,
+//! proving that the type read it takes several more decodings.
 //!
 //! | rejected value | consequence |
 //! |---|---|
@@ -138,7 +139,7 @@
 //!   decoded.
 //! - **In a state, a new field is an `Option`, or has `skip_serializing_if`.** Leave it unset while older binaries run,
 //!   because they stop at a snapshot that they would lose data from. They cannot tell a default from data if it is an
-//!   enum variant, a `Duration` or a decimal, for example. To remove a field from a state, list it in
+//!   enum variant, a struct, a `Duration` or a decimal. To remove a field from a state, list it in
 //!   [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
 //! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
 //!   `skip_serializing_if`, so that older servers accept commands that do not use it.

@@ -89,8 +89,8 @@ impl Header {
 
 impl<R: Replicated> Typed<R> {
     /// Creates a state machine with the initial `state` of a new cluster. A node ignores it once it has a snapshot:
-    /// see [`Node::start`](quorate_node::Node::start). A new node starts from the state as that snapshot restores it, so
-    /// a `#[serde(skip)]` field has its default value from the first run on.
+    /// see [`Node::start`](quorate_node::Node::start). A new node that snapshots the state also restores it at once, so a
+    /// `#[serde(skip)]` field has its default value from the first run on.
     #[must_use]
     pub fn new(state: R) -> Self {
         Self {
@@ -201,13 +201,8 @@ impl<R: Replicated> Extension for Typed<R> {
         self.has_clock = true;
         self.clone_check = CloneCheck::new(logger);
         let stamp = |command: Bytes, time, epoch| Header { time, epoch }.before(&command);
-        Ok(Setup { checks: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
-    }
-
-    fn begin_new_log(&mut self) {
-        if let Some(restored) = self.clone_check.round_trip(&self.state) {
-            self.state = restored;
-        }
+        let clock = LogClock::new(stamp, Bytes::new, |_| true);
+        Ok(Setup { checks: None, clock: Some(clock), restores_initial_state: true })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {

@@ -20,6 +20,8 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+
 use self::{
     activity::{Activity, Call},
     checkpoint::checkpoint_marker,
@@ -144,6 +146,8 @@ pub(crate) struct Applier<S: StateMachine> {
     pub(crate) applied_id: EntryId,
     /// The last entry passed to the state machine. Most state machines see only commands and snapshots.
     last_seen: LogIndex,
+    /// The snapshot that a new node [has restored](Self::restore_initial_state), until its first one begins.
+    initial_snapshot: Option<Bytes>,
     /// Whether this is an [on-disk state machine](StateMachine::recover).
     pub(crate) is_durable: bool,
     /// See [`Options::epoch`](crate::Options::epoch).
@@ -206,6 +210,7 @@ impl<S: StateMachine> Applier<S> {
             applying: None,
             applied_id: EntryId::ZERO,
             last_seen: LogIndex::ZERO,
+            initial_snapshot: None,
             is_durable: false,
             epoch: options.epoch,
             imported_epoch: 0,
@@ -226,13 +231,6 @@ impl<S: StateMachine> Applier<S> {
         let report = self.state_machine.extension().map(|extension| extension.report()).unwrap_or_default();
         let epoch = report.epoch.max(self.epoch).max(self.imported_epoch);
         Report { epoch, ..report }
-    }
-
-    /// See [`Extension::begin_new_log`](crate::state_machine::extension::Extension::begin_new_log).
-    pub(crate) fn begin_new_log(&mut self) {
-        if let Some(extension) = self.state_machine.extension() {
-            extension.begin_new_log();
-        }
     }
 
     /// Removes the header from a snapshot's data, if there is one, and adopts its epoch.
@@ -275,10 +273,24 @@ impl<S: StateMachine> Applier<S> {
         let open = || wait_for_descriptor(|| data.open());
         let mut contents = Component::Storage.call(open).map_err(StorageError::Io)?;
         self.state_machine.restore(last, &mut *contents).map_err(RestoreError::new)?;
+        self.initial_snapshot = None;
         self.applied_id = last;
         self.last_seen = last.index;
         self.state_machine.end_batch().map_err(StateError::new)?;
         Ok(self.sync()?)
+    }
+
+    /// Replaces the state of a new node with what a restart will restore from its initial snapshot. If no snapshot of
+    /// the state succeeds, the node reports that when it takes its first, and a restart begins with the same state.
+    pub(crate) fn restore_initial_state(&mut self) -> Result<(), StartError> {
+        let mut bytes = Vec::new();
+        let write = AssertUnwindSafe(|| self.state_machine.snapshot()(&mut bytes));
+        if matches!(catch_unwind(write), Ok(Ok(()))) {
+            let bytes = Bytes::from(bytes);
+            self.restore(EntryId::ZERO, &bytes.clone().into())?;
+            self.initial_snapshot = Some(bytes);
+        }
+        Ok(())
     }
 
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
@@ -407,6 +419,11 @@ impl<S: StateMachine> Applier<S> {
         if self.failure().is_some() {
             // The driver requested the snapshot before it learned of the failure.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
+        }
+        if let Some(bytes) = self.initial_snapshot.take()
+            && self.last_seen == LogIndex::ZERO
+        {
+            return Ok(Box::new(move |output| output.write_all(&bytes)));
         }
         if self.is_durable && plan.saver.is_some() {
             let sync = self.syncer.as_ref().and_then(|syncer| syncer.latest.clone());

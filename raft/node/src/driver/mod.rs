@@ -165,8 +165,9 @@ impl Driver {
             raw,
             context,
         };
-        if records_initial_state {
-            driver.snapshots.record_initial_state(&mut driver.raw, &log, &mut applier)?;
+        let is_new = records_initial_state && driver.snapshots.record_initial_state(&mut driver.raw, &log)?;
+        if is_new && setup.restores_initial_state {
+            applier.restore_initial_state()?;
         }
         Ok((driver, applier))
     }

@@ -35,10 +35,6 @@ pub trait Extension {
     /// An error prevents the node from starting.
     fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError>;
 
-    /// Called after [`setup`](Self::setup) if the log has no command, and the node is about to snapshot its initial
-    /// state. A restart restores that snapshot, so the state must now become what `restore` would make of it.
-    fn begin_new_log(&mut self) {}
-
     /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
     /// extension applied the entry itself, without a reply. An on-disk state machine then stores the
     /// entry's ID as it would a command's.
@@ -63,7 +59,7 @@ pub trait Extension {
     }
 }
 
-/// How the node treats commands before they are in the log.
+/// How the node treats the initial state, and commands before they are in the log.
 #[derive(Default)]
 pub struct Setup {
     /// Overrides the state machine's checks. Those functions have no `self`, so use this if the checks depend on the
@@ -71,6 +67,9 @@ pub struct Setup {
     pub checks: Option<Checks>,
     /// The clock that a leader uses to timestamp commands, if the state machine measures time.
     pub clock: Option<LogClock>,
+    /// Whether a new node restores the snapshot of its initial state at once, as a restart would, because snapshots may
+    /// omit parts of the state.
+    pub restores_initial_state: bool,
 }
 
 /// State machine information that the node reads after each batch.

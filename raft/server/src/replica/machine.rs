@@ -582,7 +582,7 @@ impl Extension for ReplicaMachine {
             let stamp = |command, time, _epoch| stamp(command, time);
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         });
-        Ok(Setup { checks: Some(self.state.state_type.checks), clock })
+        Ok(Setup { checks: Some(self.state.state_type.checks), clock, ..Setup::default() })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, DatabaseError> {

@@ -112,12 +112,13 @@ pub(super) fn shape<T: Serialize>(value: &T) -> Result<(Fingerprint<T>, u64), Er
 /// The second part of a [`shape`] covers this many bytes of one string, which is enough to tell it from a default.
 const SHAPE_PREFIX: usize = 64;
 
-/// Returns the [`text_hash`] of each field name and variant name in `value`. An encoding does not tell those from the
-/// keys of collections.
-pub(super) fn field_names<T: Serialize>(value: &T) -> Result<BTreeSet<u64>, Error> {
-    let mut hasher = Hasher::<true> { lists_names: true, ..Hasher::new(Limits::VALUE) };
-    hasher.hash_of(START, value)?;
-    Ok(hasher.layout)
+/// Returns the [`text_hash`] of each field name and variant name in a `value` that was just decoded. An encoding does
+/// not tell those from the keys of collections.
+pub(super) fn field_names<T: Serialize>(value: &T) -> BTreeSet<u64> {
+    let mut hasher = Hasher::<true> { lists_names: true, ..Hasher::new(Limits::NONE) };
+    // A name that is missing after an error only makes its site coarser.
+    let _hash = hasher.hash_of(START, value);
+    hasher.layout
 }
 
 /// Returns the hash that a fingerprint has for this string as a map key.

@@ -48,7 +48,8 @@ pub(super) enum Content {
 pub(super) struct Key<'a> {
     pub(super) path: &'a Path<'a>,
     pub(super) content: Content,
-    /// The position of the key in the encoding. Positions are 0 in a stream.
+    /// The positions of the map, the key and the value in the encoding. Positions are 0 in a stream.
+    pub(super) map_start: usize,
     pub(super) start: usize,
     pub(super) value: Range<usize>,
     /// The sum of the hashes of the data in the value, except for data that has keys of its own. If a list has only
@@ -188,7 +189,7 @@ pub(super) fn for_each_key_by_site(
     let length = if let Input::Slice(encoded) = input { encoded.len() } else { 0 };
     let root = Path { parent: None, name: &[], name_hash: 0, hash: 0, site: 0, is_untyped: false };
     let mut walk = Walk { length, fields, is_untyped: length == 0, visit: &mut visit };
-    walk.value(&mut Deserializer::new(input)?, &root, 0).map(drop)
+    walk.value(&mut Deserializer::new(input)?, &root, 0, 0).map(drop)
 }
 
 struct Walk<'a> {
@@ -233,18 +234,19 @@ impl Walk<'_> {
         Path { parent: Some(map), name, name_hash, hash, site, is_untyped: self.is_untyped }
     }
 
-    /// Reads the value of the key at `path`, which starts at `start`.
+    /// Reads the value of the key at `path`.
     fn value(
         &mut self,
         items: &mut Deserializer<'_>,
         path: &Path<'_>,
+        map_start: usize,
         start: usize,
     ) -> Result<Content, Error> {
         let value_start = self.position(items)?;
         let Item { content, data, inner_name, maps } = self.item(items, path)?;
         let value = value_start..self.position(items)?;
         let inner_name = if content == Content::Empty { inner_name } else { None };
-        (self.visit)(&Key { path, content, start, value, data, inner_name, maps });
+        (self.visit)(&Key { path, content, map_start, start, value, data, inner_name, maps });
         Ok(content)
     }
 
@@ -287,6 +289,7 @@ impl Walk<'_> {
 
     fn map(&mut self, items: &mut Deserializer<'_>, map: &Path<'_>) -> Result<Item, Error> {
         let mut whole = Item { maps: 1, ..Item::EMPTY };
+        let map_start = self.position(items)?;
         items.for_each_element(|items| {
             let start = self.position(items)?;
             let mut buffer = [0; SHORT_END];
@@ -298,7 +301,7 @@ impl Walk<'_> {
                 OTHER_KEY.into()
             };
             let path = self.join(map, &name);
-            whole.content = whole.content.max(self.value(items, &path, start)?);
+            whole.content = whole.content.max(self.value(items, &path, map_start, start)?);
             if self.is_untyped {
                 whole.add_name(path.name_hash);
             }

@@ -16,6 +16,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    BUFFER_BYTES,
     digest::field_names,
     error::{EncodingError, Error},
     input::{Input, Lent},
@@ -53,7 +54,12 @@ fn find_lost_field<T: Serialize + DeserializeOwned + 'static>(
     original: &Residue,
     removed_fields: &'static [&'static str],
 ) -> Result<Option<String>, Error> {
-    let layout = Layout { fields: field_names(state)?, removed_fields };
+    let mut layout = Layout { fields: BTreeSet::new(), removed_fields };
+    // A small residue without data is not worth a pass over the state.
+    if original.bytes.len() < BUFFER_BYTES && layout.sums(Input::Slice(&original.bytes))?.is_empty() {
+        return Ok(None);
+    }
+    layout.fields = field_names(state);
     let sums = layout.sums(Input::Slice(&original.bytes))?;
     if sums.is_empty() {
         return Ok(None);

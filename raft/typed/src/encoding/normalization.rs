@@ -3,7 +3,10 @@
 //! **A type may normalize only what it has read.** Each [site](super::keys::Path::site) at which the decoded value
 //! differs is therefore [probed](super::probe).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasherDefault, DefaultHasher},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -13,7 +16,7 @@ use super::{
     input::Input,
     keys::{for_each_key, for_each_key_by_site, hash},
     limits::Limits,
-    probe::{accepts_any_json, decodes_to},
+    probe::Prober,
     to_vec,
 };
 
@@ -23,26 +26,28 @@ pub(super) fn require_read<T: Serialize + DeserializeOwned>(
     decoded: T,
 ) -> Result<(), EncodingError> {
     let reencoded = to_vec(&decoded, usize::MAX, Limits::VALUE)?;
-    let fields = field_names(&decoded)?;
-    let decodes_the_same = decodes_to(fingerprint(&decoded)?, &reencoded);
+    let fields = field_names(&decoded);
+    let expected = fingerprint(&decoded)?;
     drop(decoded);
 
     // Two variants of a tagged enum may share a site, and only one of them read it. So probe a changed value in both
     // encodings, and empty values, which most defaults are, apart from others.
     let encodings = [(original, 1), (&reencoded, -1)];
-    let mut surplus = BTreeMap::<u64, i64>::new();
+    #[cfg_attr(
+        not(test),
+        expect(clippy::disallowed_types, reason = "its hasher is fixed, and it is not iterated")
+    )]
+    let mut surplus = std::collections::HashMap::<u64, i64, BuildHasherDefault<DefaultHasher>>::default();
     for (encoded, sign) in encodings {
         for_each_key(encoded, |key| *surplus.entry(hash(key.path.hash, key.data)).or_default() += sign)?;
     }
     let mut probed = BTreeSet::new();
     let mut ignored = None;
     for (encoded, sign) in encodings {
+        let prober = Prober::new(encoded, expected);
         for_each_key_by_site(Input::Slice(encoded), &fields, |key| {
             let has_changed = surplus[&hash(key.path.hash, key.data)].signum() == sign;
-            if has_changed
-                && probed.insert((sign, key.path.site, key.content))
-                && accepts_any_json(encoded, key, &decodes_the_same)
-            {
+            if has_changed && probed.insert((sign, key.path.site, key.content)) && prober.is_ignored(key) {
                 ignored.get_or_insert_with(|| reason(format_args!("decoding ignores `{}`", key.path.name())));
             }
         })?;

@@ -150,6 +150,19 @@ fn value_that_decoding_ignores_is_refused() {
 }
 
 #[test]
+fn value_that_is_normalized_to_a_fallback_is_sent() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Command {
+        Greet {
+            #[serde(default, deserialize_with = "request_tests::language")]
+            language: String,
+        },
+    }
+    assert_eq!(refusal(&Command::Greet { language: "xx".to_owned() }), None);
+}
+
+#[test]
 fn normalized_values_do_not_hide_an_ignored_one() {
     let zero = || Amount("-0.00".to_owned());
     let prices = Step::Prices { prices: (0..1_000).map(|key| (key.to_string(), zero())).collect() };

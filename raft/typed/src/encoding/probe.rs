@@ -1,13 +1,14 @@
-//! Tests whether a type reads a value, by decoding it with another value in its place.
+//! Tests whether a type reads a key, by decoding a value in which that key's entry is changed.
 
-use std::{cell::LazyCell, ops::Range};
+use std::{cell::OnceCell, ops::Range};
 
+use cbor4ii::core::types::Map;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Fingerprint, decode, fingerprint, keys::Key};
+use super::{Fingerprint, decode, fingerprint, input::Input, keys::Key};
 
 /// A byte string that is not UTF-8, which most types reject.
-pub(super) const PROBE: &[u8] = b"\x46\xffprobe";
+const PROBE: &[u8] = b"\x46\xffprobe";
 
 /// Values of each JSON type. A type that reads a value rejects the first of these, unless it tolerates anything. Then
 /// one of them should change its result.
@@ -22,29 +23,69 @@ const JSON_PROBES: [&[u8]; 8] = [
     b"\xf4", // false
 ];
 
-/// Returns a function that tells whether its input decodes to the `expected` value, as `encoded` should.
-///
-/// With a default such as the current time, no two results are the same. Any result then counts as the same, so only
-/// an error shows that a probe was read.
-pub(super) fn decodes_to<T: Serialize + DeserializeOwned>(
+/// A key that no type knows.
+const OTHER_NAME: &[u8] = b"\x66\0probe";
+
+/// The head of a map whose length follows in eight bytes.
+const LONG_MAP: u8 = 0xbb;
+
+/// Probes the keys of one encoded `T`.
+pub(super) struct Prober<'a, T> {
+    encoded: &'a [u8],
+    /// What `encoded` has decoded to.
     expected: Fingerprint<T>,
-    encoded: &[u8],
-) -> impl Fn(&[u8]) -> bool {
-    let result = |bytes: &[u8]| fingerprint(&decode::<T>(bytes).ok()?).ok();
-    let is_repeatable = LazyCell::new(move || result(encoded) == Some(expected));
-    move |bytes| result(bytes).is_some_and(|decoded| decoded == expected || !*is_repeatable)
+    /// Whether it does so every time. With a default such as the current time, no two results are the same.
+    is_repeatable: OnceCell<bool>,
 }
 
-pub(super) fn replace(encoded: &[u8], range: Range<usize>, item: &[u8]) -> Vec<u8> {
-    [&encoded[..range.start], item, &encoded[range.end..]].concat()
-}
+impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
+    pub(super) const fn new(encoded: &'a [u8], expected: Fingerprint<T>) -> Self {
+        Self { encoded, expected, is_repeatable: OnceCell::new() }
+    }
 
-/// Returns whether `encoded` `decodes_the_same` with any JSON value for `key`. Unlike [`PROBE`], this works for a type
-/// that is converted from a `serde_json::Value`, which rejects bytes even where the type ignores them.
-pub(super) fn accepts_any_json(
-    encoded: &[u8],
-    key: &Key<'_>,
-    decodes_the_same: impl Fn(&[u8]) -> bool,
-) -> bool {
-    JSON_PROBES.iter().all(|probe| decodes_the_same(&replace(encoded, key.value.clone(), probe)))
+    /// Returns whether the type ignores the value of `key`. Most types disprove that with the first probe.
+    pub(super) fn is_ignored(&self, key: &Key<'_>) -> bool {
+        decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_ok()
+            && !self.is_field(key)
+            && self.ignores_any_value(key)
+    }
+
+    /// Returns whether the type rejects a second copy of `key`. A derived struct does so for exactly the fields that it
+    /// reads, even if it accepts any value for them.
+    pub(super) fn is_field(&self, key: &Key<'_>) -> bool {
+        // The value as a whole is in no map, and is always read.
+        let mut input = Input::Slice(&self.encoded[key.map_start..]);
+        let (Ok(length), Input::Slice(entries)) = (Map::len(&mut input), input) else { return true };
+        let mut bytes = self.replace(key.start..key.start, &self.encoded[key.start..key.value.end]);
+        if let Some(length) = length {
+            let head = [LONG_MAP].into_iter().chain((length as u64 + 1).to_be_bytes());
+            bytes.splice(key.map_start..self.encoded.len() - entries.len(), head);
+        }
+        decode::<T>(&bytes).is_err()
+    }
+
+    /// Returns whether the result is the same with bytes in place of the value of `key`.
+    pub(super) fn ignores_bytes(&self, key: &Key<'_>) -> bool {
+        self.decodes_the_same(&self.replace(key.value.clone(), PROBE))
+    }
+
+    /// Returns whether the result is the same with any value for `key`, which [is no field](Self::is_field). This also
+    /// works for a type that is parsed from a `serde_json::Value`, which rejects bytes even where the type ignores them.
+    pub(super) fn ignores_any_value(&self, key: &Key<'_>) -> bool {
+        let with_value = |value| self.replace(key.value.clone(), value);
+        if !self.is_repeatable.get_or_init(|| self.decodes_the_same(self.encoded)) {
+            return decode::<T>(&with_value(PROBE)).is_ok();
+        }
+        // An entry that a duplicate key overwrites accepts any value too, but shows once it has a name of its own.
+        self.decodes_the_same(&self.replace(key.start..key.value.start, OTHER_NAME))
+            && JSON_PROBES.iter().all(|probe| self.decodes_the_same(&with_value(probe)))
+    }
+
+    fn replace(&self, range: Range<usize>, item: &[u8]) -> Vec<u8> {
+        [&self.encoded[..range.start], item, &self.encoded[range.end..]].concat()
+    }
+
+    fn decodes_the_same(&self, bytes: &[u8]) -> bool {
+        decode::<T>(bytes).is_ok_and(|value| fingerprint(&value).ok() == Some(self.expected))
+    }
 }

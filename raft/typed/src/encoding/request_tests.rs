@@ -197,21 +197,21 @@ fn replay<T: Serialize + DeserializeOwned>(command: &Value) -> (Result<Value, En
 fn logged_command_may_use_an_alias_or_an_omitted_value() {
     let logged = |key| json!({ "type": "Put", "name": key, "tags": [] });
     let applied = |key| json!({ "type": "Put", "key": key, "owner": null });
-    assert_eq!(replay::<Order>(&logged(1)), (Ok(applied(1)), 6));
+    assert_eq!(replay::<Order>(&logged(1)), (Ok(applied(1)), 5));
     assert_eq!(replay::<Order>(&applied(1)), (Ok(applied(1)), 1), "nothing is missing, so nothing is probed");
 
     let tagged = json!({ "type": "Put", "key": 1, "tags": [7], "owner": null });
     let orders = |order: &dyn Fn(u8) -> Value| {
         batch(&(1..=255).map(order).chain([tagged.clone()]).collect::<Vec<_>>())
     };
-    assert_eq!(replay::<Order>(&orders(&logged)), (Ok(orders(&applied)), 6), "each path is probed once");
+    assert_eq!(replay::<Order>(&orders(&logged)), (Ok(orders(&applied)), 5), "each path is probed once");
 }
 
 #[test]
 fn logged_map_of_records_is_probed_a_bounded_number_of_times() {
     let record = |key: u32| (key.to_string(), json!({ "type": "Put", "name": 1 }));
     let (decoded, decodes) = replay::<BTreeMap<String, Order>>(&(0..1_000).map(record).collect());
-    assert_eq!((decoded.unwrap()["999"]["key"].as_u64(), decodes), (Some(1), 129));
+    assert_eq!((decoded.unwrap()["999"]["key"].as_u64(), decodes), (Some(1), 66));
 }
 
 #[test]
@@ -270,6 +270,36 @@ fn logged_field_that_is_read_but_no_longer_written_is_applied() {
     let bytes = encode(&json!({ "type": "Put", "legacy": "x" })).unwrap();
     let Command::Put { legacy } = decode_command(&bytes).unwrap();
     assert_eq!(legacy, "x");
+}
+
+/// Reads any value, and turns all but one into the same default.
+pub(super) fn language<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Ok(if Value::deserialize(deserializer)? == "de" { "de" } else { "en" }.to_owned())
+}
+
+#[test]
+fn logged_field_that_accepts_any_value_is_applied() {
+    #[derive(Serialize, Deserialize)]
+    struct Greet {
+        #[serde(alias = "lang", default = "english", deserialize_with = "language")]
+        language: String,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Traced {
+        #[serde(alias = "data")]
+        payload: Value,
+        #[serde(default = "next_trace")]
+        trace: usize,
+    }
+    fn english() -> String {
+        "en".to_owned()
+    }
+    fn next_trace() -> usize {
+        DECODES.get()
+    }
+    assert_eq!(replay::<Greet>(&json!({ "lang": "en" })).0, Ok(json!({ "language": "en" })));
+    assert_eq!(replay::<Traced>(&json!({ "data": { "a": 1 } })).0.unwrap()["payload"], json!({ "a": 1 }));
+    assert!(replay::<Traced>(&json!({ "payload": 1, "newer": 1 })).0.is_err());
 }
 
 #[test]

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Serialize, de::DeserializeOwned};
+
 use super::{
+    Fingerprint,
     error::{EncodingError, Error},
     keys::{Key, KeyCounts, for_each_key},
-    probe::{PROBE, accepts_any_json, replace},
+    probe::Prober,
 };
-
-/// A key that no type knows.
-const OTHER_NAME: &[u8] = b"\x66\0probe";
 
 /// The most paths that are probed because none of their keys reappears. Each entry of a map has paths of its own, so
 /// without a limit, the cost could be quadratic. The limit hides no field of a newer application version: that version
@@ -32,14 +32,27 @@ pub(super) fn require_all_reappear(original: &[u8], reencoded: &[u8]) -> Result<
     first.into_result()
 }
 
-/// Fails with [`EncodingError::UnknownField`] if a key in `original` does not reappear in `reencoded`, and the command
-/// `decodes_the_same` with another value there.
-pub(super) fn require_none_ignored(
+/// Fails with [`EncodingError::UnknownField`] if a key in `original` does not reappear in `reencoded`, and the type
+/// ignores its value when it decodes the `command`.
+pub(super) fn require_none_ignored<T: Serialize + DeserializeOwned>(
     original: &[u8],
     reencoded: &[u8],
-    decodes_the_same: impl Fn(&[u8]) -> bool,
+    command: Fingerprint<T>,
 ) -> Result<(), Error> {
     let counts = KeyCounts::new(original, reencoded)?;
+    let prober = Prober::new(original, command);
+    let mut fields = BTreeSet::new();
+    let mut is_ignored = |key: &Key<'_>| {
+        if prober.ignores_bytes(key) {
+            return true;
+        }
+        // The records of a map all have the same fields, so one further probe for each name is enough.
+        if fields.contains(&key.path.name_hash) || prober.is_field(key) {
+            fields.insert(key.path.name_hash);
+            return false;
+        }
+        prober.ignores_any_value(key)
+    };
     let mut probed = BTreeSet::new();
     let mut first = FirstKey::default();
     for_each_key(original, |key| {
@@ -52,20 +65,11 @@ pub(super) fn require_none_ignored(
             // Some variants of an enum know this key, so a probe says nothing about its other occurrences.
             Some(_) => true,
         };
-        if must_probe && is_ignored(original, key, &decodes_the_same) {
+        if must_probe && is_ignored(key) {
             first.offer(key);
         }
     })?;
     first.into_result()
-}
-
-fn is_ignored(original: &[u8], key: &Key<'_>, decodes_the_same: impl Fn(&[u8]) -> bool) -> bool {
-    if decodes_the_same(&replace(original, key.value.clone(), PROBE)) {
-        return true;
-    }
-    // An entry that a duplicate key overwrites accepts any value too, but shows once it has a name of its own.
-    decodes_the_same(&replace(original, key.start..key.value.start, OTHER_NAME))
-        && accepts_any_json(original, key, &decodes_the_same)
 }
 
 /// The position and the name of the first unknown key in the encoding, which encloses any others that it overlaps.

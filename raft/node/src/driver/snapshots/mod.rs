@@ -14,8 +14,7 @@ use slog::debug;
 use self::{compaction::Compaction, initial::FIRST_ENTRY, streaming::StreamedSnapshots};
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
-    StateMachine,
-    applier::{Applier, ApplyJob, ApplyReport},
+    applier::{ApplyJob, ApplyReport},
     consensus::{LogIndex, RawNode, Snapshot, SnapshotSaver, Storage, StorageError},
     env::sync::Mutex,
     health::{Kind, event, raise},
@@ -65,19 +64,18 @@ impl Snapshots {
 
     /// Makes the next snapshot remove the first entry, so that no new member replays the log onto its own initial
     /// state. If the node is new, holds back the later entries until it has taken the [initial snapshot](initial).
+    /// Returns whether it is new.
     pub(super) fn record_initial_state(
         &mut self,
         raw: &mut RawNode,
         log: &impl Storage,
-        applier: &mut Applier<impl StateMachine>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<bool, StorageError> {
         self.compaction.discarded = FIRST_ENTRY;
         if initial::is_new(raw, log)? {
-            applier.begin_new_log();
             self.compaction.awaits_initial = true;
             raw.limit_apply(Some(FIRST_ENTRY));
         }
-        Ok(())
+        Ok(self.compaction.awaits_initial)
     }
 
     /// Releases the entries that were held back for the initial snapshot, if any.

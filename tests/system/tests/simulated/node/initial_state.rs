@@ -1,10 +1,16 @@
 //! Tests that a node's state depends only on its history, and not on the state that a later start passes.
 
+use std::{cell::Cell, io::Read};
+
+use bytes::Bytes;
 use quorate::{
     Consistency, GroupId, Replicated,
-    consensus::{ChangeStep, ConfChange, EntryId, Membership, Storage as _, StorageError, StorageWriter},
+    consensus::{
+        ChangeStep, ConfChange, EntryId, Membership, Storage as _, StorageError, StorageWriter,
+        WriteSnapshotFn,
+    },
     log::{DiskLog, DiskOptions},
-    node::{Handle, StateMachine as _},
+    node::{BoxError, Handle, StateMachine, internals::Extension},
     state::{Typed, encode},
 };
 use serde::{Deserialize, Serialize};
@@ -322,7 +328,7 @@ fn node_without_automatic_snapshots_takes_no_initial_snapshot() {
 struct Hall {
     sold: u32,
     #[serde(skip)]
-    capacity: u32,
+    capacity: Cell<u32>,
 }
 
 impl Replicated for Hall {
@@ -332,7 +338,7 @@ impl Replicated for Hall {
     type Answer = ();
 
     fn apply(&mut self, (): ()) -> u32 {
-        self.sold += u32::from(self.sold < self.capacity);
+        self.sold += u32::from(self.sold < self.capacity.get());
         self.sold
     }
 
@@ -341,7 +347,7 @@ impl Replicated for Hall {
 
 /// Starts node 1 with 100 seats, and tries to sell three. Returns how many are sold in all.
 fn run_hall(nodes: &Nodes) -> u32 {
-    let node = nodes.launch(N1, Typed::new(Hall { sold: 0, capacity: 100 }));
+    let node = nodes.launch(N1, Typed::new(Hall { sold: 0, capacity: Cell::new(100) }));
     [(); 3].map(|()| outcome(node.handle().propose(encode(&()).unwrap())).into_result().unwrap())[2]
 }
 
@@ -365,5 +371,42 @@ fn skipped_field_is_kept_for_a_log_without_a_snapshot() {
         assert_eq!(run_hall(&nodes), 3);
         nodes.options = Options::default();
         assert_eq!(run_hall(&nodes), 6);
+    });
+}
+
+/// Gives its hall a capacity again after each restore.
+struct Agency(Typed<Hall>);
+
+impl StateMachine for Agency {
+    type Reply = u32;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<u32, BoxError> {
+        self.0.apply(id, command)
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot(&self) -> WriteSnapshotFn {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        self.0.restore(last, snapshot)?;
+        self.0.state().capacity.set(100);
+        Ok(())
+    }
+
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        self.0.extension()
+    }
+}
+
+#[test]
+fn wrapper_restores_the_initial_state_itself() {
+    simulate(|| {
+        let node = Nodes::new(1).launch(N1, Agency(Typed::new(Hall { sold: 0, capacity: Cell::new(100) })));
+        assert_eq!(outcome(node.handle().propose(encode(&()).unwrap())).into_result(), Ok(1));
     });
 }
