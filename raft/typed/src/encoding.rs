@@ -148,14 +148,14 @@ fn encode_with_same_shape<T: Serialize + DeserializeOwned>(
 
 /// Returns a `command` that was decoded from `bytes`, if it round-trips exactly.
 fn require_storable<T: Serialize + DeserializeOwned>(command: T, bytes: &[u8]) -> Result<T, EncodingError> {
-    let reencoded = to_vec(&command, usize::MAX, Limits::COMMAND_DEPTH)?;
+    let reencoded = to_vec(&command, usize::MAX, Limits::NEW_COMMAND)?;
     if reencoded == bytes {
         return Ok(command);
     }
     let original = fingerprint(&command)?;
     // A command can be a hundred times larger than its encoding, so keep only one copy.
     drop(command);
-    require_decodes_to(&reencoded, original, Limits::COMMAND_DEPTH)
+    require_decodes_to(&reencoded, original, Limits::NEW_COMMAND)
 }
 
 fn require_decodes_to<T: Serialize + DeserializeOwned>(

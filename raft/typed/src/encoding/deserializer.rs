@@ -16,7 +16,7 @@ use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,
     error::{EncodingError, Error},
     input::Input,
-    limits::{Budget, Collection, Level, Limits},
+    limits::{BUFFER_ITEM_BYTES, Budget, Collection, Level, Limits},
     residue::{Mark, Residue},
 };
 
@@ -43,6 +43,8 @@ pub(super) struct Deserializer<'de> {
     may_be_field: bool,
     /// Whether the next item is decoded into a pointer, such as a `Box`, which hides its size from its container.
     is_behind_pointer: bool,
+    /// While an item is read without its type, the memory that was charged for the maps in serde's buffer.
+    buffered_bytes: Option<u32>,
 }
 
 impl<'de> Deserializer<'de> {
@@ -54,6 +56,7 @@ impl<'de> Deserializer<'de> {
             may_have_ignored: false,
             may_be_field: false,
             is_behind_pointer: false,
+            buffered_bytes: None,
         };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
@@ -177,7 +180,13 @@ impl<'de> Deserializer<'de> {
         if let Some(residue) = self.input.residue() {
             residue.keep();
         }
+        let is_outermost = self.buffered_bytes.is_none();
+        self.buffered_bytes.get_or_insert(0);
         let value = self.copied(|deserializer| deserializer.collection(visitor));
+        if is_outermost {
+            // Serde frees its buffer as soon as it has built the value.
+            self.limits.refund(self.buffered_bytes.take().unwrap_or_default());
+        }
         self.may_be_field = true;
         value
     }
@@ -482,13 +491,20 @@ impl Elements<'_, '_> {
     /// Charges the memory of an element or a map entry of this size.
     #[inline]
     fn charge(&mut self, bytes: usize, is_map: bool) -> Result<(), Error> {
-        let limits = &mut self.deserializer.limits;
-        match &mut self.collection {
-            Some(collection) if limits.budgets.is_some() => {
-                limits.charge(Budget::Memory, collection.add(bytes, is_map))
-            }
-            Some(_) | None => Ok(()),
+        let Deserializer { limits, buffered_bytes, .. } = &mut *self.deserializer;
+        if limits.budgets.is_none() {
+            return Ok(());
         }
+        if let Some(collection) = &mut self.collection {
+            limits.charge(Budget::Memory, collection.add(bytes, self.left.unwrap_or_default(), is_map))?;
+        } else if let Some(buffered) = buffered_bytes
+            && self.key_bytes >= BUFFER_ITEM_BYTES
+        {
+            // The key is kept as an item in the buffer, whereas a struct only matches it.
+            limits.charge(Budget::Memory, bytes)?;
+            *buffered += u32::try_from(bytes).unwrap_or_default();
+        }
+        Ok(())
     }
 }
 

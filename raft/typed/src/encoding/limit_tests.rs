@@ -73,6 +73,15 @@ fn large_structs_are_refused_before_they_are_built() {
 }
 
 #[test]
+fn list_is_refused_by_its_length_or_while_it_grows() {
+    let bytes = rows(b"", TOO_MANY, EMPTY);
+    let peak = allocation_counter::measure(|| assert!(decode_query::<Vec<Patch>>(&bytes).is_err()));
+    assert!(peak.bytes_max < 2 << 20, "{} bytes", peak.bytes_max);
+    let without_length = [&[FORMAT, 0x9f], &EMPTY.repeat(4 * TOO_MANY as usize)[..], &[0xff]].concat();
+    assert_refused_early::<Vec<Patch>>(&without_length);
+}
+
+#[test]
 fn small_maps_and_sets_are_refused_before_they_are_built() {
     assert_refused_early::<Value>(&rows(b"", 2_000_000, POINT));
     assert_refused_early::<Vec<BTreeSet<Patch>>>(&rows(b"", 30_000, b"\x81\xa0"));
@@ -80,11 +89,27 @@ fn small_maps_and_sets_are_refused_before_they_are_built() {
     assert_refused_early::<Vec<HashMap<u8, Patch>>>(&rows(b"", 70_000, b"\xa1\x00\xa0"));
 }
 
+/// Can be decoded from `{}`, but is encoded with 64 fields, which take 4 kB in serde's buffer.
+#[derive(Deserialize)]
+struct Wide {}
+
+impl Serialize for Wide {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map((0..64).map(|_| ("", ())))
+    }
+}
+
 #[test]
 fn buffered_request_is_refused_after_at_most_one_decoding() {
     assert_refused_early::<Tagged<Vec<Patch>>>(&rows(TAG, 1_250_000, EMPTY));
-    assert_refused_early::<Tagged<Vec<Patch>>>(&rows(TAG, TOO_MANY, EMPTY));
     assert_refused_early::<Tagged<Value>>(&rows(TAG, 660_000, POINT));
+    assert_refused_early::<Tagged<Vec<Wide>>>(&rows(TAG, TOO_MANY, EMPTY));
+}
+
+#[test]
+fn buffer_is_charged_only_until_its_value_is_built() {
+    let bytes = rows(b"", TOO_MANY, &[TAG, EMPTY].concat());
+    assert!(decode_new_command::<Vec<Tagged<Wide>>>(&bytes).is_ok());
 }
 
 #[test]

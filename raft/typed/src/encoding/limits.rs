@@ -4,7 +4,7 @@
 //! The limits are part of the format. If they depended on the size of a thread's stack or on the free memory, one server
 //! would accept a command that another one cannot apply.
 
-use std::any::type_name;
+use std::{any::type_name, mem};
 
 use super::error::{EncodingError, Error};
 
@@ -15,9 +15,9 @@ const MEMORY_BYTES_MAX: u32 = 320 << 20;
 /// The estimate for a non-empty map whose layout is unknown. One in a `serde_json::Value` takes over 600 bytes.
 pub(super) const MAP_BYTES: usize = 512;
 
-/// Elements of lists are free up to this size, which is that of an item in serde's buffer. That buffer is freed after
-/// each value, so its total size says nothing.
-const FREE_ELEMENT_BYTES_MAX: usize = 32;
+/// The size of an item in the buffer that serde uses for `tag`, `untagged` and `flatten`. Elements of lists are free up
+/// to this size, because each needs at least a byte of input.
+pub(super) const BUFFER_ITEM_BYTES: usize = 32;
 
 /// The number of lists, maps and structs in a request that are read without their type. Serde buffers those inside `tag`,
 /// `untagged` and `flatten`, where the decoder cannot see what they become.
@@ -68,9 +68,6 @@ impl Limits {
     /// state stores the command's data, because a state that is too deep cannot be snapshotted.
     pub(super) const NEW_COMMAND: Self = Self { levels: [100, 200], ..Self::QUERY };
 
-    /// The limits for a new command that was already found to be within its budgets.
-    pub(super) const COMMAND_DEPTH: Self = Self { budgets: None, ..Self::NEW_COMMAND };
-
     #[inline]
     pub(super) fn enter(&mut self, level: Level) -> Result<(), Error> {
         let left = &mut self.levels[level as usize];
@@ -99,6 +96,14 @@ impl Limits {
         Ok(())
     }
 
+    /// Returns memory that was charged and is no longer in use.
+    #[inline]
+    pub(super) fn refund(&mut self, bytes: u32) {
+        if let Some(budgets) = &mut self.budgets {
+            budgets[Budget::Memory as usize] += bytes;
+        }
+    }
+
     /// Fails if a limit has ever been exceeded.
     pub(super) fn check(self) -> Result<(), Error> {
         if self.is_too_deep {
@@ -115,8 +120,9 @@ impl Limits {
 pub(super) struct Collection {
     /// The number of elements that its first allocation holds.
     slots: usize,
-    /// The unused part of that allocation, or `None` before the first element.
-    spare_bytes: Option<usize>,
+    /// The number of further elements that were already charged.
+    prepaid: usize,
+    is_empty: bool,
 }
 
 impl Collection {
@@ -127,7 +133,7 @@ impl Collection {
             name if name.starts_with("std::collections::hash::") => 4,
             _ => 1,
         };
-        Self { slots, spare_bytes: None }
+        Self { slots, prepaid: 0, is_empty: true }
     }
 
     /// Returns whether the type is one of the standard library's maps or sets.
@@ -135,16 +141,24 @@ impl Collection {
         self.slots > 1
     }
 
-    /// Returns the memory that another element or map entry of this size adds.
+    /// Returns the memory that the next element or map entry of this size adds. The first one pays for all that are
+    /// known to follow, so that a request is refused before they are built.
     #[inline]
-    pub(super) fn add(&mut self, bytes: usize, is_map: bool) -> usize {
-        let allocated = match self.spare_bytes {
-            None if self.is_standard() => self.slots * bytes,
-            None if is_map => MAP_BYTES.max(bytes),
-            _ if bytes <= FREE_ELEMENT_BYTES_MAX => return 0,
-            spare => bytes.saturating_sub(spare.unwrap_or_default()),
+    pub(super) fn add(&mut self, bytes: usize, following: usize, is_map: bool) -> usize {
+        if self.prepaid > 0 {
+            self.prepaid -= 1;
+            return 0;
+        }
+        let is_first = mem::take(&mut self.is_empty);
+        let minimum = if is_first && self.is_standard() {
+            self.slots * bytes
+        } else if is_first && is_map {
+            MAP_BYTES
+        } else {
+            0
         };
-        self.spare_bytes = Some((self.spare_bytes.unwrap_or_default() + allocated).saturating_sub(bytes));
-        allocated
+        self.prepaid = following.max((minimum / bytes.max(1)).saturating_sub(1));
+        let elements = if bytes > BUFFER_ITEM_BYTES { following.saturating_add(1) } else { 0 };
+        elements.saturating_mul(bytes).max(minimum)
     }
 }

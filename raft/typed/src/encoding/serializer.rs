@@ -264,7 +264,8 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Container<'s, 'a>, Error> {
-        // A struct with a flattened field is a map of unknown length.
+        // The decoder cannot tell maps from structs inside `tag`, `untagged` and `flatten`, so they are charged here
+        // too. A struct with a flattened field is a map of unknown length.
         if length.is_some_and(|length| length > 0) {
             self.limits.charge(Budget::Memory, MAP_BYTES)?;
         }
@@ -299,16 +300,9 @@ impl Container<'_, '_> {
         value.serialize(&mut *self.serializer)
     }
 
-    /// Also estimates the field's memory, which the decoder cannot see inside `tag`, `untagged` and `flatten`.
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
         self.serializer.put(&name)?;
-        let before = self.serializer.limits.budgets;
-        self.item(value)?;
-        // If the value has fields of its own, they have accounted for it.
-        if before.is_some() && self.serializer.limits.budgets == before {
-            self.serializer.limits.charge(Budget::Memory, size_of_val(value))?;
-        }
-        Ok(())
+        self.item(value)
     }
 
     #[inline]
