@@ -53,9 +53,10 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     /// Returns whether the type rejects a second copy of `key`. A derived struct does so for exactly the fields that it
     /// reads, even if it accepts any value for them.
     pub(super) fn is_field(&self, key: &Key<'_>) -> bool {
-        // The value as a whole is in no map, and is always read.
         let mut input = Input::Slice(&self.encoded[key.map_start..]);
-        let (Ok(length), Input::Slice(entries)) = (Map::len(&mut input), input) else { return true };
+        // The value as a whole is in no map, and is always read.
+        let Ok(length) = Map::len(&mut input) else { return true };
+        let Input::Slice(entries) = input else { return true };
         let mut bytes = self.replace(key.start..key.start, &self.encoded[key.start..key.value.end]);
         if let Some(length) = length {
             let head = [LONG_MAP].into_iter().chain((length as u64 + 1).to_be_bytes());
