@@ -34,7 +34,7 @@ pub(crate) use self::{
     reads::{ReadFailure, ReadOptions, read_threads},
     replicas::{Replicas, Suspended},
     runtime::{Resources, Runtime},
-    service::{OrderPending, ReplicaRead},
+    service::ReplicaRead,
     slot::{CloseReason, ReplicaSlot, STOP_TIMEOUT},
     versions::Versions,
 };

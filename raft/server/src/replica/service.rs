@@ -29,21 +29,14 @@ use crate::{
     util::text::quote,
 };
 
-/// A command is [ordered](crate::sessions#order), but the cluster may still have a server that cannot apply it.
-pub(crate) struct OrderPending;
-
 impl Replica {
-    /// Proposes session commands, unless servers running an older release or application version could not apply
-    /// one of them.
-    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Result<Ticket<Replies>, OrderPending> {
-        if !self.versions.accepts_ordered() && commands.iter().any(|it| SessionCommand::is_ordered(it)) {
-            return Err(OrderPending);
-        }
+    /// Proposes session commands, unless servers running an older application version could not apply one of them.
+    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
         if let Some(index) = self.failed_at() {
-            return Ok(Ticket::rejected(RejectionReason::StateMachineFailed { index }));
+            return Ticket::rejected(RejectionReason::StateMachineFailed { index });
         }
         if self.is_version_pending(&commands) {
-            return Ok(Ticket::rejected(RejectionReason::VersionPending));
+            return Ticket::rejected(RejectionReason::VersionPending);
         }
         // The metrics count only the application's commands, and as applied only those that reached it.
         let proposed = commands.iter().filter(|command| SessionCommand::has_payload(command)).count();
@@ -52,7 +45,7 @@ impl Replica {
                 .responses()
                 .map_or(proposed, |responses| responses.filter(|it| it.has_application_reply()).count())
         };
-        Ok(self.node.propose_batch(commands, None, count, Outcomes::each))
+        self.node.propose_batch(commands, None, count, Outcomes::each)
     }
 
     /// Returns whether any command requires a newer state machine version than the active one. Commands are

@@ -22,7 +22,7 @@ use crate::{
         ReadReply, ReadResult, Reply, Response, Rpc as _, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
         rpc,
     },
-    replica::{MetadataCache, OrderPending, ReadOptions, Replica, ReplicaRead, Replicas},
+    replica::{MetadataCache, ReadOptions, Replica, ReplicaRead, Replicas},
     sessions::SessionResponse,
     state::EncodingError,
     task::{timeout, until},
@@ -126,12 +126,7 @@ async fn propose(
     let mut replies = Vec::new();
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
-        let ticket = match replica.propose(std::mem::replace(&mut commands, rest)) {
-            Ok(ticket) => ticket,
-            // Respond like a server of an earlier release.
-            Err(OrderPending) if replies.is_empty() => return Response::NotUnderstood,
-            Err(OrderPending) => break,
-        };
+        let ticket = replica.propose(std::mem::replace(&mut commands, rest));
         let (sender, outcome) = oneshot::channel();
         let own = Arc::clone(permit);
         ticket.on_done(move |outcome| {

@@ -21,7 +21,7 @@ use crate::{
         internals::HandleExt as _,
     },
     protocol::{LOCAL_WATCH_TIMEOUT, ReadResult},
-    replica::{CloseReason, OrderPending, ReadFailure, Replica, ReplicaRead, ReplicaSlot},
+    replica::{CloseReason, ReadFailure, Replica, ReplicaRead, ReplicaSlot},
     task::{InlineTask, spawn_inline},
     util::oneshot,
 };
@@ -38,8 +38,7 @@ impl Route for LocalRoute {
         // or the session would wait forever for the replies.
         let ticket = catch_unwind(AssertUnwindSafe(|| self.replica.propose(commands)));
         let ticket = match ticket {
-            Ok(Ok(ticket)) => ticket,
-            Ok(Err(OrderPending)) => return on_replies(Err(Failure::Unsupported)),
+            Ok(ticket) => ticket,
             Err(_panic) => Ticket::rejected(RejectionReason::UnknownCommand),
         };
         let slot = Arc::clone(&self.slot);
