@@ -9,7 +9,7 @@ use crate::{
     health::{Conditions, Kind},
     metadata::MemberInfo,
     node::StopReason,
-    replica::{Replicas, Versions},
+    replica::Replicas,
     task::until,
 };
 
@@ -18,23 +18,16 @@ pub(crate) struct Lifecycle {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
-    versions: Arc<Versions>,
     conditions: Conditions,
     directory: DataDir,
 }
 
 impl Lifecycle {
-    pub(crate) fn new(
-        services: &Services,
-        versions: &Arc<Versions>,
-        conditions: &Conditions,
-        directory: DataDir,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions, directory: DataDir) -> Self {
         Self {
             metadata: Arc::clone(&services.metadata),
             replicas: Arc::clone(&services.replicas),
             peers: Arc::clone(&services.peers),
-            versions: Arc::clone(versions),
             conditions: conditions.clone(),
             directory,
         }
@@ -56,8 +49,8 @@ impl Lifecycle {
         self.peers.pool.close();
     }
 
-    /// Persists peer addresses and the switch to ordered commands, and stops the server if its replica of the metadata
-    /// group or the main group stops. Returns once the metadata shows that this server was removed.
+    /// Persists peer addresses, and stops the server if its replica of the metadata group or the main group stops.
+    /// Returns once the metadata shows that this server was removed.
     async fn update_directory(&mut self, ticker: &Ticker) {
         let mut has_failed = false;
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {
@@ -68,14 +61,13 @@ impl Lifecycle {
                 has_failed = true;
                 self.stop_server(&reason);
             }
-            let stored = self.store_changes();
+            let stored = self.store_addresses();
             self.report(stored);
             ticker.tick().await;
         }
     }
 
-    fn store_changes(&mut self) -> Result<(), ServerError> {
-        self.directory.set_ordered(self.versions.accepts_ordered())?;
+    fn store_addresses(&mut self) -> Result<(), ServerError> {
         let Stage::Member { info, log } = &self.directory.identity().stage else { return Ok(()) };
         let addresses = self.metadata.latest_addresses();
         if addresses == info.addresses {

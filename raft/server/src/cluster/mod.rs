@@ -23,7 +23,6 @@
 //! | `RivalDetector` | `rivals.rs` | reports a second cluster, and a `cluster` or `join` list that could cause one |
 //! | `PriorityController` | `leader_priority.rs` | transfers leadership to preferred servers |
 //! | `Upgrader` | `upgrade.rs` | activates new state machine versions |
-//! | `OrderSwitch` | `order.rs` | accepts ordered commands once all servers of an upgraded cluster support them |
 //! | `Verifier` | `verification.rs` | compares replicas |
 //! | `Skipper` | `skip.rs` | skips commands, and restarts halted replicas |
 //! | `Repairs`, `Rebuilder` | `repair/` | replace corrupt data and diverged state |
@@ -46,7 +45,6 @@ mod lifecycle;
 mod membership;
 mod metadata_store;
 mod operations;
-mod order;
 mod peers;
 mod placement;
 pub(crate) mod reconciler;
@@ -77,7 +75,6 @@ pub(crate) use self::{
     membership::MembershipController,
     metadata_store::MetadataStore,
     operations::Operations,
-    order::OrderSwitch,
     peers::Peers,
     placement::PlacementController,
     registration::Registrar,

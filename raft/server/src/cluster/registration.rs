@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{
-    MetadataStore, Peers, RESPONSE_TIMEOUT, Services, order::may_switch, reconciler::Ticker,
-    startup::check_clocks,
-};
+use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker, startup::check_clocks};
 use crate::{
     group::GroupId,
     health::{Conditions, Kind, event},
@@ -17,7 +14,6 @@ use crate::{
     },
     node::RejectionReason,
     protocol::ErrorResponse,
-    replica::Versions,
     task::{sleep, timeout},
     util::backoff::BackoffRange,
 };
@@ -30,23 +26,16 @@ const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: D
 pub(crate) struct Registrar {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
-    versions: Arc<Versions>,
     conditions: Conditions,
     /// Whether this server's settings would make it create a cluster by itself if its directory were empty.
     creates_alone: bool,
 }
 
 impl Registrar {
-    pub(crate) fn new(
-        services: &Services,
-        versions: &Arc<Versions>,
-        conditions: &Conditions,
-        creates_alone: bool,
-    ) -> Self {
+    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
         Self {
             metadata: Arc::clone(&services.metadata),
             peers: Arc::clone(&services.peers),
-            versions: Arc::clone(versions),
             conditions: conditions.clone(),
             creates_alone,
         }
@@ -85,21 +74,6 @@ impl Registrar {
             }
             sleep(backoff.next()).await;
         }
-    }
-
-    /// Serves the join of a server that cannot apply [ordered commands](super::order).
-    pub(crate) async fn serve_old_join(
-        &self,
-        new_member: NewMember,
-        clock_ms: u64,
-    ) -> Result<MemberInfo, ErrorResponse> {
-        if self.versions.accepts_ordered() || may_switch(&self.metadata, &self.peers).await {
-            return Err(ErrorResponse::Failed(
-                "the cluster uses ordered commands, which this release of Quorate cannot apply; upgrade this server"
-                    .to_owned(),
-            ));
-        }
-        self.serve_join(new_member, clock_ms).await
     }
 
     /// [Registers](Self::register) a joining server, unless its clock skew is too large.

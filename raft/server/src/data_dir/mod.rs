@@ -5,7 +5,6 @@
 //! identity        which server of which cluster this is
 //! skips           skipped commands, and promises to wait for a skip decision
 //! applying        each replica's applied index, and the call in progress at a crash
-//! ordered         exists once all servers of the cluster can apply ordered commands
 //! restoring       exists until an import, a restore or a recovery has finished this directory
 //! incarnations    the directory IDs of the other servers
 //! arriving/       snapshots that are being received
@@ -37,9 +36,7 @@ pub(crate) use self::{
 };
 #[cfg(test)]
 pub(crate) use self::{meta_file::Stored, predecessor::example};
-use crate::{
-    env::sync_directories_above, error::ServerError, log::FileSystem, state::StateDirs, util::atomic_file,
-};
+use crate::{env::sync_directories_above, error::ServerError, log::FileSystem, state::StateDirs};
 
 /// Entries that a directory may contain and still count as empty. The server leaves them alone. Tools such
 /// as Git need them to track an empty directory.
@@ -47,9 +44,6 @@ const IGNORED: [&str; 2] = [".keep", ".gitkeep"];
 
 /// Entries allowed in a directory without an `identity` file. A crashed startup may leave them behind.
 const BEFORE_IDENTITY: [&str; 3] = ["arriving", "lock", "identity.new"];
-
-/// The empty file that records the switch to ordered commands: see `cluster/order.rs`.
-const ORDERED: &str = "ordered";
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
 fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
@@ -69,7 +63,6 @@ pub(crate) struct DataDir {
     path: PathBuf,
     identity: IdentityFile,
     pub(crate) identity_file: Arc<MetaFile>,
-    is_ordered: bool,
     /// The directory stays locked until all clones are dropped.
     pub(crate) lock: Arc<dyn Send + Sync>,
 }
@@ -126,8 +119,7 @@ impl DataDir {
             sync_directories_above(&*files, &path)
                 .map_err(|(path, cause)| ServerError::Directory { path, cause })?;
         }
-        let is_ordered = names.contains(&PathBuf::from(ORDERED));
-        Ok(Self { files, path, identity, identity_file, is_ordered, lock: lock.into() })
+        Ok(Self { files, path, identity, identity_file, lock: lock.into() })
     }
 
     pub(crate) fn identity(&self) -> &IdentityFile {
@@ -163,27 +155,6 @@ impl DataDir {
         let failed = |cause| ServerError::Directory { path: self.path.clone(), cause };
         self.identity_file.write(&identity).map_err(failed)?;
         self.identity = identity;
-        Ok(())
-    }
-
-    /// Returns whether this server has switched to ordered commands.
-    pub(crate) const fn is_ordered(&self) -> bool {
-        self.is_ordered
-    }
-
-    /// Persists whether this server has switched to ordered commands. It is durable when this returns.
-    pub(crate) fn set_ordered(&mut self, is_ordered: bool) -> Result<(), ServerError> {
-        if is_ordered == self.is_ordered {
-            return Ok(());
-        }
-        let marker = self.join(ORDERED);
-        let changed = if is_ordered {
-            atomic_file::write(&*self.files, &marker, b"")
-        } else {
-            self.files.remove(&marker).and_then(|()| self.files.sync_directory(&self.path))
-        };
-        changed.map_err(|cause| ServerError::Directory { path: self.path.clone(), cause })?;
-        self.is_ordered = is_ordered;
         Ok(())
     }
 

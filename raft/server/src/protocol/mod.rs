@@ -143,7 +143,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(u64, Option<T>
     Some((u64::from_be_bytes(*id), codec::decode(message).ok()))
 }
 
-/// Like [`decode`], but also understands the requests of earlier releases.
+/// Like [`decode`], but also understands the bootstrap requests of a cluster that has no nonce.
 pub(crate) fn decode_request(body: &[u8]) -> Option<(u64, Option<Request>)> {
     let (id, request) = decode(body)?;
     Some((id, request.or_else(|| without_nonce::decode_bootstrap(&body[ID_BYTES..]))))

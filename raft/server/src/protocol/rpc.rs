@@ -99,14 +99,11 @@ rpcs! {
 
     Bootstrap { from: String, state: BootstrapState } -> (BootstrapState, u64) as Value =
         PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() };
-    Join { new_member: NewMember } -> MemberInfo as Value =
-        PeerRequest::Join { new_member, clock_ms: env::unix_millis() };
     JoinOrdered { new_member: NewMember } -> MemberInfo as Value =
         PeerRequest::JoinOrdered { new_member, clock_ms: env::unix_millis() };
     Announce { server: ServerId, address: OptionalAddress } -> AnnounceReply as Value =
         PeerRequest::Announce { server, address };
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> as Value = PeerRequest::Versions(groups);
-    AcceptsOrdered -> bool as Value = PeerRequest::AcceptsOrdered;
     GetProgress { groups: Vec<GroupId> } -> Vec<ReplicaProgress> as Value = PeerRequest::Progress(groups);
     GetSummaries { groups: Vec<GroupId> } -> LogSummaries as Value = PeerRequest::Summaries(groups);
     GetEntries { group: GroupId, first: u64, last: u64 } -> Vec<Bytes> as Entries =

@@ -195,9 +195,6 @@ impl ReplicaMachine {
                 return Ok(SessionResponse::Rejected(SessionRejection::NotUnderstood));
             }
         };
-        if !self.state.versions.accepts_ordered() && SessionCommand::is_ordered(bytes) {
-            self.state.versions.accept_ordered();
-        }
         self.advance_time(index, timestamp)?;
         let has_own_commit = self.needs_own_commit(&command);
         if has_own_commit && command.payload().is_some() {

@@ -1,10 +1,7 @@
 //! Tracks the state machine versions on this server. They are not persisted separately: a replica recovers
 //! them from its snapshot and log. `cluster/upgrade.rs` explains how the servers agree on a new version.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::collections::BTreeMap;
 
 use super::state_type::StateType;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, protocol::VersionSupport};
@@ -16,8 +13,6 @@ pub(crate) struct Versions {
     groups: Mutex<BTreeMap<GroupId, Version>>,
     /// The latest version that the application supports, by state machine type name. Version 1 is omitted.
     types: Mutex<BTreeMap<String, u32>>,
-    /// Whether all servers can apply ordered session commands: see `cluster/order.rs`.
-    accepts_ordered: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -30,15 +25,6 @@ struct Version {
 const FIRST: Version = Version { support: VersionSupport { known: 1, needed: 1 }, active: 1 };
 
 impl Versions {
-    pub(crate) fn accepts_ordered(&self) -> bool {
-        self.accepts_ordered.load(Relaxed)
-    }
-
-    /// Makes this server accept [ordered commands](crate::sessions#order) from now on.
-    pub(crate) fn accept_ordered(&self) {
-        self.accepts_ordered.store(true, Relaxed);
-    }
-
     /// Returns the versions that the application supports, by state machine type name.
     pub(crate) fn of_types(&self) -> BTreeMap<String, u32> {
         self.types.lock().clone()

@@ -194,12 +194,8 @@ impl StartingServer {
         let failures = Arc::new(Failures::open(directory, &skips, &settings.logger)?);
         // The main replica starts before the metadata is up to date, so it needs the skips from the join.
         skips.learn(GroupId::MAIN, 0, &info.skipped);
-        let versions = Arc::new(Versions::default());
-        if directory.is_ordered() {
-            versions.accept_ordered();
-        }
         Ok(Stores {
-            versions,
+            versions: Arc::new(Versions::default()),
             digests: Digests::new(settings.config.verify_interval),
             failures,
             skips,

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        Backups, Discovery, Lifecycle, MembershipController, Operations, OrderSwitch, PlacementController,
+        Backups, Discovery, Lifecycle, MembershipController, Operations, PlacementController,
         PriorityController, Rebuilder, Registrar, Repairs, Reporter, RivalDetector, Services, Skipper,
         Upgrader, Verifier, Watchdog, reconciler,
     },
@@ -30,7 +30,6 @@ struct Controllers {
     placement: PlacementController,
     membership: MembershipController,
     upgrader: Upgrader,
-    order: OrderSwitch,
     priorities: PriorityController,
     discovery: Discovery,
     rivals: RivalDetector,
@@ -71,7 +70,7 @@ impl StartingServer {
             versions: Arc::clone(versions),
             reporter: Arc::clone(&reporter),
             verifier: Arc::clone(&verifier),
-            registrar: Arc::new(Registrar::new(services, versions, named, creates_alone)),
+            registrar: Arc::new(Registrar::new(services, named, creates_alone)),
             operations: Arc::new(Operations::new(services, &skipper, rebuilder, &watchdog, named)),
             skipper,
             backups: Backups::new(services),
@@ -88,13 +87,12 @@ impl StartingServer {
             placement: PlacementController::new(services, factory, failures, skips, &verifier, conditions),
             membership: MembershipController::new(services, named),
             upgrader: Upgrader::new(services, versions, named),
-            order: OrderSwitch::new(services, versions, named),
             priorities: PriorityController::new(services),
             discovery: Discovery::new(services),
             rivals: RivalDetector::new(services, conditions, creates_alone),
             address,
             dir_id: directory.identity().dir_id,
-            lifecycle: Lifecycle::new(services, versions, conditions, directory),
+            lifecycle: Lifecycle::new(services, conditions, directory),
             seeds,
             join_timeout: config.join_timeout,
         };
@@ -135,7 +133,6 @@ impl Controllers {
             Box::pin(self.upgrader.report_program(ticker)),
             Box::pin(self.priorities.run(ticker)),
             Box::pin(self.upgrader.run(ticker)),
-            Box::pin(reconciler::once(self.order.run(ticker))),
             Box::pin(verifier.compare_fresh(ticker)),
             Box::pin(verifier.run(ticker)),
             Box::pin(self.rivals.run(&self.seeds)),

@@ -447,7 +447,10 @@ fn servers_and_clients_exchange_the_responses_of_every_version() {
 #[test]
 fn nonce_survives_the_reply_to_a_join() {
     for nonce in NONCES {
-        assert_eq!(rpc::Join::decode(Response::of(&member_info(nonce))).ok(), Some(member_info(nonce)));
+        assert_eq!(
+            rpc::JoinOrdered::decode(Response::of(&member_info(nonce))).ok(),
+            Some(member_info(nonce))
+        );
     }
 }
 

@@ -58,9 +58,6 @@ impl Settings {
             warn!(self.logger, "{warning}");
         }
         let info = self.own_info(&mut directory, &mut address, argument)?;
-        if !info.has_had_peers {
-            directory.set_ordered(true)?;
-        }
         start_argument::report_if_ignored(argument, info.initial_state.as_ref(), "the cluster", &self.logger);
         Ok(StartingServer { settings: self, directory, info, address, events })
     }

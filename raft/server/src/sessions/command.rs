@@ -138,6 +138,7 @@ impl SessionCommand {
     }
 
     /// Returns whether `encoded` is an ordered [`Apply`](Self::Apply).
+    #[cfg(test)]
     pub(crate) fn is_ordered(encoded: &[u8]) -> bool {
         encoded.first() == Some(&APPLY_ORDERED)
     }

@@ -7,7 +7,7 @@ use slog::{Logger, warn};
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
     client::{ConnectionPool, expand_seed},
-    cluster::{RESPONSE_TIMEOUT, order::supports_order},
+    cluster::RESPONSE_TIMEOUT,
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
     error::{JoinError, ServerError},
@@ -18,7 +18,7 @@ use crate::{
         BootstrapState, ErrorResponse, PeerRequest, Request, Response, Rpc, RpcError, VersionSupport, rpc,
     },
     state::{InitialState, StartArgument},
-    task::{block_on, join_all},
+    task::block_on,
     tcp::{TcpTransport, internals::TransportExt as _},
     util::{
         backoff::{Backoff, BackoffRange},
@@ -137,13 +137,6 @@ impl Join<'_> {
                     return Err(JoinError::ClusterExists { address }.into());
                 }
                 Step::Prepare(members) if wait.since.elapsed() >= listen_time => {
-                    let checks = bootstrap.others().map(|address| supports_order(&self.pool, address));
-                    let Some(supports) = block_on(join_all(checks)).into_iter().collect::<Option<Vec<_>>>()
-                    else {
-                        self.pause(&mut wait, "the other initial servers to respond again")?;
-                        continue;
-                    };
-                    self.directory.set_ordered(!supports.contains(&false))?;
                     let initial_state = bootstrap.initial_state().clone();
                     self.directory.set_stage(Stage::Prepared(members.clone(), initial_state))?;
                     bootstrap.prepare(members);
@@ -264,18 +257,7 @@ impl Join<'_> {
         };
         let needed = versions.first().map_or(1, |version| version.needed);
         VersionSupport { known: self.known, needed }.check()?;
-        let reply = match self.call(address, rpc::AcceptsOrdered)? {
-            Ok(is_ordered) => {
-                self.directory.set_ordered(is_ordered)?;
-                self.call(address, rpc::JoinOrdered(self.own.clone()))?
-            }
-            Err(RpcError::Server(ErrorResponse::NotUnderstood)) => {
-                self.directory.set_ordered(false)?;
-                self.call(address, rpc::Join(self.own.clone()))?
-            }
-            Err(_) => return Ok(None),
-        };
-        match reply {
+        match self.call(address, rpc::JoinOrdered(self.own.clone()))? {
             Err(RpcError::Server(ErrorResponse::Failed(reason))) => {
                 Err(JoinError::Rejected { address: address.to_owned(), reason }.into())
             }
@@ -283,6 +265,11 @@ impl Join<'_> {
                 Err(JoinError::AddressTaken { by: by.node_id() }.into())
             }
             Err(RpcError::Server(ErrorResponse::Removed)) => Err(ServerError::Removed),
+            Err(RpcError::Server(ErrorResponse::NotUnderstood)) => {
+                let reason =
+                    "it runs a release of Quorate that is too old; upgrade the cluster first".to_owned();
+                Err(JoinError::Rejected { address: address.to_owned(), reason }.into())
+            }
             result => Ok(result.ok()),
         }
     }

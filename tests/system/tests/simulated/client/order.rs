@@ -1,17 +1,13 @@
-//! Tests the order of a handle's requests, and the switch of an upgraded cluster to ordered commands.
+//! Tests the order of a handle's requests, and what servers tell other releases about ordered commands.
 
 use quorate::{
-    Consistency, GroupId, Pending,
-    internals::{
-        RawClient, Verdict,
-        env::file_system,
-        sessions::{SessionCommand, SessionId},
-    },
+    Consistency, Pending,
+    internals::{RawClient, Verdict, env::file_system},
+    log::OpenMode,
     tcp::TcpOptions,
 };
 
 use super::*;
-use crate::support::repeated::proposal;
 
 /// Returns a handle of each kind: on the leader, on a follower, and in a client.
 fn handles(servers: &[Server<Words>; 3], addresses: &[String]) -> [Group<Words>; 3] {
@@ -124,52 +120,56 @@ fn later_commands_run_after_one_is_rejected() {
     });
 }
 
-/// Returns whether the server at `address` lets an ordered command into the log.
-fn accepts_ordered(address: &str) -> bool {
-    let session = SessionId { index: quorate::consensus::LogIndex(1), nonce: 1 };
-    let command = quorate::state::encode(&add("never")).unwrap();
-    let command =
-        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, is_ordered: true, command };
+/// Sends an encoded request to the server at `address`, and returns the `Debug` form of its response.
+fn response_to(address: &str, request: &[u8]) -> String {
     let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
     let mut connection = RawClient::connect(address, &options, TIMEOUT).unwrap();
-    connection.send(0, &proposal(GroupId::MAIN, &command.encode())).unwrap();
-    connection.receive().unwrap().1 != Verdict::NotUnderstood
+    connection.send(0, request).unwrap();
+    match connection.receive().unwrap().1 {
+        Verdict::Served(response) => response,
+        verdict => panic!("{verdict:?}"),
+    }
 }
 
 #[test]
-fn upgraded_cluster_switches_once_every_member_has_responded() {
+fn order_holds_with_or_without_the_old_marker_while_a_member_is_down() {
     simulate(|| {
-        let [a, b, c, joiner] = addresses();
-        let addresses = [a, b, c];
+        let addresses: [_; 3] = addresses();
         drop(cluster(&addresses));
-        // An earlier release has not written this file.
-        for address in &addresses {
-            file_system().remove(&directory(address).join("ordered")).unwrap();
-        }
-        let restart = |position: usize| start_one(server(&addresses[position]).cluster(&addresses));
-        let servers = [0, 1].map(restart);
+        // Release fa7e99a1 creates this file.
+        file_system().open(&directory(&addresses[0]).join("ordered"), OpenMode::CreateNew).unwrap();
+        let servers = [0, 1].map(|position| start_one(server(&addresses[position]).cluster(&addresses)));
         sleep(5 * SECOND);
-        for (handle, word) in [(&**servers[0], "a"), (&*client(&addresses), "b")] {
-            assert_eq!(handle.call(add(word)), Ok(1));
+        for (handle, word) in [(&**servers[0], "a"), (&**servers[1], "b"), (&*client(&addresses), "c")] {
             let ordered = handle.ordered();
             let requests = [
                 ordered.call_async(add(word)),
                 ordered.call_async(add(word)),
                 ordered.query_async(count(word)),
             ];
-            assert_eq!(results(requests), [2, 3, 3]);
+            assert_eq!(results(requests), [1, 2, 2]);
         }
-        assert!(!accepts_ordered(&addresses[0]) && !accepts_ordered(&addresses[1]));
+    });
+}
 
-        let last = restart(2);
-        sleep(3 * SECOND);
-        assert!(addresses.iter().all(|address| accepts_ordered(address)));
+#[test]
+fn order_support_is_confirmed_to_the_previous_release() {
+    const ACCEPTS_ORDERED: &[u8] = &[1, 3, 15];
+    simulate(|| {
+        let addresses: [_; 3] = addresses();
+        let _servers = cluster(&addresses);
+        assert_eq!(response_to(&addresses[0], ACCEPTS_ORDERED), r#"Value(b"true")"#);
+    });
+}
 
-        // The switch survives a restart without the other servers, and a new server has it from the start.
-        let joined = start_one(server(&joiner).join(&addresses[0]));
-        assert!(files::exists(&directory(&joiner).join("ordered")));
-        drop((servers, last, joined));
-        let _alone = restart(0);
-        assert!(accepts_ordered(&addresses[0]));
+#[test]
+fn join_is_rejected_from_a_release_without_ordered_commands() {
+    // The address `a:1` and directory ID 7 are followed by two flags and the clock.
+    const JOIN: &[u8] = &[1, 3, 1, 3, b'a', b':', b'1', 7, 0, 0, 0];
+    simulate(|| {
+        let addresses: [_; 3] = addresses();
+        let _servers = cluster(&addresses);
+        let response = response_to(&addresses[0], JOIN);
+        assert!(response.starts_with("Failed") && response.contains("upgrade this server"), "{response}");
     });
 }
