@@ -229,6 +229,13 @@ impl Config {
         self.max_message_bytes.max(self.max_entry_bytes)
     }
 
+    /// Whether `max_uncommitted_bytes` allows `bytes` in addition to those `used`. One proposal is always allowed, or
+    /// one that is larger than the limit could never succeed.
+    #[inline]
+    pub(crate) const fn has_room(&self, used: usize, bytes: usize) -> bool {
+        used == 0 || used + bytes <= self.max_uncommitted_bytes
+    }
+
     /// Checks that a node can run with this configuration.
     ///
     /// # Errors

@@ -172,6 +172,16 @@ impl RawNode {
         self.raft.role.as_leader().map_or(0, |leader| leader.uncommitted_bytes)
     }
 
+    /// Whether [`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes) leaves room for proposals of
+    /// this size, to append or to forward.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_room(&self, bytes: usize) -> bool {
+        let leader = self.raft.role.as_leader();
+        let used = leader.map_or_else(|| self.raft.forwards.bytes(), |leader| leader.uncommitted_bytes);
+        self.raft.config.has_room(used, bytes)
+    }
+
     /// The current term, vote and commit index. They may not be durable yet.
     #[must_use]
     pub fn hard_state(&self) -> HardState {

@@ -28,7 +28,7 @@ use self::{
     dispatch::Dispatch,
     guards::GuardIssuer,
     membership::MembershipChanges,
-    proposals::Proposals,
+    proposals::{Proposals, Queued},
     reads::Reads,
     snapshots::{
         Snapshots,
@@ -192,6 +192,12 @@ impl Driver {
         if let Some(log_clock) = &mut self.log_clock {
             log_clock.stamp_forwarded(&mut envelope, &self.raw, clock);
         }
+        if matches!(envelope.message, Message::Propose { .. }) {
+            let Some(due) = self.proposals.hold_forwarded(envelope, &self.raw, &self.context) else {
+                return Ok(());
+            };
+            envelope = due;
+        }
         match self.raw.step(envelope) {
             Ok(()) => {}
             Err(StepError::Storage(error)) => return Err(error.into()),
@@ -204,7 +210,17 @@ impl Driver {
     /// indexes of its entries.
     pub(crate) fn propose(&mut self) {
         self.proposals.check_pause(&self.raw, self.context.now());
-        while let Some(mut proposal) = self.proposals.next(&self.raw, &mut self.context) {
+        while let Some(next) = self.proposals.next(&self.raw, &mut self.context) {
+            let mut proposal = match next {
+                Queued::Own(proposal) => proposal,
+                Queued::Forwarded(envelope) => {
+                    // `check_storage` reports a failed read.
+                    if let Err(error) = self.raw.step(*envelope) {
+                        self.context.on_wrong_message(&error);
+                    }
+                    continue;
+                }
+            };
             if let Some(log_clock) = &mut self.log_clock {
                 for command in &mut proposal.commands {
                     log_clock.stamp(command, &self.raw);

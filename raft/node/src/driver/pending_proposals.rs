@@ -27,7 +27,7 @@ pub(crate) struct PendingProposals {
     /// The last entry known to be committed, either directly or as part of a snapshot.
     committed: EntryId,
     /// The tick in which `committed` was last updated.
-    committed_at: u64,
+    pub(super) committed_at: u64,
 }
 
 /// A client waiting for one entry, or for several consecutive entries from the same leader.

@@ -4,6 +4,10 @@
 //! to wait for a leader or for a **pause** to expire. A pause briefly holds back new commands so that a
 //! backup can copy all groups at the same point in time. Pauses expire automatically, and safety never
 //! depends on them.
+//!
+//! On a server, a batch also waits for room under the limits on uncommitted bytes, and so does a message with forwarded
+//! commands. If it were rejected, the leader might accept the client's next batch, and log it only to find it out of
+//! order. The wait ends once nothing has been committed for an election timeout.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -41,10 +45,16 @@ pub(crate) struct Proposal {
     pub(crate) waiter: Waiter,
 }
 
+/// Commands that wait to be proposed.
+pub(crate) enum Queued {
+    Own(Proposal),
+    Forwarded(Box<Envelope>),
+}
+
 pub(crate) struct Proposals {
-    /// Queued proposals, oldest first, each with the tick until which it may wait for a leader.
-    pub(super) queue: VecDeque<(Proposal, u64)>,
-    /// The number of commands in the queue.
+    /// Oldest first, each with the tick of its arrival.
+    pub(super) queue: VecDeque<(Queued, u64)>,
+    /// The number of commands and messages in the queue.
     queued: usize,
     /// Clients whose commands are proposed but not yet committed.
     pub(crate) pending: PendingProposals,
@@ -73,6 +83,13 @@ struct Pause {
     /// or after the tick `report_by`.
     client: Option<Completion<LogIndex>>,
     report_by: u64,
+}
+
+impl Proposal {
+    /// Returns an upper bound on the size of the commands as log entries.
+    fn bytes(&self) -> usize {
+        self.commands.iter().map(|command| command.len() + ENTRY_BYTES).sum()
+    }
 }
 
 impl Proposals {
@@ -104,14 +121,33 @@ impl Proposals {
             return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
-        self.queue.push_back((proposal, context.now() + context.leader_timeout()));
+        self.queue.push_back((Queued::Own(proposal), context.now()));
+    }
+
+    /// Queues a message with forwarded commands if it must wait for room. Otherwise returns it.
+    pub(crate) fn hold_forwarded(
+        &mut self,
+        envelope: Envelope,
+        raw: &RawNode,
+        context: &Context,
+    ) -> Option<Envelope> {
+        let may_hold = context.options.overrides.clients_retry
+            && raw.role() == StateRole::Leader
+            && self.pause.is_none()
+            && self.len() < context.options.max_pending_requests;
+        if !may_hold || (self.queue.is_empty() && raw.has_room(forwarded_bytes(&envelope))) {
+            return Some(envelope);
+        }
+        self.queued += 1;
+        self.queue.push_back((Queued::Forwarded(Box::new(envelope)), context.now()));
+        None
     }
 
     /// Like `admit`, but for independent commands that share a batch. A batch is rejected as a whole, so the
     /// commands are admitted one by one unless it is certain that none of them could cause a rejection. Only
     /// the leader can be certain of that.
     pub(crate) fn admit_each(&mut self, mut proposal: Proposal, raw: &RawNode, context: &mut Context) {
-        let bytes: usize = proposal.commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
+        let bytes = proposal.bytes();
         let has_room = self.len() + proposal.commands.len() <= context.options.max_pending_requests;
         if raw.role() == StateRole::Leader && has_room && bytes <= context.max_shared_bytes {
             return self.admit(proposal, raw, context);
@@ -124,16 +160,36 @@ impl Proposals {
 
     /// Returns whether the first proposal in the queue need not wait any longer.
     pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
-        let Some((proposal, deadline)) = self.queue.front() else { return false };
-        let may_wait = proposal.term.is_none() && context.now() < *deadline;
-        self.pause.is_none() && (raw.leader().is_some() || !may_wait)
+        let Some((next, since)) = self.queue.front() else { return false };
+        if self.pause.is_some() {
+            return false;
+        }
+        if raw.leader().is_none() {
+            let may_wait = matches!(next, Queued::Own(Proposal { term: None, .. }));
+            return !may_wait || context.now() >= since + context.leader_timeout();
+        }
+        let is_stalled = context.now() >= self.pending.committed_at.max(*since) + context.election_ticks;
+        !context.options.overrides.clients_retry || is_stalled || self.has_room(next, raw)
     }
 
-    /// Takes the next commands to propose. The caller must pass the result to
+    fn has_room(&self, next: &Queued, raw: &RawNode) -> bool {
+        match next {
+            Queued::Own(proposal) => {
+                raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes())
+            }
+            Queued::Forwarded(envelope) => raw.has_room(forwarded_bytes(envelope)),
+        }
+    }
+
+    /// Takes the next commands to propose. The caller must pass the result for this node's own commands to
     /// [`on_proposed`](Self::on_proposed).
-    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Proposal> {
+    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Queued> {
         while self.has_next(raw, context) {
-            let (proposal, _) = self.queue.pop_front()?;
+            let (next, _) = self.queue.pop_front()?;
+            let Queued::Own(proposal) = next else {
+                self.queued -= 1;
+                return Some(next);
+            };
             self.queued -= proposal.commands.len();
             if let Some(term) = proposal.term
                 && (raw.role() != StateRole::Leader || raw.hard_state().term != term)
@@ -146,7 +202,7 @@ impl Proposals {
                 if bytes >= self.largest.bytes {
                     self.largest = LargestCommand { bytes, since: context.now() };
                 }
-                return Some(proposal);
+                return Some(Queued::Own(proposal));
             } else {
                 reject_as_busy(proposal, raw, context);
             }
@@ -284,6 +340,11 @@ impl Proposals {
         let message = Message::ProposeRejected { sequences, is_storage_full: false };
         Some(Envelope { from: raw.id(), to: from, term, message })
     }
+}
+
+fn forwarded_bytes(envelope: &Envelope) -> usize {
+    let Message::Propose { proposals, .. } = &envelope.message else { return 0 };
+    proposals.iter().map(consensus::Proposal::size).sum()
 }
 
 fn reject_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {

@@ -82,6 +82,9 @@ pub trait HandleExt<S> {
     /// whichever comes first. A later call replaces the pause, and rejects this ticket if it is still pending.
     fn pause_commands(&self, time: Duration) -> Ticket<LogIndex>;
 
+    /// Returns the leader that the [status](Handle::status) shows, without copying the status.
+    fn leader(&self) -> Option<NodeId>;
+
     /// Returns a ticket that completes when the [status](Handle::status) next shows a new leader. Losing the
     /// leader does not complete the ticket, and it stays pending if the node stops.
     fn next_leader(&self) -> Ticket<()>;
@@ -185,6 +188,10 @@ impl<S> HandleExt<S> for Handle<S> {
 
     fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        self.shared.leader()
     }
 
     fn next_leader(&self) -> Ticket<()> {

@@ -189,9 +189,14 @@ impl Shared {
         Proposal { commands: vec![command], term: None, waiter: Waiter::separate(completion, record) }
     }
 
+    /// Returns the last published leader.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.status.lock().core.leader
+    }
+
     /// Rejects a request, with the last published leader as a hint.
     pub(crate) fn reject(&self, request: Request, reason: RejectionReason) {
-        let leader = self.status.lock().core.leader;
+        let leader = self.leader();
         // A stopped node is no longer the leader, whatever its last published status says.
         let is_outdated = reason == RejectionReason::Stopped && leader == Some(self.id);
         request.reject(reason, if is_outdated { None } else { leader });

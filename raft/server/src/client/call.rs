@@ -11,10 +11,11 @@ use std::{
 };
 
 use super::{
+    command::{Command, CommandResult},
     error::CallError,
+    fifo::FifoId,
     pending::Waitable,
     queue::{CommandReceiver, RequestQueue},
-    session::{Command, CommandId, CommandResult},
 };
 use crate::{protocol::Reply, task::block_on_timeout};
 
@@ -27,7 +28,8 @@ pub(super) struct Session {
 /// A command whose reply the caller has not collected yet. Dropping this stops retries.
 pub(super) struct Call<T> {
     queue: Arc<RequestQueue>,
-    id: CommandId,
+    number: u64,
+    handle: FifoId,
     stage: Stage,
     decode: fn(Reply) -> Result<T, CallError>,
 }
@@ -43,8 +45,9 @@ enum Stage {
 impl Session {
     /// Sends a command and retries it until there is a reply. Does not block.
     pub(super) fn call<T>(&self, command: Command, decode: fn(Reply) -> Result<T, CallError>) -> Call<T> {
-        let (id, result) = self.queue.push_command(command);
-        Call { queue: Arc::clone(&self.queue), id, stage: Stage::Queued(result), decode }
+        let handle = command.submitter.id;
+        let (number, result) = self.queue.push_command(command);
+        Call { queue: Arc::clone(&self.queue), number, handle, stage: Stage::Queued(result), decode }
     }
 }
 
@@ -76,9 +79,9 @@ impl<T> Waitable<T, CallError> for Call<T> {
         if let Poll::Ready(result) = self.try_result() {
             return result;
         }
-        self.queue.update(|state| state.session.on_wait(&self.id, timeout));
+        self.queue.update(|state| state.session.on_wait(self.number, timeout));
         block_on_timeout(poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            self.queue.update(|state| state.session.on_timeout(&self.id));
+            self.queue.on_command_timeout(self.number, self.handle);
             let Poll::Ready(result) = self.try_result() else { return Err(CallError::TimedOut) };
             result
         })
@@ -88,16 +91,21 @@ impl<T> Waitable<T, CallError> for Call<T> {
         let end = match &mut self.stage {
             Stage::Queued(result) => ready!(Pin::new(result).poll(context)),
             Stage::Ended(error) => return Poll::Ready(Err(error.clone())),
-            Stage::Rejected(error, command) => {
-                let retry = self.queue.retry_command(mem::take(command));
-                self.stage = retry.map_or_else(|| Stage::Ended(error.clone()), Stage::Queued);
+            Stage::Rejected(error, _) => {
+                let ended = Stage::Ended(error.clone());
+                if let Stage::Rejected(_, command) = mem::replace(&mut self.stage, ended)
+                    && let Some(retry) = self.queue.retry_command(command)
+                {
+                    self.stage = Stage::Queued(retry);
+                }
                 return self.poll(context);
             }
         };
         Poll::Ready(match end.unwrap_or(CommandResult::Final(Err(CallError::UNDECIDED))) {
             CommandResult::Final(result) => self.finish(result),
             CommandResult::Rejected(failure, command) => {
-                let error = if command.is_in_doubt { failure.error_in_doubt() } else { failure.into_error() };
+                let error =
+                    if command.in_doubt.is_some() { failure.error_in_doubt() } else { failure.into_error() };
                 self.stage = Stage::Rejected(error.clone(), command);
                 Err(error)
             }
@@ -108,7 +116,7 @@ impl<T> Waitable<T, CallError> for Call<T> {
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
         if let Stage::Queued(_) = self.stage {
-            self.queue.update(|state| state.session.cancel(&self.id));
+            self.queue.update(|state| state.session.cancel(self.number));
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) enum Failure {
     Rejected(Rejection),
     /// Another server's application does not recognize the request. Unlike this process, it may yet be upgraded.
     NotUnderstood,
-    /// The server does not accept [ordered commands](crate::sessions#order) yet, or cannot decode the request at all.
+    /// The server runs an earlier release, and does not accept this kind of request.
     Unsupported,
     /// The local replica has stopped, but the group continues: the replica is restarting, or moving elsewhere.
     ReplicaStopped,
@@ -75,6 +75,13 @@ impl Failure {
     /// Returns whether the attempt's commands may have been applied, or may still be.
     pub(super) const fn may_have_taken_effect(&self) -> bool {
         matches!(self, Self::NoResponse(_) | Self::Undecided(_))
+    }
+
+    /// Returns whether any other request to the group would have failed too.
+    pub(super) const fn is_outage(&self) -> bool {
+        self.may_have_taken_effect()
+            || matches!(self, Self::Unreachable(_) | Self::NoLeader(_))
+            || matches!(self.rejection_reason(), Some(RejectionReason::NoLeader))
     }
 
     /// Returns the failure of a command that was not sent, because of this failure of an earlier request.

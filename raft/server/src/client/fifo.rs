@@ -4,11 +4,42 @@
 //! **holds** a read until all earlier requests of its handle have ended, and a command until all earlier reads
 //! have. A held command has no sequence number yet, so it delays no other handle.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-/// Identifies an ordered handle and its clones.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Identifies a handle and its clones. The default is the plain handle.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FifoId(pub(super) u64);
+
+/// What a handle shares with its clones and its commands.
+#[derive(Default)]
+pub(super) struct Submitter {
+    pub(super) id: FifoId,
+    /// The number of the last request that no earlier command may follow. Accessed only while the queue is locked.
+    last: AtomicU64,
+}
+
+impl Submitter {
+    pub(super) fn ordered(id: FifoId) -> Self {
+        Self { id, ..Self::default() }
+    }
+
+    /// Returns the handle's FIFO, if it is ordered.
+    pub(super) fn fifo(&self) -> Option<FifoId> {
+        if self.id == FifoId::default() { None } else { Some(self.id) }
+    }
+
+    pub(super) fn is_last(&self, number: u64) -> bool {
+        self.last.load(Relaxed) == number
+    }
+
+    /// Records a new request, and returns the number of the one before.
+    pub(super) fn on_request(&self, number: u64) -> u64 {
+        self.last.swap(number, Relaxed)
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
@@ -18,7 +49,7 @@ pub(super) enum RequestKind {
     Watch,
 }
 
-/// A request of an ordered handle that has completed, failed or was canceled.
+/// A request of an ordered handle that has completed, failed or was canceled, and can no longer take effect.
 pub(super) struct Ended {
     pub(super) fifo: FifoId,
     pub(super) number: u64,
@@ -72,17 +103,19 @@ impl FifoTable {
         self.changed.push(ended.fifo);
     }
 
-    /// Returns whether the FIFO has a request after the one with this number.
-    pub(super) fn has_later(&self, id: FifoId, number: u64) -> bool {
-        self.fifos.get(&id).is_some_and(|fifo| fifo.requests.range(number + 1..).next().is_some())
+    /// Returns the number of the read that holds the FIFO's later requests, or that is held itself.
+    pub(super) fn first_read(&self, id: FifoId) -> Option<u64> {
+        let fifo = self.fifos.get(&id)?;
+        let first = fifo.requests.first_key_value().into_iter();
+        let mut candidates = first.chain(fifo.requests.range(fifo.held_from..).next());
+        candidates.find(|(_, kind)| **kind != RequestKind::Command).map(|(number, _)| *number)
     }
 
-    /// Returns the next request to release. Unless the servers keep commands in order, as `is_session_ordered`
-    /// says, a FIFO releases one at a time.
-    pub(super) fn release(&mut self, is_session_ordered: bool) -> Option<Released> {
+    /// Returns the next request to release.
+    pub(super) fn release(&mut self) -> Option<Released> {
         while let Some(id) = self.changed.last() {
             if let Some(fifo) = self.fifos.get_mut(id) {
-                if let Some(released) = fifo.release(is_session_ordered) {
+                if let Some(released) = fifo.release() {
                     return Some(released);
                 }
                 if fifo.requests.is_empty() {
@@ -96,11 +129,11 @@ impl FifoTable {
 }
 
 impl Fifo {
-    fn release(&mut self, is_session_ordered: bool) -> Option<Released> {
+    fn release(&mut self) -> Option<Released> {
         let (&first, &first_kind) = self.requests.first_key_value()?;
         let (&number, &kind) = self.requests.range(self.held_from..).next()?;
         let follows_commands = kind == RequestKind::Command && first_kind == RequestKind::Command;
-        if number != first && !(follows_commands && is_session_ordered) {
+        if number != first && !follows_commands {
             return None;
         }
         self.held_from = number + 1;
@@ -133,11 +166,11 @@ mod tests {
     }
 
     /// Ends these requests, and returns the numbers of those that are released as a result.
-    fn end(table: &mut FifoTable, numbers: &[u64], is_session_ordered: bool) -> Vec<u64> {
+    fn end(table: &mut FifoTable, numbers: &[u64]) -> Vec<u64> {
         for number in numbers {
             table.on_ended(&Ended { fifo: FIFO, number: *number, saw_latest: false });
         }
-        std::iter::from_fn(|| table.release(is_session_ordered)).map(|released| released.number).collect()
+        std::iter::from_fn(|| table.release()).map(|released| released.number).collect()
     }
 
     #[test]
@@ -146,27 +179,19 @@ mod tests {
         let steps: [(&[u64], &[u64]); 6] =
             [(&[], &[1, 2]), (&[2], &[]), (&[1], &[3]), (&[3], &[4]), (&[4], &[5, 6]), (&[6], &[])];
         for (ended, released) in steps {
-            assert_eq!(end(&mut table, ended, true), released, "after {ended:?}");
+            assert_eq!(end(&mut table, ended), released, "after {ended:?}");
         }
         assert!(table.fifos.is_empty(), "an idle handle uses no memory");
     }
 
     #[test]
-    fn commands_run_one_at_a_time_until_the_session_is_ordered() {
-        let mut table = table_of(&[Command; 4]);
-        assert_eq!(end(&mut table, &[], false), [1]);
-        assert_eq!(end(&mut table, &[1], false), [2]);
-        assert_eq!(end(&mut table, &[2], true), [3, 4]);
-    }
-
-    #[test]
     fn read_is_confirmed_only_by_one_that_started_after_its_submission() {
         let mut table = table_of(&[Read, Read]);
-        assert!(!table.release(true).unwrap().is_confirmed);
+        assert!(!table.release().unwrap().is_confirmed);
         table.push(FIFO, 3, Read);
         let mut is_confirmed_after = |number, saw_latest| {
             table.on_ended(&Ended { fifo: FIFO, number, saw_latest });
-            table.release(true).unwrap().is_confirmed
+            table.release().unwrap().is_confirmed
         };
         assert!(is_confirmed_after(1, true));
         assert!(!is_confirmed_after(2, false));

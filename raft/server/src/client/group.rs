@@ -4,14 +4,14 @@ use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
     call::Session,
+    command::Command,
     connection::{ConnectionPool, GroupRef, Preference},
     error::CallError,
-    fifo::FifoId,
+    fifo::Submitter,
     pending::Pending,
     queue::{CloseBarrier, RequestQueue},
     read::Reader,
     route::GroupRoute,
-    session::Command,
 };
 use crate::{
     env::{self, sync::Mutex},
@@ -57,8 +57,7 @@ pub struct Group<S> {
     reads: ReadOptions,
     /// Whether all reads go to the first responding server instead of the leader.
     reads_from_followers: bool,
-    /// Set if the handle is [ordered](Self::ordered).
-    fifo: Option<FifoId>,
+    submitter: Arc<Submitter>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -73,7 +72,7 @@ impl<S: State> Group<S> {
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
             reads_from_followers: false,
-            fifo: None,
+            submitter: Arc::default(),
             state: PhantomData,
         }
     }
@@ -86,21 +85,21 @@ impl<S: State> Group<S> {
             reads_from_followers: self.reads_from_followers,
             ..Group::new(route, self.timeout, self.barrier.clone())
         };
-        if self.fifo.is_some() { group.ordered() } else { group }
+        if self.submitter.fifo().is_some() { group.ordered() } else { group }
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
-        let consistency = match self.reads.consistency {
-            Consistency::Local if self.fifo.is_some() => Consistency::Sequential,
-            // A read has only one level, and this one implies both `AtLeast` and `Sequential`.
-            Consistency::AtLeast(_) if self.fifo.is_some() => Consistency::Linearizable,
-            consistency => consistency,
+        let is_ordered = self.submitter.fifo().is_some();
+        let (consistency, min_index) = match self.reads.consistency {
+            Consistency::Local if is_ordered => (Consistency::Sequential, None),
+            Consistency::AtLeast(index) if is_ordered => (Consistency::Sequential, Some(index)),
+            consistency => (consistency, None),
         };
         let options = ReadOptions { consistency, ..self.reads };
         // A read that any replica can serve goes to the nearest one.
         let prefers_leader = options.needs_leader() && !self.reads_from_followers;
         let preference = if prefers_leader { Preference::Leader } else { Preference::First };
-        Reader { queue: &self.session.queue, options, preference, fifo: self.fifo }
+        Reader { queue: &self.session.queue, options, preference, submitter: &self.submitter, min_index }
     }
 
     pub(crate) fn pool(&self) -> &Arc<ConnectionPool> {
@@ -192,7 +191,7 @@ impl<S: State> Group<S> {
     /// requests, but then delays nothing. Reads are at least [`Sequential`](Consistency::Sequential).
     #[must_use]
     pub fn ordered(&self) -> Self {
-        Self { fifo: Some(self.session.queue.new_fifo()), ..self.clone() }
+        Self { submitter: self.session.queue.new_ordered_handle(), ..self.clone() }
     }
 
     /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect
@@ -229,9 +228,9 @@ impl<S: State> Group<S> {
             _ => Err(CallError::TypeMismatch),
         };
         match state::encode_new_command::<S::Command>(command) {
-            Ok(payload) => {
-                Pending::new(self.session.call(Command::new(payload, self.fifo, is_blocking), decode))
-            }
+            Ok(payload) => Pending::new(
+                self.session.call(Command::new(payload, Arc::clone(&self.submitter), is_blocking), decode),
+            ),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -387,8 +386,10 @@ impl<S: State> Group<S> {
             Reply::Epoch(epoch) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
-        Pending::new(self.session.call(Command::new(command.into(), self.fifo, true), decode))
-            .wait(self.timeout)
+        Pending::new(
+            self.session.call(Command::new(command.into(), Arc::clone(&self.submitter), true), decode),
+        )
+        .wait(self.timeout)
     }
 
     /// Returns the name of the group. The main group is called `main`.
@@ -416,7 +417,8 @@ impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
         let route = Arc::clone(&self.route);
         let session = Arc::clone(&self.session);
-        Self { route, session, barrier: self.barrier.clone(), ..*self }
+        let submitter = Arc::clone(&self.submitter);
+        Self { route, session, barrier: self.barrier.clone(), submitter, ..*self }
     }
 }
 

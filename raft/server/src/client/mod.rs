@@ -6,13 +6,16 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of errors are treated alike")]
 
+mod backlog;
 mod builder;
 mod call;
+mod command;
 mod connection;
 mod error;
 mod failure;
 mod feed;
 mod fifo;
+mod forwarded;
 mod group;
 mod leadership;
 mod local_group;
@@ -32,6 +35,7 @@ pub(crate) use self::connection::{
     ClusterPin, Connection, ConnectionPool, Diagnosis, Download, Forwarder, GroupRef, Outage, Preference,
     Router, expand_seed, expand_seeds,
 };
+pub(crate) use self::forwarded::ForwardedBatch;
 #[doc(hidden)]
 pub use self::pending::Waitable;
 pub use self::{

@@ -4,7 +4,7 @@
 //! on how the caller waits. Each request goes through these states:
 //!
 //! 1. **Held**, if its handle is [ordered](super::fifo): waiting for earlier requests of that handle.
-//! 2. **Ready**: waiting for space in the window, or until a [batch is due](crate::protocol::is_batch_due).
+//! 2. **Ready**: waiting for space in a window, or until a [batch is due](crate::protocol::is_batch_due).
 //! 3. **In flight**: sent individually or in a batch.
 //! 4. Completed, or **paused** until the backoff ends if the [policy](super::retry) is to retry it.
 //!
@@ -18,6 +18,7 @@
 //! [`update`](RequestQueue::update).
 
 use std::{
+    mem,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -25,22 +26,25 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    command::{Command, CommandResult},
     connection::{Attempt, Preference},
     error::CallError,
     failure::Failure,
-    fifo::{FifoId, FifoTable, Released, RequestKind},
+    fifo::{FifoId, FifoTable, Released, RequestKind, Submitter},
     read_table::{EndedRead, ReadOutcome, ReadReceiver, ReadTable},
     retry::SharedBackoff,
     route::{Answers, ReadBatch, ReadRequest, Route},
-    session::{Command, CommandBatch, CommandId, CommandResult, SessionState},
+    session::{CommandBatch, Content, SessionState},
     watermark::{OpenRead, ReadWatermark},
 };
 use crate::{
+    consensus::LogIndex,
     env::{
         Instant,
         sync::{Mutex, MutexGuard, unlocked},
         thread_role::ThreadRole,
     },
+    node::Consistency,
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions, SessionResponse},
     task::{InlineTask, TimerGuard, sleep},
@@ -73,8 +77,6 @@ pub(super) struct QueueState {
     pub(super) backoff: SharedBackoff,
     /// The last number given to a request or a FIFO.
     last_number: u64,
-    /// The number of the last request that no earlier command may follow.
-    last_in_order: u64,
     /// Whether a thread is sending. Allowing only one sender keeps commands in order, and prevents recursion
     /// when a request fails synchronously.
     is_sending: bool,
@@ -94,7 +96,6 @@ impl RequestQueue {
             fifos: FifoTable::default(),
             backoff: SharedBackoff::default(),
             last_number: 0,
-            last_in_order: 0,
             is_sending: false,
             timer: None,
         });
@@ -113,41 +114,59 @@ impl RequestQueue {
         if self.route.would_deadlock() { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 
-    pub(super) fn new_fifo(&self) -> FifoId {
-        FifoId(self.state.lock().assign_number())
+    pub(super) fn new_ordered_handle(&self) -> Arc<Submitter> {
+        Arc::new(Submitter::ordered(FifoId(self.state.lock().assign_number())))
     }
 
-    pub(super) fn push_command(self: &Arc<Self>, mut command: Command) -> (CommandId, CommandReceiver) {
+    /// Returns the command's number, and the receiver for its result.
+    pub(super) fn push_command(self: &Arc<Self>, mut command: Command) -> (u64, CommandReceiver) {
         self.update(|state| {
-            command.id.number = state.assign_number();
-            (command.id.clone(), state.push_command(command))
+            command.number = state.assign_number_in_order(&command.submitter);
+            (command.number, state.push_command(command))
         })
     }
 
-    /// Enqueues a rejected command again, unless it would then follow a later request.
+    /// Enqueues a rejected command again, unless it would then follow a later request of its handle.
     pub(super) fn retry_command(self: &Arc<Self>, command: Command) -> Option<CommandReceiver> {
         self.update(|state| {
-            if command.id.number == state.last_in_order { Some(state.push_command(command)) } else { None }
+            if command.submitter.is_last(command.number) { Some(state.push_command(command)) } else { None }
         })
+    }
+
+    /// Handles the timeout of a command's caller. A command that a read of its `handle` holds is rejected if it would
+    /// have been on a plain handle.
+    pub(super) fn on_command_timeout(self: &Arc<Self>, number: u64, handle: FifoId) {
+        let no_leader = if handle == FifoId::default() { None } else { self.route.missing_leader() };
+        self.update(|state| {
+            let read = state.fifos.first_read(handle).and_then(|read| state.reads.get_mut(read));
+            let outage = read.and_then(|read| read.outage()).or(no_leader);
+            state.session.on_timeout(number, outage);
+        });
     }
 
     /// Returns the read's number, and the receiver for its result.
-    pub(super) fn push_read(self: &Arc<Self>, request: ReadRequest) -> (u64, ReadReceiver) {
+    pub(super) fn push_read(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        submitter: &Submitter,
+    ) -> (u64, ReadReceiver) {
         let mode = self.route.mode(&request);
         let request = Arc::new(request);
         self.update(|state| {
             if state.reads.is_empty() {
                 state.reset_backoff();
             }
-            let number = state.assign_number();
-            if let Some(fifo) = request.fifo {
-                state.last_in_order = number;
+            let number = if let Some(fifo) = request.fifo {
+                let number = state.assign_number_in_order(submitter);
                 state.fifos.push(
                     fifo,
                     number,
                     if request.waits { RequestKind::Watch } else { RequestKind::Read },
                 );
-            }
+                number
+            } else {
+                state.assign_number()
+            };
             (number, state.reads.push(number, request, mode))
         })
     }
@@ -170,13 +189,13 @@ impl RequestQueue {
     fn do_due_work(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
         let mut timer = None;
         state.release_held();
+        let callers = mem::take(&mut state.session.callers);
         // A thread that is already sending will see the change.
         if !state.is_sending {
             state.is_sending = true;
             loop {
-                if let Some(caller) = state.step_aside() {
-                    unlocked(&mut state, || drop(caller));
-                } else if let Some((batch, commands)) = state.session.take_batch() {
+                let awaits_decision = state.reads_awaiting_decision().next().is_some();
+                if let Some((batch, commands)) = state.session.take_batch(awaits_decision) {
                     unlocked(&mut state, || self.send_commands(batch, commands));
                 } else if let Some(batch) = state.reads.take_batch() {
                     let number = batch.reads[0].0;
@@ -203,6 +222,9 @@ impl RequestQueue {
             let queue = Arc::clone(self);
             sleep(time - Instant::now()).on_done(move || queue.update(|state| state.on_timer(time)));
         }
+        // Dropping wakes the callers. All results are sent by now, so a caller waiting on several sees all of its
+        // results at once.
+        drop(callers);
     }
 
     fn send_commands(self: &Arc<Self>, batch: CommandBatch, commands: Vec<Bytes>) {
@@ -219,17 +241,24 @@ impl RequestQueue {
             self.watermark.record_write();
         }
         let needs_leader = outcome.as_ref().is_err_and(Failure::needs_new_leader);
-        let callers = self.update(|state| {
+        let failed_reads = self.update(|state| {
+            let mut failed_reads = Vec::new();
             match &outcome {
                 Ok(replies) if replies.iter().any(Option::is_some) => state.reset_backoff(),
                 Ok(_) => {}
-                Err(failure) => state.backoff.on_failure(batch.attempt, failure),
+                Err(failure) => {
+                    state.backoff.on_failure(batch.attempt, failure);
+                    failed_reads = state.fail_reads_awaiting(batch, failure);
+                }
             }
-            state.session.on_outcome(batch, outcome)
+            let has_decided = state.session.on_outcome(batch, outcome);
+            if has_decided {
+                // The command in doubt may have been applied, so the next read must not be older.
+                self.watermark.record_write();
+            }
+            failed_reads
         });
-        // Dropping wakes the callers. All results are sent by now, so a caller waiting on several sees all
-        // of its results at once.
-        drop(callers);
+        wake(failed_reads);
         if needs_leader {
             self.await_leader();
         }
@@ -238,6 +267,13 @@ impl RequestQueue {
     fn send_reads(self: &Arc<Self>, mut batch: ReadBatch) -> Option<Arc<InlineTask>> {
         let open = self.watermark.begin(batch.options.consistency);
         batch.options.consistency = open.consistency;
+        match (batch.first().min_index, open.consistency) {
+            (None, _) => {}
+            (Some(min), Consistency::AtLeast(seen)) => {
+                batch.options.consistency = Consistency::AtLeast(seen.max(min))
+            }
+            (Some(_), _) => batch.is_barrier = true,
+        }
         if batch.first().waits {
             let queue = Arc::clone(self);
             let number = batch.reads[0].0;
@@ -256,10 +292,10 @@ impl RequestQueue {
         let needs_leader =
             matches!(answers.results.first(), Some(Err(failure)) if failure.needs_new_leader());
         let mut results = answers.results.into_iter();
-        let outcomes = batch
-            .reads
-            .iter()
-            .map(|(_, read)| ReadOutcome::of(read, batch.mode, results.next(), &*self.route));
+        let outcomes = batch.reads.iter().map(|(_, read)| match answers.index {
+            Some(index) if batch.is_barrier => ReadOutcome::PassedBarrier(LogIndex(index)),
+            _ => ReadOutcome::of(read, batch.mode, results.next(), &*self.route),
+        });
         let outcomes = outcomes.collect();
         let ended = self.update(|state| {
             if is_answered {
@@ -267,8 +303,7 @@ impl RequestQueue {
             }
             state.reads.on_outcomes(batch, outcomes)
         });
-        let callers: Vec<WakeUp> = ended.into_iter().filter_map(EndedRead::fill).collect();
-        drop(callers);
+        wake(ended);
         if needs_leader && batch.first().preference == Preference::Leader {
             self.await_leader();
         }
@@ -290,45 +325,65 @@ impl RequestQueue {
     }
 }
 
+/// Passes all results to their callers, and then wakes them.
+fn wake(reads: Vec<EndedRead>) {
+    let callers: Vec<WakeUp> = reads.into_iter().filter_map(EndedRead::fill).collect();
+    drop(callers);
+}
+
 impl QueueState {
     const fn assign_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
+    /// Numbers a request that no earlier command of its handle may follow.
+    fn assign_number_in_order(&mut self, submitter: &Submitter) -> u64 {
+        let number = self.assign_number();
+        self.session.reject_if_overtaken(submitter.on_request(number));
+        number
+    }
+
     fn push_command(&mut self, command: Command) -> CommandReceiver {
         if self.session.is_empty() {
             self.reset_backoff();
         }
-        self.last_in_order = command.id.number;
-        if let Some(fifo) = command.fifo {
-            self.fifos.push(fifo, command.id.number, RequestKind::Command);
-        }
+        let number = command.number;
+        let fifo = command.submitter.fifo();
         let (caller, result) = oneshot::channel();
         self.session.push(command, caller);
+        match fifo {
+            Some(fifo) => self.fifos.push(fifo, number, RequestKind::Command),
+            None => self.session.release(number),
+        }
         result
-    }
-
-    /// Fails a command that [holds up others](SessionState::step_aside), and returns its caller to wake.
-    fn step_aside(&mut self) -> Option<WakeUp> {
-        let caller = self.session.step_aside(&self.fifos)?;
-        self.release_held();
-        Some(caller)
     }
 
     /// Makes the held requests ready whose turn has come.
     fn release_held(&mut self) {
-        for ended in self.session.ended.drain(..).chain(self.reads.ended.drain(..)) {
-            self.fifos.on_ended(&ended);
-        }
-        while let Some(Released { number, kind, is_confirmed }) =
-            self.fifos.release(self.session.is_ordered())
-        {
+        loop {
+            for ended in self.session.ended.drain(..).chain(self.reads.ended.drain(..)) {
+                self.fifos.on_ended(&ended);
+            }
+            let Some(Released { number, kind, is_confirmed }) = self.fifos.release() else { return };
             match kind {
                 RequestKind::Command => self.session.release(number),
                 RequestKind::Read | RequestKind::Watch => self.reads.release(number, is_confirmed),
             }
         }
+    }
+
+    /// Returns the reads that are held until a new session [decides](super::session#commands-in-doubt) a command.
+    fn reads_awaiting_decision(&self) -> impl Iterator<Item = u64> {
+        self.session.undecided_handles().filter_map(|handle| self.fifos.first_read(handle))
+    }
+
+    /// Counts the failure to open a session as a failed attempt of each read that waits for it. Returns those that end.
+    fn fail_reads_awaiting(&mut self, batch: &CommandBatch, failure: &Failure) -> Vec<EndedRead> {
+        let Content::Open = batch.content else { return Vec::new() };
+        let numbers: Vec<_> = self.reads_awaiting_decision().collect();
+        let fail = |number| self.reads.on_failure(number, failure.clone(), batch.sent_at);
+        numbers.into_iter().filter_map(fail).collect()
     }
 
     pub(super) fn on_leader(&mut self, is_elected: bool) {

@@ -21,13 +21,14 @@ use super::{
     connection::Preference,
     error::CallError,
     failure::{Failure, read_timeout_error},
-    fifo::FifoId,
+    fifo::Submitter,
     pending::{Pending, Waitable},
     queue::RequestQueue,
     read_table::{QueuedRead, ReadReceiver},
     route::{Answer, Closure, ReadRequest},
 };
 use crate::{
+    consensus::LogIndex,
     protocol::{Read, ReadResult},
     replica::{ReadOptions, Subscriber},
     state::{self, EncodingError, State},
@@ -39,7 +40,9 @@ pub(super) struct Reader<'a> {
     pub(super) queue: &'a Arc<RequestQueue>,
     pub(super) options: ReadOptions,
     pub(super) preference: Preference,
-    pub(super) fifo: Option<FifoId>,
+    pub(super) submitter: &'a Submitter,
+    /// See [`ReadRequest::min_index`].
+    pub(super) min_index: Option<LogIndex>,
 }
 
 impl Reader<'_> {
@@ -115,7 +118,8 @@ impl Reader<'_> {
             is_on_disk: S::IS_ON_DISK,
             options: self.options,
             preference: self.preference,
-            fifo: self.fifo,
+            fifo: self.submitter.fifo(),
+            min_index: self.min_index,
         }
     }
 
@@ -125,7 +129,7 @@ impl Reader<'_> {
         request: ReadRequest,
         decode: impl FnOnce(Answer) -> Result<T, CallError> + Send + 'static,
     ) -> Pending<T> {
-        let (number, result) = self.queue.push_read(request);
+        let (number, result) = self.queue.push_read(request, self.submitter);
         let queue = Arc::clone(self.queue);
         Pending::new(ReadCall { queue, number, preference: self.preference, result, decode: Ok(decode) })
     }

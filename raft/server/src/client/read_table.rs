@@ -19,6 +19,7 @@ use super::{
     route::{Answer, Mode, ReadBatch, ReadRequest, Route},
 };
 use crate::{
+    consensus::LogIndex,
     env::Instant,
     node::Consistency,
     protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
@@ -119,6 +120,8 @@ pub(super) enum ReadOutcome {
     Reencoded(Bytes, Mode),
     /// The batch hit a time or size limit before this read.
     NotExecuted(Mode),
+    /// The attempt was a [barrier](ReadBatch::is_barrier), and saw this index.
+    PassedBarrier(LogIndex),
 }
 
 impl ReadOutcome {
@@ -181,10 +184,16 @@ impl QueuedRead {
         self.attempts.recent_failure().cloned()
     }
 
+    /// Returns the read's recent failure, if the whole group is to blame.
+    pub(super) fn outage(&self) -> Option<Failure> {
+        self.attempts.recent_failure().filter(|failure| failure.is_outage()).cloned()
+    }
+
     /// Prepares the attempt that follows one that found no change.
     fn recheck(&mut self) -> &mut ReadRequest {
         let request = Arc::make_mut(&mut self.request);
         request.is_recheck = true;
+        request.min_index = None;
         // The next attempt may reach a different server, which must not return an older state.
         if !request.options.needs_leader() {
             request.options.consistency = Consistency::Sequential;
@@ -390,10 +399,12 @@ impl ReadTable {
                 return Some(EndedRead { slot: self.end(number, true), result: Ok(answer) });
             }
             ReadOutcome::Failed(failure, mode) => {
-                if let Err(failure) = self.continue_as(number, mode)?.attempts.retry(failure, sent_at) {
-                    return Some(EndedRead { slot: self.end(number, false), result: Err(failure) });
+                self.continue_as(number, mode)?;
+                let ended = self.on_failure(number, failure, sent_at);
+                if ended.is_none() {
+                    self.paused.insert(number);
                 }
-                self.paused.insert(number);
+                return ended;
             }
             ReadOutcome::Unchanged(mode) => {
                 self.continue_as(number, mode)?.recheck();
@@ -409,8 +420,25 @@ impl ReadTable {
                 self.continue_as(number, mode)?;
                 self.make_ready(number);
             }
+            ReadOutcome::PassedBarrier(index) => {
+                let request = Arc::make_mut(&mut self.slots.get_mut(&number)?.request);
+                let min_index = request.min_index.take().unwrap_or(index);
+                request.options.consistency = Consistency::AtLeast(min_index.max(index));
+                self.make_ready(number);
+            }
         }
         None
+    }
+
+    /// Records a failed attempt, and returns the read if it must not be retried.
+    pub(super) fn on_failure(
+        &mut self,
+        number: u64,
+        failure: Failure,
+        sent_at: Instant,
+    ) -> Option<EndedRead> {
+        let failure = self.slots.get_mut(&number)?.attempts.retry(failure, sent_at).err()?;
+        Some(EndedRead { slot: self.end(number, false), result: Err(failure) })
     }
 
     /// Sets the mode of a read's next attempt. Returns `None` if the caller has dropped the read.
@@ -437,6 +465,7 @@ fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Op
                 attempt: slot.attempts.next(),
                 sent_at: Instant::now(),
                 on_waiting: None,
+                is_barrier: false,
             });
         }
     }

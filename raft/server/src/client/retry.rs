@@ -23,9 +23,9 @@ const TRANSFER_BACKOFF: Duration = Duration::from_millis(2);
 const EARLY_RETRIES_MAX: u8 = 3;
 
 impl Failure {
-    fn is_retryable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         match self {
-            Self::Rejected(rejection) => rejection.reason.is_retryable(),
+            Self::Rejected(it) => it.reason.is_retryable() || it.reason == RejectionReason::StorageFull,
             Self::Permanent(_) => false,
             _ => true,
         }
@@ -45,8 +45,7 @@ impl Failure {
             || self.may_be_transfer()
     }
 
-    /// Returns whether the failure may be due to a leadership transfer. A follower is not told why the leader
-    /// rejected a command.
+    /// Returns whether the failure may be due to a leadership transfer.
     const fn may_be_transfer(&self) -> bool {
         use RejectionReason::{RejectedByLeader, TransferringLeadership};
         matches!(self.rejection_reason(), Some(TransferringLeadership | RejectedByLeader))
@@ -70,12 +69,9 @@ struct FailedAttempt {
 impl Attempts {
     /// Records the failure of an attempt, or returns it if the request must not be retried.
     pub(super) fn retry(&mut self, failure: Failure, sent_at: Instant) -> Result<(), Failure> {
-        let may_retry = if failure.rejection_reason() == Some(RejectionReason::StorageFull) {
-            self.storage_full_since.get_or_insert_with(Instant::now).elapsed() < STORAGE_FULL_GRACE
-        } else {
-            failure.is_retryable()
-        };
-        if !may_retry {
+        let is_still_full = failure.rejection_reason() == Some(RejectionReason::StorageFull)
+            && self.storage_full_since.get_or_insert_with(Instant::now).elapsed() >= STORAGE_FULL_GRACE;
+        if is_still_full || !failure.is_retryable() {
             return Err(failure);
         }
         self.record(failure, sent_at);
@@ -95,12 +91,6 @@ impl Attempts {
 
     pub(super) fn last_failure(&self) -> Option<&Failure> {
         Some(&self.last.as_ref()?.failure)
-    }
-
-    /// Returns the last failure, if that attempt is known to have had no effect.
-    pub(super) fn rejection(&self) -> Option<&Failure> {
-        let failure = self.last_failure()?;
-        if failure.may_have_taken_effect() { None } else { Some(failure) }
     }
 
     /// Returns the last failure, unless it is too old to explain a timeout.

@@ -1,52 +1,46 @@
 //! The client side of a [session](crate::sessions), which tracks the commands in a [queue](super::queue).
 //!
-//! Each command gets a sequence number in the [window](super::window), and keeps it across retries. A failure that
-//! concerns the group pauses the command, and with it all later ones. A command whose failure concerns only itself
-//! [steps aside](SessionState::step_aside).
+//! A command waits in the [backlog](super::backlog) until it gets a sequence number in the [window](super::window). The
+//! first command opens the session. If the cluster expires the session, the next command opens a new one.
 //!
-//! The first command opens the session. If the cluster expires the session, the next command opens a new one.
+//! # Failures
+//! A failure that concerns the group **pauses** the window until the backoff ends. A command that the servers do not
+//! support is **set aside** instead. Retrying it in the window would cost an entry for each command behind it, so it is
+//! retried as a [dry run](crate::sessions#dry-runs), and returns once that is accepted.
+//!
+//! # Commands in doubt
+//! A command that ends with an unknown outcome may still be on its way. It is **decided** once the group has committed
+//! a request that acknowledges its sequence number, or once its session has ended. Until then, its
+//! [ordered handle](super::fifo) holds reads. If no other command is there to decide it, the session is replaced.
 
 use std::{
-    collections::BTreeMap,
-    mem,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
 use bytes::Bytes;
 
 use super::{
+    backlog::Backlog,
+    command::{Command, CommandResult, QueuedCommand, Stage},
     connection::{Attempt, Diagnosis},
     error::CallError,
     failure::Failure,
-    fifo::{Ended, FifoId, FifoTable},
+    fifo::{Ended, FifoId},
     retry::Attempts,
     window::Window,
 };
 use crate::{
     env::{Instant, random_u64},
     node::RejectionReason,
-    protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
+    protocol::{BATCH_BYTES, Replies, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse},
     util::oneshot::{self, WakeUp},
 };
 
-/// How long a session sends unordered commands after a server has refused ordered ones.
-pub(super) const ORDER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A follower is not told why the leader rejects a command. The reason is taken to concern only that command once the
-/// leader has accepted a later one this many times.
-const OVERTAKEN_MAX: u8 = 3;
-
-/// The result of a command that was removed from the queue.
-pub(super) enum CommandResult {
-    Final(Result<Reply, CallError>),
-    /// The last attempt had no effect, and the caller may enqueue the command again.
-    Rejected(Failure, Command),
-}
+/// No further commands are sent while this many bytes are in flight, because each attempt holds a copy of its commands.
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct SessionState {
     options: SessionOptions,
@@ -54,114 +48,62 @@ pub(super) struct SessionState {
     id: Option<SessionId>,
     /// An earlier session, which must be closed before the next one applies anything.
     abandoned: Option<SessionId>,
-    /// When the last command was added.
+    /// When the last command entered the window.
     used_at: Option<Instant>,
     is_opening: bool,
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
-    order: OrderSupport,
-    /// The highest sequence number that was sent unordered. Later commands may overtake it.
-    last_unordered: u64,
     /// Whether the [`Session`](super::call::Session) was dropped.
     pub(super) is_dropped: bool,
-    window: Window<QueuedCommand>,
-    /// The commands that their [FIFOs](super::fifo) hold, by number.
-    held: BTreeMap<u64, QueuedCommand>,
-    /// The commands that have [stepped aside](Self::step_aside) until the backoff ends, by number.
-    parked: BTreeMap<u64, QueuedCommand>,
+    /// All outstanding commands, by number.
+    commands: BTreeMap<u64, QueuedCommand>,
+    backlog: Backlog,
+    window: Window,
+    in_flight_bytes: usize,
+    is_paused: bool,
+    /// The failure that has paused the window.
+    blocker: Option<Failure>,
+    /// The unsupported commands that wait for the backoff to end, and those whose dry run is due.
+    parked: BTreeSet<u64>,
+    dry_runs: BTreeSet<u64>,
+    /// The commands of ordered handles that have ended, but are not decided, by sequence number.
+    undecided: BTreeMap<u64, Ended>,
     /// The commands that have ended since their FIFOs were last told.
     pub(super) ended: Vec<Ended>,
+    /// The callers to wake once the queue is unlocked.
+    pub(super) callers: Vec<WakeUp>,
 }
 
-/// Whether the servers accept ordered commands, which they do only once all of them have been upgraded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OrderSupport {
-    Unknown,
-    RefusedAt(Instant),
-    /// An ordered command was committed. A server that still refuses them is about to switch.
-    Confirmed,
-}
-
-/// A command in the queue.
-struct QueuedCommand {
-    command: Command,
-    caller: oneshot::Sender<CommandResult>,
-    attempts: Attempts,
-    /// When the caller started waiting, and its timeout.
-    wait: Option<(Instant, Duration)>,
-    /// Whether the command must be sent individually, because its batch was rejected for a reason that may
-    /// apply to only one command.
-    is_alone: bool,
-    /// See [`OVERTAKEN_MAX`].
-    overtaken: u8,
-}
-
-#[derive(Default)]
-pub(super) struct Command {
-    payload: Vec<u8>,
-    pub(super) id: CommandId,
-    pub(super) fifo: Option<FifoId>,
-    /// Whether the caller blocks until the command ends, so that no later command can depend on its place.
-    is_blocking: bool,
-    /// The session used by earlier attempts.
-    session: Option<SessionId>,
-    /// Whether an earlier attempt may have been applied.
-    pub(super) is_in_doubt: bool,
-}
-
-/// Lets a caller find its command in the queue.
-#[derive(Clone, Default)]
-pub(super) struct CommandId {
-    /// The command's position among all requests of the queue.
-    pub(super) number: u64,
-    /// The command's latest sequence number. Accessed only while the queue is locked.
-    sequence: Arc<AtomicU64>,
-}
-
-/// The commands that are sent in one request.
+/// One request of a session.
 pub(super) struct CommandBatch {
-    /// Empty if the request opens a session.
-    sequences: Vec<u64>,
-    is_ordered: bool,
+    pub(super) content: Content,
     pub(super) attempt: Attempt,
-    sent_at: Instant,
+    pub(super) sent_at: Instant,
 }
 
-impl Command {
-    pub(super) fn new(payload: Vec<u8>, fifo: Option<FifoId>, is_blocking: bool) -> Self {
-        Self { payload, fifo, is_blocking, ..Self::default() }
+pub(super) enum Content {
+    Open,
+    /// A dry run of the command with this number.
+    DryRun(u64),
+    Commands(SentCommands),
+}
+
+pub(super) struct SentCommands {
+    session: SessionId,
+    first_outstanding: u64,
+    sequences: Range<u64>,
+    bytes: usize,
+    /// The number of commands that were in flight, including these.
+    in_flight: usize,
+}
+
+impl CommandBatch {
+    fn new(content: Content, attempt: Attempt) -> Self {
+        Self { content, attempt, sent_at: Instant::now() }
     }
 }
 
-impl CommandId {
-    fn sequence(&self) -> u64 {
-        self.sequence.load(Relaxed)
-    }
-}
-
-impl QueuedCommand {
-    /// Returns whether a retry could outlast the caller's timeout, which would turn a definite rejection into an
-    /// unknown outcome.
-    fn is_too_late(&self) -> bool {
-        let may_outlast = |(since, timeout): (Instant, Duration)| {
-            self.attempts.may_outlast(timeout.saturating_sub(since.elapsed()))
-        };
-        !self.command.is_in_doubt && self.wait.is_some_and(may_outlast)
-    }
-
-    fn was_rejected_by_leader(&self) -> bool {
-        let reason = self.attempts.rejection().and_then(Failure::rejection_reason);
-        reason == Some(RejectionReason::RejectedByLeader)
-    }
-}
-
-/// Returns [`Attempt::First`] if any of the commands is being sent for the first time.
-fn attempt_of<'a>(slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
-    let attempt =
-        |slot: &QueuedCommand| if slot.command.is_in_doubt { Attempt::Retry } else { slot.attempts.next() };
-    slots.map(attempt).min().unwrap_or(Attempt::Retry)
-}
-
+/// The events that callers and the timer cause.
 impl SessionState {
     pub(super) fn new(options: SessionOptions) -> Self {
         Self {
@@ -171,210 +113,237 @@ impl SessionState {
             used_at: None,
             is_opening: false,
             nonce: None,
-            order: OrderSupport::Unknown,
-            last_unordered: 0,
             is_dropped: false,
+            commands: BTreeMap::new(),
+            backlog: Backlog::default(),
             window: Window::new(options.window),
-            held: BTreeMap::new(),
-            parked: BTreeMap::new(),
+            in_flight_bytes: 0,
+            is_paused: false,
+            blocker: None,
+            parked: BTreeSet::new(),
+            dry_runs: BTreeSet::new(),
+            undecided: BTreeMap::new(),
             ended: Vec::new(),
+            callers: Vec::new(),
         }
     }
 
     pub(super) fn has_paused(&self) -> bool {
-        self.window.first_paused().is_some() || !self.parked.is_empty()
+        self.is_paused || !self.parked.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.window.is_empty() && self.held.is_empty() && self.parked.is_empty()
+        self.commands.is_empty()
     }
 
-    /// Returns whether the servers are known to keep this session's commands in order.
-    pub(super) fn is_ordered(&self) -> bool {
-        self.order == OrderSupport::Confirmed
-            && self.window.first().is_none_or(|first| first > self.last_unordered)
+    /// Returns the handles that have an undecided command, if no command in the window can decide it.
+    pub(super) fn undecided_handles(&self) -> impl Iterator<Item = FifoId> {
+        let count = if self.window.is_empty() { usize::MAX } else { 0 };
+        self.undecided.values().take(count).map(|ended| ended.fifo)
     }
 
-    /// Adds a command. One that has a FIFO is held until it is [released](Self::release).
+    /// Adds a command, which is held until it is [released](Self::release).
     pub(super) fn push(&mut self, command: Command, caller: oneshot::Sender<CommandResult>) {
-        let attempts = Attempts::default();
-        let slot = QueuedCommand { command, caller, attempts, wait: None, is_alone: false, overtaken: 0 };
-        if slot.command.fifo.is_some() {
-            self.held.insert(slot.command.id.number, slot);
-        } else {
-            self.enter_window(slot);
+        if let Some((_, sequence)) = command.in_doubt {
+            self.undecided.remove(&sequence);
         }
+        self.commands.insert(command.number, QueuedCommand::new(command, caller));
     }
 
+    /// Moves a command that is held or set aside to the window, or to the backlog if the window is full.
     pub(super) fn release(&mut self, number: u64) {
-        if let Some(slot) = self.held.remove(&number) {
-            self.enter_window(slot);
+        let Some(queued) = self.commands.get_mut(&number) else { return };
+        if let Some((_, sequence)) = queued.command.in_doubt {
+            if self.window.restore(sequence, number) {
+                queued.stage = Stage::Window(sequence);
+            } else {
+                self.reject(number, Failure::Permanent(CallError::UNDECIDED));
+            }
+        } else if self.window.is_full() || self.backlog.len() > 0 {
+            queued.stage = Stage::Backlog;
+            self.backlog.push(queued.command.submitter.id, number);
+        } else {
+            self.enter_window(number);
         }
     }
 
-    fn enter_window(&mut self, slot: QueuedCommand) {
-        if self.window.is_empty() {
-            self.abandon_if_idle();
+    /// Fails a command that is set aside, if a later request of its handle keeps it from returning.
+    pub(super) fn reject_if_overtaken(&mut self, number: u64) {
+        if let Some(queued) = self.commands.get(&number)
+            && queued.stage == Stage::Aside
+            && !queued.command.may_go_last()
+            && let Some(failure) = queued.attempts.last_failure()
+        {
+            self.reject(number, failure.clone());
         }
-        self.used_at = Some(Instant::now());
-        // Servers deduplicate by sequence number, so a command that may have been applied must keep its
-        // number.
-        if !slot.command.is_in_doubt {
-            slot.command.id.sequence.store(self.window.assign_sequence(), Relaxed);
-        }
-        self.window.insert(slot.command.id.sequence(), slot);
-    }
-
-    /// Makes the next command open a new session if the current one may expire soon. A connection that has
-    /// been idle this long may be broken and lose the command. If the session then expired before the retry,
-    /// the command's outcome could never be determined.
-    fn abandon_if_idle(&mut self) {
-        if self.id.is_some() && self.used_at.is_some_and(|at| at.elapsed() >= self.options.timeout / 2) {
-            self.abandoned = self.id.take();
-        }
-    }
-
-    /// Returns the session to close once no command can use it anymore.
-    pub(super) fn take_unused(&mut self) -> Option<SessionId> {
-        if self.is_dropped && self.is_empty() { self.id.take() } else { None }
-    }
-
-    fn find(&mut self, id: &CommandId) -> Option<&mut QueuedCommand> {
-        let unnumbered = self.held.get_mut(&id.number).or_else(|| self.parked.get_mut(&id.number));
-        unnumbered.or_else(|| self.window.get_mut(id.sequence()))
     }
 
     /// Records that a command's caller has started waiting with the given `timeout`.
-    pub(super) fn on_wait(&mut self, id: &CommandId, timeout: Duration) {
-        if let Some(slot) = self.find(id) {
-            slot.wait = Some((Instant::now(), timeout));
+    pub(super) fn on_wait(&mut self, number: u64, timeout: Duration) {
+        if let Some(queued) = self.commands.get_mut(&number) {
+            queued.wait = Some((Instant::now(), timeout));
         }
     }
 
-    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. Returns no
-    /// caller to wake, because the caller is the current thread.
-    pub(super) fn on_timeout(&mut self, id: &CommandId) {
-        let sequence = id.sequence();
-        let is_waiting = self.window.is_paused(sequence)
-            || self.window.is_ready(sequence)
-            || self.parked.contains_key(&id.number);
-        let blocker = self.blocker_of(sequence);
-        let Some(slot) = self.find(id) else { return };
-        slot.wait = None;
-        if is_waiting
-            && !slot.command.is_in_doubt
-            && let Some(rejection) = slot.attempts.rejection().cloned().or(blocker)
-        {
-            let slot = self.parked.remove(&id.number).or_else(|| self.window.remove(sequence, false));
-            drop(slot.map(|slot| self.reject(slot, rejection)));
+    /// Handles the caller's timeout. Rejects the command if it definitely was not applied, and a failure keeps it
+    /// from being sent. `outage` is such a failure of the read that holds it.
+    pub(super) fn on_timeout(&mut self, number: u64, outage: Option<Failure>) {
+        let is_in_flight = self.is_in_flight(number);
+        let Some(queued) = self.commands.get_mut(&number) else { return };
+        queued.wait = None;
+        if is_in_flight || queued.command.in_doubt.is_some() {
+            return;
         }
-    }
-
-    /// Returns the failure of an earlier command, if only that keeps this one from being sent.
-    fn blocker_of(&self, sequence: u64) -> Option<Failure> {
-        let paused = self.window.first_paused()?;
-        let failure = self.window.get(paused)?.attempts.last_failure()?;
-        if (paused..self.window.end()).contains(&sequence) {
-            Some(failure.clone().before_sending())
-        } else {
-            None
+        let outage = if queued.stage == Stage::Held { outage } else { None };
+        if let Some(failure) = queued.attempts.last_failure().or(self.blocker.as_ref()).cloned().or(outage) {
+            self.reject(number, failure.before_sending());
         }
     }
 
     /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
     /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
-    pub(super) fn cancel(&mut self, id: &CommandId) {
-        let sequence = id.sequence();
-        let mut slot = self.held.remove(&id.number).or_else(|| self.parked.remove(&id.number));
-        if self.window.is_paused(sequence)
-            || (sequence >= self.window.end() && self.window.is_ready(sequence))
-        {
-            slot = self.window.remove(sequence, false);
-        }
-        if let Some(slot) = slot {
-            self.record_end(&slot.command);
+    pub(super) fn cancel(&mut self, number: u64) {
+        let is_in_flight = self.is_in_flight(number);
+        let Some(queued) = self.commands.get_mut(&number) else { return };
+        queued.is_canceled = true;
+        let has_failed = queued.attempts.last_failure().is_some();
+        if !matches!(queued.stage, Stage::Window(_)) || (has_failed && !is_in_flight) {
+            self.remove(number, false);
         }
     }
 
-    /// Removes the first paused command from the window if it holds up others, and the group is not to blame. A
-    /// blocking call is retried later with a new sequence number, unless it may have been applied. Any other
-    /// command fails, and this method returns its caller to wake.
-    pub(super) fn step_aside(&mut self, fifos: &FifoTable) -> Option<WakeUp> {
-        loop {
-            let sequence = self.window.first_paused()?;
-            let slot = self.window.get(sequence)?;
-            let rejection = slot.attempts.rejection()?;
-            let is_to_blame =
-                rejection.may_concern_one() || slot.overtaken >= OVERTAKEN_MAX || slot.is_too_late();
-            let holds_up_others = !self.window.is_last(sequence)
-                || slot.command.fifo.is_some_and(|fifo| fifos.has_later(fifo, slot.command.id.number));
-            if !is_to_blame || !holds_up_others {
-                return None;
-            }
-            let rejection = rejection.clone();
-            let mut slot = self.window.remove(sequence, false)?;
-            if !slot.command.is_blocking || slot.command.is_in_doubt {
-                return Some(self.reject(slot, rejection));
-            }
-            slot.is_alone = true;
-            self.parked.insert(slot.command.id.number, slot);
-        }
-    }
-
-    /// Makes the paused commands ready.
+    /// Ends the backoff.
     pub(super) fn resume(&mut self) {
-        self.window.resume(|slot| !slot.is_too_late());
-        for (number, slot) in mem::take(&mut self.parked) {
-            if slot.caller.is_abandoned() {
-                self.record_end(&slot.command);
-            } else if slot.is_too_late() {
-                self.parked.insert(number, slot);
-            } else {
-                self.enter_window(slot);
+        if self.is_paused {
+            for number in self.window.ready() {
+                if self.commands[&number].is_too_late() {
+                    self.set_aside(number);
+                }
             }
         }
+        self.unpause();
+        self.dry_runs.append(&mut self.parked);
     }
 
-    /// Returns the commands that may be sent now. Those behind a gap will be refused, but only they can
-    /// [overtake](OVERTAKEN_MAX) a command that the leader rejects.
-    fn sendable(&self) -> impl Iterator<Item = &QueuedCommand> {
-        let first = self.window.first().and_then(|first| self.window.get(first));
-        self.window.sendable(!first.is_some_and(QueuedCommand::was_rejected_by_leader))
+    /// Returns the session to close once no command can use it anymore.
+    pub(super) fn take_unused(&mut self) -> Option<SessionId> {
+        if self.is_dropped && self.is_empty() { self.abandon() } else { None }
     }
 
-    /// Returns the next batch and its encoded commands, if one is due.
-    pub(super) fn take_batch(&mut self) -> Option<(CommandBatch, Vec<Bytes>)> {
-        let first = self.sendable().next()?;
-        if first.command.session.or(self.id).is_none() {
-            return self.open();
+    /// Makes the next request close the session, and open a new one. Returns the session.
+    fn abandon(&mut self) -> Option<SessionId> {
+        self.abandoned = Some(self.id.take()?);
+        self.abandoned
+    }
+
+    fn is_in_flight(&self, number: u64) -> bool {
+        let stage = self.commands.get(&number).map(|queued| queued.stage);
+        matches!(stage, Some(Stage::Window(sequence)) if self.window.in_flight_at(sequence).is_some())
+    }
+}
+
+/// Sending.
+impl SessionState {
+    /// Returns the next request and its encoded commands, if one is due. `awaits_decision` says whether a read waits
+    /// for one of the [undecided handles](Self::undecided_handles).
+    pub(super) fn take_batch(&mut self, awaits_decision: bool) -> Option<(CommandBatch, Vec<Bytes>)> {
+        if let Some(number) = self.dry_runs.pop_first() {
+            let payload = &self.commands[&number].command.payload;
+            let command = SessionCommand::encode_apply(SessionId::NONE, 1, 1, true, payload);
+            return Some((CommandBatch::new(Content::DryRun(number), Attempt::Retry), vec![command]));
         }
-        if !is_batch_due(self.window.ready_count(), first.command.payload.len(), self.window.in_flight()) {
+        self.close_gaps();
+        while !self.window.is_full()
+            && let Some(number) = self.backlog.pop()
+        {
+            self.enter_window(number);
+        }
+        if self.is_paused {
             return None;
         }
-        let may_share = |slot: &&QueuedCommand| !slot.is_alone && slot.command.session.or(self.id).is_some();
-        let sizes = self.sendable().take_while(may_share).map(|slot| slot.command.payload.len());
-        let count = batch_len(sizes, BATCH_BYTES).max(1);
-        let first_outstanding = self.window.first()?;
-        let is_ordered =
-            !matches!(self.order, OrderSupport::RefusedAt(at) if at.elapsed() < ORDER_RETRY_INTERVAL);
+        if awaits_decision && self.window.is_empty() {
+            self.abandon();
+            return self.open();
+        }
+        let first = self.sendable().next()?;
+        let Some(session) = self.session_of(first) else { return self.open() };
+        let count = self.batch_len(first);
+        if count > 0 { Some(self.send(session, count)) } else { None }
+    }
+
+    fn enter_window(&mut self, number: u64) {
+        let now = Instant::now();
+        // A connection that has been idle this long may be broken and lose the command. If the session then expired
+        // before the retry, the command's outcome could never be determined.
+        if self.window.is_empty() && self.used_at.is_some_and(|at| now >= at + self.options.timeout / 2) {
+            self.abandon();
+        }
+        self.used_at = Some(now);
+        if let Some(queued) = self.commands.get_mut(&number) {
+            queued.stage = Stage::Window(self.window.push(number));
+        }
+    }
+
+    /// Gives the commands in the window new, consecutive sequence numbers, because each gap costs a round trip. This is
+    /// safe only if none of them can be applied under its old number.
+    fn close_gaps(&mut self) {
+        if self.is_paused || self.window.in_flight() > 0 || !self.window.has_gap() {
+            return;
+        }
+        let numbers = self.window.ready();
+        if numbers.iter().all(|number| self.commands[number].command.in_doubt.is_none()) {
+            self.window.clear();
+            for number in numbers {
+                self.enter_window(number);
+            }
+        }
+    }
+
+    fn sendable(&self) -> impl Iterator<Item = &QueuedCommand> {
+        self.window.sendable().map(|number| &self.commands[&number])
+    }
+
+    fn session_of(&self, queued: &QueuedCommand) -> Option<SessionId> {
+        queued.command.in_doubt.map(|(session, _)| session).or(self.id)
+    }
+
+    /// Returns how many of the sendable commands to send now, given the `first`.
+    fn batch_len(&self, first: &QueuedCommand) -> usize {
+        let waiting = self.window.unsent() + self.backlog.len();
+        if !is_batch_due(waiting, first.command.payload.len(), self.window.in_flight())
+            || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX
+        {
+            return 0;
+        }
+        if first.is_alone {
+            return 1;
+        }
+        // One of the commands that were sent alone is about to be rejected.
+        if self.window.last_sent().is_some_and(|number| self.commands[&number].is_alone) {
+            return 0;
+        }
+        let session = self.session_of(first);
+        let together = self.sendable().take_while(|it| !it.is_alone && self.session_of(it) == session);
+        batch_len(together.map(|queued| queued.command.payload.len()), BATCH_BYTES)
+    }
+
+    fn send(&mut self, session: SessionId, count: usize) -> (CommandBatch, Vec<Bytes>) {
+        let first_outstanding = self.window.first();
         let sequences = self.window.send(count);
-        if !is_ordered {
-            self.last_unordered = self.last_unordered.max(*sequences.last()?);
-        }
+        let mut attempt = Attempt::Retry;
         let mut commands = Vec::with_capacity(count);
-        for &sequence in &sequences {
-            let Command { payload, session, .. } = &mut self.window.get_mut(sequence)?.command;
-            *session = session.or(self.id);
-            commands.push(SessionCommand::encode_apply(
-                (*session)?,
-                sequence,
-                first_outstanding,
-                is_ordered,
-                payload,
-            ));
+        for sequence in sequences.clone() {
+            let Some(number) = self.window.in_flight_at(sequence) else { continue };
+            let queued = &self.commands[&number];
+            attempt = attempt.min(queued.next_attempt());
+            let payload = &queued.command.payload;
+            commands.push(SessionCommand::encode_apply(session, sequence, first_outstanding, true, payload));
         }
-        let attempt = attempt_of(sequences.iter().filter_map(|sequence| self.window.get(*sequence)));
-        Some((CommandBatch { sequences, is_ordered, attempt, sent_at: Instant::now() }, commands))
+        let bytes = commands.iter().map(Bytes::len).sum();
+        self.in_flight_bytes += bytes;
+        let in_flight = self.window.in_flight();
+        let sent = SentCommands { session, first_outstanding, sequences, bytes, in_flight };
+        (CommandBatch::new(Content::Commands(sent), attempt), commands)
     }
 
     /// Returns the request that opens a session, unless one is in flight.
@@ -388,51 +357,35 @@ impl SessionState {
         // A command of the abandoned session may still be on its way, and must not follow later ones.
         let close = self.abandoned.map(SessionCommand::Close);
         let commands = close.iter().chain([&open]).map(SessionCommand::encode).collect();
-        let attempt = attempt_of(self.sendable());
-        Some((
-            CommandBatch { sequences: Vec::new(), is_ordered: false, attempt, sent_at: Instant::now() },
-            commands,
-        ))
+        let attempt = self.sendable().map(QueuedCommand::next_attempt).min().unwrap_or(Attempt::Retry);
+        Some((CommandBatch::new(Content::Open, attempt), commands))
     }
+}
 
-    /// Handles the outcome of a request. Returns the callers to wake.
-    pub(super) fn on_outcome(
-        &mut self,
-        batch: &CommandBatch,
-        outcome: Result<Replies, Failure>,
-    ) -> Vec<WakeUp> {
-        if batch.sequences.is_empty() {
-            return self.on_opened(batch, &outcome);
-        }
-        let sequences = batch.sequences.iter().copied();
-        let callers = match outcome {
-            Err(Failure::Unsupported) if batch.is_ordered && self.order != OrderSupport::Confirmed => {
-                self.order = OrderSupport::RefusedAt(Instant::now());
-                for sequence in sequences {
-                    self.window.resend(sequence);
-                }
-                Vec::new()
-            }
-            Err(failure) => {
-                sequences.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
-            }
-            Ok(responses) => {
-                if batch.is_ordered && responses.iter().any(Option::is_some) {
-                    self.order = OrderSupport::Confirmed;
-                }
-                let mut responses = responses.into_iter();
-                sequences
-                    .filter_map(|sequence| self.on_response(sequence, responses.next().flatten(), batch))
-                    .collect()
+/// Outcomes.
+impl SessionState {
+    /// Handles the outcome of a request. Returns whether it has decided a command in doubt.
+    pub(super) fn on_outcome(&mut self, batch: &CommandBatch, outcome: Result<Replies, Failure>) -> bool {
+        let first_undecided = match &batch.content {
+            Content::Open => self.on_opened(outcome, batch.sent_at),
+            Content::Commands(sent) => self.on_commands(sent, outcome, batch.sent_at),
+            Content::DryRun(number) => {
+                self.on_dry_run(*number, outcome, batch.sent_at);
+                None
             }
         };
-        self.window.on_attempt_ended(batch.sequences.len());
-        callers
+        let before = self.undecided.len();
+        while let Some(entry) = self.undecided.first_entry()
+            && Some(*entry.key()) < first_undecided
+        {
+            self.ended.push(entry.remove());
+        }
+        self.undecided.len() < before
     }
 
-    /// Handles the outcome of opening a session. A failure counts as a failed attempt for each waiting
-    /// command. If the session was opened after all, the next attempt replaces it.
-    fn on_opened(&mut self, batch: &CommandBatch, outcome: &Result<Replies, Failure>) -> Vec<WakeUp> {
+    /// Handles the outcome of opening a session, which decides all earlier commands. A failure counts as a failed
+    /// attempt for each waiting command. If the session was opened after all, the next attempt replaces it.
+    fn on_opened(&mut self, outcome: Result<Replies, Failure>, sent_at: Instant) -> Option<u64> {
         use SessionResponse::{Closed, Opened};
         self.is_opening = false;
         let failure = match outcome.as_deref() {
@@ -440,110 +393,195 @@ impl SessionState {
                 self.id = Some(*id);
                 self.abandoned = None;
                 self.nonce = None;
-                return Vec::new();
+                return Some(u64::MAX);
             }
             Ok(_) => Failure::Unreachable(Diagnosis::of("no response to the request to open a session")),
             Err(failure) => failure.clone().before_sending(),
         };
-        let waiting = self.window.take_ready().into_iter();
-        waiting.filter_map(|sequence| self.on_failure(sequence, failure.clone(), batch)).collect()
-    }
-
-    /// Arranges for a retry, or ends the command and returns its caller to wake.
-    fn on_failure(&mut self, sequence: u64, failure: Failure, batch: &CommandBatch) -> Option<WakeUp> {
-        let slot = self.window.get_mut(sequence)?;
-        slot.command.is_in_doubt |= failure.may_have_taken_effect();
-        let is_rejected_again = failure.rejection_reason() == Some(RejectionReason::RejectedByLeader)
-            && slot.attempts.rejection().is_some();
-        if batch.sequences.len() > 1 && (failure.may_concern_one() || is_rejected_again) {
-            slot.is_alone = true;
-            self.window.resend(sequence);
-        } else if let Err(failure) = slot.attempts.retry(failure, batch.sent_at) {
-            let slot = self.window.remove(sequence, false)?;
-            return Some(self.reject(slot, failure));
-        } else {
-            self.pause(sequence);
+        self.pause(&failure);
+        for number in self.window.ready() {
+            self.may_retry(number, failure.clone(), sent_at);
         }
         None
     }
 
-    /// Completes a command or arranges for a retry, depending on `response`, which is `None` if the outcome
-    /// is unknown. Returns the caller to wake if the command has completed.
-    fn on_response(
-        &mut self,
-        sequence: u64,
-        response: Option<SessionResponse>,
-        batch: &CommandBatch,
-    ) -> Option<WakeUp> {
-        use SessionRejection::{Acknowledged, Expired, OutOfOrder, ResponseDiscarded, WindowFull};
-        let Some(response) = response else {
-            let failure = Failure::Undecided(Diagnosis::of("the server dropped the reply"));
-            return self.on_failure(sequence, failure, batch);
+    fn on_dry_run(&mut self, number: u64, outcome: Result<Replies, Failure>, sent_at: Instant) {
+        let Some(queued) = self.commands.get_mut(&number).filter(|it| it.stage == Stage::Aside) else {
+            return;
         };
+        match outcome {
+            Ok(_) => {
+                queued.attempts = Attempts::default();
+                self.leave_stage(number, false);
+                self.release(number);
+            }
+            Err(failure) => {
+                if self.may_retry(number, failure.before_sending(), sent_at) {
+                    self.parked.insert(number);
+                }
+            }
+        }
+    }
+
+    /// Returns the sequence number below which the outcome decides all commands, if any.
+    fn on_commands(
+        &mut self,
+        sent: &SentCommands,
+        outcome: Result<Replies, Failure>,
+        sent_at: Instant,
+    ) -> Option<u64> {
+        self.in_flight_bytes -= sent.bytes;
+        let mut responses = match outcome {
+            Ok(responses) => responses.into_iter(),
+            Err(failure) => {
+                for sequence in sent.sequences.clone() {
+                    self.on_failure(sent, sequence, &failure, sent_at);
+                }
+                return None;
+            }
+        };
+        let mut first_undecided = None;
+        for sequence in sent.sequences.clone() {
+            let Some(response) = responses.next().flatten() else {
+                let failure = Failure::Undecided(Diagnosis::of("the server dropped the reply"));
+                self.on_failure(sent, sequence, &failure, sent_at);
+                continue;
+            };
+            if response.was_applied() {
+                first_undecided = Some(sent.first_outstanding);
+            }
+            self.on_response(sent.session, sequence, response);
+        }
+        first_undecided
+    }
+
+    /// Arranges for a retry, or ends the command.
+    fn on_failure(&mut self, sent: &SentCommands, sequence: u64, failure: &Failure, sent_at: Instant) {
+        let Some((number, queued)) = self.in_flight_at(sequence) else { return };
+        if failure.may_have_taken_effect() {
+            queued.command.in_doubt = Some((sent.session, sequence));
+        }
+        if failure.may_concern_one() && sent.sequences.end - sent.sequences.start > 1 {
+            queued.is_alone = true;
+            return self.window.resend(sequence);
+        }
+        if failure.rejection_reason() == Some(RejectionReason::Busy) {
+            self.window.on_overload(sent.in_flight);
+        }
+        if !self.may_retry(number, failure.clone(), sent_at) {
+            return;
+        }
+        if failure.may_concern_one() {
+            self.parked.insert(number);
+            self.set_aside(number);
+        } else {
+            self.window.resend(sequence);
+            self.pause(failure);
+        }
+    }
+
+    /// Completes a command, or arranges for a retry if it was committed without being applied.
+    fn on_response(&mut self, session: SessionId, sequence: u64, response: SessionResponse) {
+        use SessionRejection::{Acknowledged, Expired, OutOfOrder, ResponseDiscarded, WindowFull};
+        let Some((number, queued)) = self.in_flight_at(sequence) else { return };
         let was_applied = response.was_applied();
-        let command = &mut self.window.get_mut(sequence)?.command;
         let result = match response {
             SessionResponse::Applied(reply) => Ok(reply),
             SessionResponse::Rejected(ResponseDiscarded) => Err(CallError::ReplyDiscarded),
             // The servers no longer know whether they applied the command. Retrying in a new session could
             // apply it twice.
-            SessionResponse::Rejected(Expired | Acknowledged) if command.is_in_doubt => {
+            SessionResponse::Rejected(Expired | Acknowledged) if queued.command.in_doubt.is_some() => {
                 Err(CallError::UNDECIDED)
             }
-            SessionResponse::Rejected(Expired) => {
-                if self.id == command.session {
+            SessionResponse::Rejected(rejection @ (Expired | WindowFull | OutOfOrder)) => {
+                // The leader has accepted the command, so its earlier failures are over.
+                queued.attempts = Attempts::default();
+                queued.is_alone = false;
+                if rejection == Expired && self.id == Some(session) {
                     self.id = None;
                 }
-                command.session = None;
-                self.pause(sequence);
-                return None;
-            }
-            SessionResponse::Rejected(WindowFull) => {
-                self.pause(sequence);
-                return None;
-            }
-            SessionResponse::Rejected(OutOfOrder) => {
-                self.on_out_of_order(sequence);
-                return None;
+                self.is_paused |= rejection != OutOfOrder;
+                return self.window.resend(sequence);
             }
             _ => Err(CallError::TypeMismatch),
         };
-        let slot = self.window.remove(sequence, was_applied)?;
-        self.record_end(&slot.command);
-        Some(slot.caller.send_deferred(CommandResult::Final(result)))
-    }
-
-    /// Handles a command that was committed, but not applied because its predecessor was missing.
-    fn on_out_of_order(&mut self, sequence: u64) {
-        for predecessor in self.window.before_mut(sequence).take_while(|slot| slot.was_rejected_by_leader()) {
-            predecessor.overtaken = predecessor.overtaken.saturating_add(1);
-        }
-        if let Some(slot) = self.window.get_mut(sequence) {
-            // The leader has accepted the command, so its earlier failures are over.
-            slot.attempts = Attempts::default();
-            slot.overtaken = 0;
-        }
-        self.window.resend(sequence);
-    }
-
-    /// Pauses a command until the backoff ends, unless its caller has dropped it.
-    fn pause(&mut self, sequence: u64) {
-        if self.window.get(sequence).is_some_and(|slot| !slot.caller.is_abandoned()) {
-            self.window.pause(sequence);
-        } else if let Some(slot) = self.window.remove(sequence, false) {
-            self.record_end(&slot.command);
+        if let Some(queued) = self.remove(number, was_applied) {
+            self.callers.push(queued.caller.send_deferred(CommandResult::Final(result)));
         }
     }
 
-    /// Returns a command that has left the queue to its caller.
-    fn reject(&mut self, slot: QueuedCommand, failure: Failure) -> WakeUp {
-        self.record_end(&slot.command);
-        slot.caller.send_deferred(CommandResult::Rejected(failure, slot.command))
+    fn in_flight_at(&mut self, sequence: u64) -> Option<(u64, &mut QueuedCommand)> {
+        let number = self.window.in_flight_at(sequence)?;
+        Some((number, self.commands.get_mut(&number)?))
     }
 
-    fn record_end(&mut self, command: &Command) {
-        if let Some(fifo) = command.fifo {
-            self.ended.push(Ended { fifo, number: command.id.number, saw_latest: false });
+    /// Records a failed attempt. Ends the command, and returns `false`, if it must not be retried.
+    fn may_retry(&mut self, number: u64, failure: Failure, sent_at: Instant) -> bool {
+        let Some(queued) = self.commands.get_mut(&number) else { return false };
+        let result = if queued.is_canceled { Err(failure) } else { queued.attempts.retry(failure, sent_at) };
+        let Err(failure) = result else { return true };
+        self.reject(number, failure);
+        false
+    }
+
+    fn pause(&mut self, failure: &Failure) {
+        if failure.is_retryable() {
+            self.is_paused = true;
+            self.blocker = Some(failure.clone());
+        }
+    }
+
+    fn unpause(&mut self) {
+        self.is_paused = false;
+        self.blocker = None;
+    }
+
+    fn set_aside(&mut self, number: u64) {
+        self.leave_stage(number, false);
+        if let Some(queued) = self.commands.get_mut(&number) {
+            queued.stage = Stage::Aside;
+            queued.is_alone = false;
+        }
+        self.reject_if_overtaken(number);
+    }
+
+    /// Returns a command to its caller.
+    fn reject(&mut self, number: u64, failure: Failure) {
+        if let Some(QueuedCommand { command, caller, .. }) = self.remove(number, false) {
+            self.callers.push(caller.send_deferred(CommandResult::Rejected(failure, command)));
+        }
+    }
+
+    fn remove(&mut self, number: u64, was_applied: bool) -> Option<QueuedCommand> {
+        self.leave_stage(number, was_applied);
+        let queued = self.commands.remove(&number)?;
+        if let Some(fifo) = queued.command.submitter.fifo() {
+            let ended = Ended { fifo, number, saw_latest: false };
+            match queued.command.in_doubt {
+                Some((_, sequence)) if !was_applied => {
+                    self.undecided.insert(sequence, ended);
+                }
+                _ => self.ended.push(ended),
+            }
+        }
+        Some(queued)
+    }
+
+    fn leave_stage(&mut self, number: u64, was_applied: bool) {
+        let Some(queued) = self.commands.get(&number) else { return };
+        match queued.stage {
+            Stage::Held => {}
+            Stage::Backlog => self.backlog.remove(queued.command.submitter.id, number),
+            Stage::Window(sequence) => {
+                self.window.remove(sequence, was_applied);
+                if self.window.is_empty() {
+                    self.unpause();
+                }
+            }
+            Stage::Aside => {
+                self.parked.remove(&number);
+                self.dry_runs.remove(&number);
+            }
         }
     }
 }

@@ -1,41 +1,48 @@
 //! Numbers the commands of a [session](super::session), and decides which of them may be sent.
 //!
-//! The servers apply a command only [after its predecessor](crate::sessions#order), so the window never sends past
-//! a command that is not on its way. After the servers report a missing predecessor, it goes back and resends from
-//! there, as in the go-back-N protocol.
+//! The servers apply a command only [after its predecessor](crate::sessions#order), and each command that they refuse
+//! still costs a log entry. The window therefore never sends past a command that is not on its way. After a failed
+//! attempt, it waits for the commands in flight and resends from there, as in the go-back-N protocol.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-};
+use std::{collections::VecDeque, ops::Range};
 
-/// The outstanding commands of a session. Each is ready, in flight or paused.
-pub(super) struct Window<T> {
-    size: u64,
-    next_sequence: u64,
-    /// The commands, keyed by sequence number. The window starts at the first one.
-    slots: BTreeMap<u64, T>,
-    ready: BTreeSet<u64>,
-    paused: BTreeSet<u64>,
-    in_flight: usize,
-    /// The commands that are followed by a **gap**: a command that ended, but may not have been applied. The command
-    /// after a gap is applied only once it is the first.
-    before_gaps: BTreeSet<u64>,
-    /// The first command to resend once nothing is in flight. Those in flight behind it will be refused too.
-    resend_from: Option<u64>,
+/// After an overload, the window allows one more command in flight each time this many have been applied.
+const APPLIED_PER_INCREASE: usize = 4;
+
+/// The state of a sequence number. Commands are identified by their number in the [queue](super::queue).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Slot {
+    Ready(u64),
+    InFlight(u64),
+    Applied,
+    /// The command has left, and may not have been applied. The next one is applied only once it is the first.
+    Gap,
 }
 
-impl<T> Window<T> {
+pub(super) struct Window {
+    size: usize,
+    /// The sequence number of the first slot, which is ready or in flight. No number is assigned twice.
+    first: u64,
+    slots: VecDeque<Slot>,
+    /// The next sequence number to send. All earlier ones are in flight or applied.
+    next: u64,
+    in_flight: usize,
+    /// Whether an attempt has failed, and later commands are still in flight.
+    is_draining: bool,
+    /// The maximum number of commands in flight, multiplied by [`APPLIED_PER_INCREASE`].
+    credit: usize,
+}
+
+impl Window {
     pub(super) fn new(size: u64) -> Self {
         Self {
-            size: size.max(1),
-            next_sequence: 1,
-            slots: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            paused: BTreeSet::new(),
+            size: usize::try_from(size.max(1)).unwrap_or(usize::MAX),
+            first: 1,
+            slots: VecDeque::new(),
+            next: 1,
             in_flight: 0,
-            before_gaps: BTreeSet::new(),
-            resend_from: None,
+            is_draining: false,
+            credit: usize::MAX,
         }
     }
 
@@ -43,124 +50,147 @@ impl<T> Window<T> {
         self.slots.is_empty()
     }
 
-    pub(super) fn get(&self, sequence: u64) -> Option<&T> {
-        self.slots.get(&sequence)
+    pub(super) fn is_full(&self) -> bool {
+        self.slots.len() >= self.size
     }
 
-    pub(super) fn get_mut(&mut self, sequence: u64) -> Option<&mut T> {
-        self.slots.get_mut(&sequence)
-    }
-
-    pub(super) fn first(&self) -> Option<u64> {
-        self.slots.keys().next().copied()
-    }
-
-    pub(super) fn is_last(&self, sequence: u64) -> bool {
-        self.slots.keys().next_back() == Some(&sequence)
-    }
-
-    pub(super) fn first_paused(&self) -> Option<u64> {
-        self.paused.first().copied()
-    }
-
-    pub(super) fn is_paused(&self, sequence: u64) -> bool {
-        self.paused.contains(&sequence)
-    }
-
-    pub(super) fn is_ready(&self, sequence: u64) -> bool {
-        self.ready.contains(&sequence)
-    }
-
-    pub(super) fn ready_count(&self) -> usize {
-        self.ready.len()
+    /// Returns the lowest sequence number that is still outstanding.
+    pub(super) const fn first(&self) -> u64 {
+        self.first
     }
 
     pub(super) const fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Returns the first sequence number after the window.
-    pub(super) fn end(&self) -> u64 {
-        self.first().map_or(u64::MAX, |first| first.saturating_add(self.size))
+    /// Returns the number of slots that are yet to be sent.
+    pub(super) fn unsent(&self) -> usize {
+        self.slots.len() - self.position(self.next)
     }
 
-    pub(super) const fn assign_sequence(&mut self) -> u64 {
-        self.next_sequence += 1;
-        self.next_sequence - 1
+    /// Returns the command with this sequence number, if it is in flight.
+    pub(super) fn in_flight_at(&self, sequence: u64) -> Option<u64> {
+        if let Some(Slot::InFlight(number)) = self.slot(sequence) { Some(number) } else { None }
     }
 
-    /// Adds a ready command.
-    pub(super) fn insert(&mut self, sequence: u64, command: T) {
-        self.before_gaps.remove(&(sequence - 1));
-        self.slots.insert(sequence, command);
-        self.ready.insert(sequence);
+    /// Returns the command that was sent last, if it is in flight.
+    pub(super) fn last_sent(&self) -> Option<u64> {
+        self.in_flight_at(self.next - 1)
     }
 
-    /// Removes a command that is not in flight.
-    pub(super) fn remove(&mut self, sequence: u64, was_applied: bool) -> Option<T> {
-        let command = self.slots.remove(&sequence)?;
-        if !was_applied {
-            self.ready.remove(&sequence);
-            self.paused.remove(&sequence);
+    /// Returns the commands that are not in flight, in order.
+    pub(super) fn ready(&self) -> Vec<u64> {
+        self.slots.iter().filter_map(|slot| slot.ready()).collect()
+    }
+
+    pub(super) fn has_gap(&self) -> bool {
+        self.slots.contains(&Slot::Gap)
+    }
+
+    /// Adds a command, and returns its sequence number.
+    pub(super) fn push(&mut self, number: u64) -> u64 {
+        self.slots.push_back(Slot::Ready(number));
+        self.first + self.slots.len() as u64 - 1
+    }
+
+    /// Gives a command its earlier sequence number back. Returns `false` if the window has moved past it.
+    pub(super) fn restore(&mut self, sequence: u64, number: u64) -> bool {
+        if self.is_empty() && sequence + 1 == self.first {
+            self.first = sequence;
+            self.next = sequence;
+            self.slots.push_back(Slot::Gap);
         }
-        if (self.before_gaps.remove(&sequence) || !was_applied)
-            && let Some((previous, _)) = self.slots.range(..sequence).next_back()
-        {
-            self.before_gaps.insert(*previous);
+        let is_free = self.slot(sequence) == Some(Slot::Gap);
+        if is_free {
+            self.set(sequence, Slot::Ready(number));
         }
-        Some(command)
+        is_free
     }
 
-    /// Returns the commands before `sequence`, latest first.
-    pub(super) fn before_mut(&mut self, sequence: u64) -> impl Iterator<Item = &mut T> {
-        self.slots.range_mut(..sequence).rev().map(|(_, command)| command)
+    /// Removes all commands, none of which may be in flight.
+    pub(super) fn clear(&mut self) {
+        self.first += self.slots.len() as u64;
+        self.next = self.first;
+        self.slots.clear();
     }
 
     /// Returns the commands that may be sent now, in order.
-    pub(super) fn sendable(&self, stops_at_gap: bool) -> impl Iterator<Item = &T> {
-        let gap = self.before_gaps.first().filter(|_| stops_at_gap).map(|sequence| sequence + 1);
-        let limits = [self.first_paused(), gap, self.resend_from];
-        let end = limits.into_iter().flatten().fold(self.end(), u64::min);
-        self.ready.range(..end).filter_map(|sequence| self.slots.get(sequence))
+    pub(super) fn sendable(&self) -> impl Iterator<Item = u64> {
+        let limit = if self.is_draining { 0 } else { self.credit / APPLIED_PER_INCREASE };
+        let unsent = self.slots.range(self.position(self.next)..);
+        unsent.map_while(|slot| slot.ready()).take(limit.saturating_sub(self.in_flight))
     }
 
     /// Marks the first `count` [sendable](Self::sendable) commands as in flight, and returns their sequence numbers.
-    pub(super) fn send(&mut self, count: usize) -> Vec<u64> {
+    pub(super) fn send(&mut self, count: usize) -> Range<u64> {
+        let start = self.position(self.next);
+        for slot in self.slots.range_mut(start..start + count) {
+            *slot = slot.ready().map_or(*slot, Slot::InFlight);
+        }
         self.in_flight += count;
-        (0..count).filter_map(|_| self.ready.pop_first()).collect()
+        let sequences = self.next..self.next + count as u64;
+        self.next = sequences.end;
+        self.skip_applied();
+        sequences
     }
 
-    /// Takes the ready commands in the window, as if they had been sent and had failed.
-    pub(super) fn take_ready(&mut self) -> BTreeSet<u64> {
-        let later = self.ready.split_off(&self.end());
-        mem::replace(&mut self.ready, later)
-    }
-
-    /// Records the end of an attempt of `count` commands, each of which must have been removed, paused or resent.
-    pub(super) const fn on_attempt_ended(&mut self, count: usize) {
-        self.in_flight -= count;
-        if self.in_flight == 0 {
-            self.resend_from = None;
-        }
-    }
-
-    /// Makes a command ready again, to be sent once nothing is in flight.
+    /// Makes a command ready to be sent again.
     pub(super) fn resend(&mut self, sequence: u64) {
-        self.ready.insert(sequence);
-        if self.in_flight > 0 {
-            self.resend_from = Some(self.resend_from.map_or(sequence, |first| first.min(sequence)));
+        if let Some(number) = self.in_flight_at(sequence) {
+            self.set(sequence, Slot::Ready(number));
         }
     }
 
-    pub(super) fn pause(&mut self, sequence: u64) {
-        self.paused.insert(sequence);
+    pub(super) fn remove(&mut self, sequence: u64, was_applied: bool) {
+        self.credit = self.credit.saturating_add(usize::from(was_applied));
+        self.set(sequence, if was_applied { Slot::Applied } else { Slot::Gap });
+        while let Some(Slot::Applied | Slot::Gap) = self.slots.front() {
+            self.slots.pop_front();
+            self.first += 1;
+        }
+        self.next = self.next.max(self.first);
+        if self.is_empty() {
+            self.credit = usize::MAX;
+        }
     }
 
-    /// Makes the paused commands ready for which `may_retry` is true.
-    pub(super) fn resume(&mut self, may_retry: impl Fn(&T) -> bool) {
-        let (resumed, paused): (BTreeSet<_>, _) =
-            self.paused.iter().partition(|sequence| self.slots.get(sequence).is_some_and(&may_retry));
-        self.ready.extend(resumed);
-        self.paused = paused;
+    /// Handles a group that is busy with this many commands in flight, by allowing half as many.
+    pub(super) fn on_overload(&mut self, in_flight: usize) {
+        self.credit = self.credit.min(in_flight.div_ceil(2) * APPLIED_PER_INCREASE);
+    }
+
+    /// Changes a slot, and goes back to it if it was sent in vain.
+    fn set(&mut self, sequence: u64, slot: Slot) {
+        if self.in_flight_at(sequence).is_some() {
+            self.in_flight -= 1;
+        }
+        let position = self.position(sequence);
+        self.slots[position] = slot;
+        if slot != Slot::Applied && sequence < self.next {
+            self.next = sequence;
+            self.is_draining = true;
+        }
+        self.is_draining &= self.in_flight > 0;
+        self.skip_applied();
+    }
+
+    fn skip_applied(&mut self) {
+        while self.slot(self.next) == Some(Slot::Applied) {
+            self.next += 1;
+        }
+    }
+
+    fn slot(&self, sequence: u64) -> Option<Slot> {
+        if sequence < self.first { None } else { self.slots.get(self.position(sequence)).copied() }
+    }
+
+    fn position(&self, sequence: u64) -> usize {
+        usize::try_from(sequence - self.first).unwrap_or(usize::MAX)
+    }
+}
+
+impl Slot {
+    const fn ready(self) -> Option<u64> {
+        if let Self::Ready(number) = self { Some(number) } else { None }
     }
 }

@@ -200,6 +200,7 @@ impl ReplicaFactory {
         let replica = Arc::new(Replica {
             group,
             node: node.handle(),
+            metadata: Arc::clone(&self.metadata),
             state_type,
             versions: Arc::clone(&self.stores.versions),
             failures: Arc::clone(&self.stores.failures),

@@ -60,6 +60,7 @@ use crate::{
 pub(crate) struct Replica {
     pub(crate) group: GroupId,
     pub(crate) node: Handle<ReplicaMachine>,
+    pub(crate) metadata: Arc<MetadataCache>,
     state_type: StateType,
     versions: Arc<Versions>,
     failures: Arc<Failures>,

@@ -11,7 +11,7 @@ use super::{
     requests::NextStep,
 };
 use crate::{
-    client::Forwarder,
+    client::{ConnectionPool, ForwardedBatch, Forwarder},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,
@@ -73,9 +73,9 @@ pub(super) fn serve(
             }
         }
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
-            let metadata = Arc::clone(metadata);
+            let pool = forwarder.map(|forwarder| Arc::clone(&forwarder.pool));
             NextStep::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
-                NextStep::Ready(propose(&metadata, &replica, commands, &permit, max_bytes).await)
+                NextStep::Ready(propose(&replica, pool.as_ref(), commands, &permit, max_bytes).await)
             })
         }
         // The state machine is stuck in a call, so fail fast instead of making each new read wait out the
@@ -117,8 +117,8 @@ pub(super) fn topology(metadata: &MetadataCache, replicas: &Replicas, group: Gro
 /// Proposes all commands at once, unless the batch exceeds the maximum window size. In that case it is
 /// proposed in parts, and no later request in the lane starts until this one completes.
 async fn propose(
-    metadata: &MetadataCache,
-    replica: &Replica,
+    replica: &Arc<Replica>,
+    pool: Option<&Arc<ConnectionPool>>,
     mut commands: Vec<Bytes>,
     permit: &Arc<Permit>,
     max_bytes: usize,
@@ -126,6 +126,7 @@ async fn propose(
     let mut replies = Vec::new();
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
+        let forwarded = pool.and_then(|pool| ForwardedBatch::of(replica, pool, &commands));
         let ticket = replica.propose(std::mem::replace(&mut commands, rest));
         let (sender, outcome) = oneshot::channel();
         let own = Arc::clone(permit);
@@ -133,8 +134,13 @@ async fn propose(
             let outcome = outcome.map(|replies| charge(Response::Applied(replies), own, max_bytes));
             sender.send(outcome);
         });
-        let outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
-        match metadata.result_of(outcome).unwrap_or_else(Into::into) {
+        let mut outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
+        if let Outcome::Rejected(rejection) = &mut outcome
+            && let Some(forwarded) = forwarded.filter(|forwarded| forwarded.lacks_reason(*rejection))
+        {
+            rejection.reason = forwarded.ask_for_reason().await;
+        }
+        match replica.metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),
             failure if replies.is_empty() => return failure,
             _ => break,

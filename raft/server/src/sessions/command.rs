@@ -34,6 +34,11 @@ pub struct SessionId {
     pub nonce: u64,
 }
 
+impl SessionId {
+    /// No session has this ID, because log indexes start at 1.
+    pub(crate) const NONE: Self = Self { index: LogIndex::ZERO, nonce: 0 };
+}
+
 /// Session options. They are part of the command that opens the session, so all nodes agree on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionOptions {
@@ -137,10 +142,13 @@ impl SessionCommand {
         matches!(encoded.first(), Some(&(PLAIN | APPLY | APPLY_ORDERED)))
     }
 
-    /// Returns whether `encoded` is an ordered [`Apply`](Self::Apply).
-    #[cfg(test)]
-    pub(crate) fn is_ordered(encoded: &[u8]) -> bool {
-        encoded.first() == Some(&APPLY_ORDERED)
+    /// Returns a [dry run](super#dry-runs) of the same size as `encoded`, if that is an [`Apply`](Self::Apply).
+    pub(crate) fn dry_run(encoded: &Bytes) -> Option<Bytes> {
+        let mut command = Self::decode(encoded).ok()?;
+        let Self::Apply { session, .. } = &mut command else { return None };
+        // Only one session was opened at this index.
+        session.nonce = session.nonce.wrapping_add(1);
+        Some(command.encode())
     }
 
     /// Encodes the command, with an empty timestamp.

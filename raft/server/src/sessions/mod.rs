@@ -15,6 +15,10 @@
 //! sequence numbers, so that none of them can be applied anymore. Otherwise it leaves no trace, and the client
 //! retries from the gap. Each command is therefore applied in its place or never.
 //!
+//! # Dry runs
+//! A command in a session that does not exist is a **dry run**. The leader rejects it for the same reasons as the real
+//! command, and otherwise it costs one entry and has no effect.
+//!
 //! # When a session ends
 //! A session ends at the same log entry on all nodes, for one of three reasons:
 //!

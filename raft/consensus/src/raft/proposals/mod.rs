@@ -80,7 +80,7 @@ impl Raft {
             self.require_size(size)?;
         }
         let uncommitted = self.forwards.bytes();
-        if uncommitted > 0 && uncommitted + size > self.config.max_uncommitted_bytes {
+        if !self.config.has_room(uncommitted, size) {
             return Err(ProposeError::Busy { uncommitted });
         }
         self.forwards.push(batch, size);
@@ -117,8 +117,7 @@ impl Raft {
             return Err(ProposeError::NoLeader);
         }
         let uncommitted = leader.uncommitted_bytes;
-        // Always admit one proposal, or a proposal larger than the limit could never succeed.
-        if uncommitted > 0 && uncommitted + size > self.config.max_uncommitted_bytes {
+        if !self.config.has_room(uncommitted, size) {
             return Err(ProposeError::Busy { uncommitted });
         }
         leader.uncommitted_bytes += size;

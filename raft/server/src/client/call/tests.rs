@@ -1,6 +1,6 @@
 //! Tests a client whose connection to the cluster fails in different ways.
 
-use std::{collections::VecDeque, thread};
+use std::{collections::VecDeque, ops::Deref, thread};
 
 use bytes::Bytes;
 
@@ -9,8 +9,8 @@ use crate::{
     client::{
         connection::{Attempt, Diagnosis, Preference},
         failure::Failure,
+        fifo::Submitter,
         route::{Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
-        session::ORDER_RETRY_INTERVAL,
     },
     env::{Instant, sync::Mutex},
     node::{Rejection, RejectionReason, SizeLimit, UnknownReason},
@@ -43,8 +43,6 @@ enum Event {
     VersionPending,
     /// The leader rejects the forwarded command, without saying why.
     RejectedByLeader,
-    /// The server is of an earlier release.
-    Unsupported,
     /// The request is delivered normally.
     Delivered,
 }
@@ -62,8 +60,6 @@ struct Remote {
     held: Mutex<Option<Vec<Held>>>,
     /// The number of commands in each request so far.
     requests: Mutex<Vec<usize>>,
-    /// Whether each command so far was ordered.
-    kinds: Mutex<Vec<bool>>,
     /// Clients waiting for a leader.
     waiting: Mutex<Vec<oneshot::Sender<()>>>,
 }
@@ -75,8 +71,8 @@ impl Remote {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
             return Err(failure(RejectionReason::TooLarge { size: 2, max: 1, limit: SizeLimit::Entry }));
         }
-        if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "disliked")) {
-            return Err(failure(RejectionReason::RejectedByLeader));
+        if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "unknown")) {
+            return Err(Failure::NotUnderstood);
         }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
@@ -86,7 +82,6 @@ impl Remote {
             (Event::NoLeader, _) => return Err(failure(RejectionReason::NoLeader)),
             (Event::VersionPending, _) => return Err(failure(RejectionReason::VersionPending)),
             (Event::RejectedByLeader, _) => return Err(failure(RejectionReason::RejectedByLeader)),
-            (Event::Unsupported, _) => return Err(Failure::Unsupported),
             (Event::Stopped, _) => return Err(failure(RejectionReason::Stopped)),
             (Event::RequestLost, _) => return Err(Failure::NoResponse(Diagnosis::of("down"))),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
@@ -120,7 +115,6 @@ impl Remote {
 impl Route for Remote {
     fn propose(&self, commands: Vec<Bytes>, _: Attempt, on_replies: OnReplies) {
         self.requests.lock().push(commands.len());
-        self.kinds.lock().extend(commands.iter().map(|command| SessionCommand::is_ordered(command)));
         let commands: Vec<_> =
             commands.iter().map(|command| SessionCommand::decode(command).unwrap()).collect();
         let outcome = self.outcome(&commands);
@@ -151,9 +145,27 @@ impl Route for Remote {
     }
 }
 
+/// A session and its plain handle.
+struct Session {
+    inner: super::Session,
+    submitter: Arc<Submitter>,
+}
+
+impl Deref for Session {
+    type Target = super::Session;
+
+    fn deref(&self) -> &super::Session {
+        &self.inner
+    }
+}
+
+fn session_with(remote: &Arc<Remote>, options: SessionOptions) -> Session {
+    let queue = RequestQueue::new(Arc::clone(remote) as _, options, None);
+    Session { inner: super::Session { queue }, submitter: Arc::default() }
+}
+
 fn session(remote: &Arc<Remote>, window: u64) -> Session {
-    let options = SessionOptions { window, ..SessionOptions::default() };
-    Session { queue: RequestQueue::new(Arc::clone(remote) as _, options, None) }
+    session_with(remote, SessionOptions { window, ..SessionOptions::default() })
 }
 
 /// Prevents the queue's backoff from expiring.
@@ -177,7 +189,7 @@ fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
 }
 
 fn begin(session: &Session, command: &str, is_blocking: bool) -> Call<Reply> {
-    session.call(Command::new(command.into(), None, is_blocking), Ok)
+    session.call(Command::new(command.into(), Arc::clone(&session.submitter), is_blocking), Ok)
 }
 
 fn call_async(session: &Session, command: &str) -> Call<Reply> {
@@ -485,10 +497,8 @@ fn command_behind_a_paused_one_times_out_with_its_rejection() {
 }
 
 #[test]
-fn commands_that_the_leader_keeps_rejecting_fail_once_it_accepts_a_later_one() {
-    for commands in
-        [&["disliked"][..], &["disliked", "disliked"], &["disliked", "large", "disliked", "large"]]
-    {
+fn unsupported_commands_fail_once_a_later_one_follows() {
+    for commands in [&["unknown"][..], &["unknown", "unknown"], &["unknown", "large", "unknown", "large"]] {
         let (remote, session) = open(8);
         remote.hold();
         let mut rejected_calls: Vec<_> = commands.iter().map(|it| call_async(&session, it)).collect();
@@ -498,7 +508,7 @@ fn commands_that_the_leader_keeps_rejecting_fail_once_it_accepts_a_later_one() {
             remote.replica.lock().times("next") == 1
         });
         remote.stop_holding();
-        assert_eq!(count(rejected_calls[0].wait(TIMEOUT)), Err(rejected(RejectionReason::RejectedByLeader)));
+        assert_eq!(count(rejected_calls[0].wait(TIMEOUT)), Err(rejected(RejectionReason::UnknownCommand)));
         assert_eq!(count(next.wait(TIMEOUT)), Ok(2), "{commands:?}");
     }
 }
@@ -507,35 +517,13 @@ fn commands_that_the_leader_keeps_rejecting_fail_once_it_accepts_a_later_one() {
 fn rejected_command_fails_once_its_ordered_handle_holds_another_request() {
     let remote = Arc::new(Remote::default());
     let session = session(&remote, 4);
-    let fifo = Some(session.queue.new_fifo());
+    let ordered = session.queue.new_ordered_handle();
     remote.hold();
-    remote.events.lock().extend([Event::Delivered, Event::VersionPending]);
     let [mut first, mut second] =
-        ["one", "two"].map(|it| session.call(Command::new(it.into(), fifo, false), Ok));
+        ["unknown", "two"].map(|it| session.call(Command::new(it.into(), Arc::clone(&ordered), false), Ok));
     remote.stop_holding();
-    assert_eq!(count(first.wait(TIMEOUT)), Err(rejected(RejectionReason::VersionPending)));
+    assert_eq!(count(first.wait(TIMEOUT)), Err(rejected(RejectionReason::UnknownCommand)));
     assert_eq!(count(second.wait(TIMEOUT)), Ok(1));
-}
-
-#[test]
-fn ordered_handle_waits_for_a_command_that_was_sent_before_the_switch() {
-    let remote = Arc::new(Remote::default());
-    let session = session(&remote, 8);
-    let fifo = Some(session.queue.new_fifo());
-    let call_ordered = |command: &str| session.call(Command::new(command.into(), fifo, false), Ok);
-    remote.events.lock().extend([Event::Delivered, Event::Unsupported]);
-    assert_eq!(call(&session, "opens"), Ok(1));
-
-    remote.hold();
-    remote.events.lock().push_back(Event::RequestLost);
-    let mut first = call_ordered("first");
-    let (on_replies, outcome) = remote.held.lock().take().unwrap().remove(0);
-    assert_eq!(call(&session, "unordered"), Ok(2));
-    thread::sleep(ORDER_RETRY_INTERVAL);
-    assert_eq!(call(&session, "ordered"), Ok(3));
-    let mut second = call_ordered("second");
-    on_replies(outcome);
-    assert_eq!([count(first.wait(TIMEOUT)), count(second.wait(TIMEOUT))], [Ok(4), Ok(5)]);
 }
 
 #[test]
@@ -543,9 +531,9 @@ fn blocking_command_is_not_retried_once_its_caller_is_gone() {
     let (remote, session) = open(4);
     pause_for_long(&session);
     remote.events.lock().push_back(Event::VersionPending);
-    let mut gone = begin(&session, "gone", true);
-    // The response can arrive after the call's `drop` has run, and before its receiver is dropped.
-    gone.stage = Stage::Ended(CallError::TimedOut);
+    remote.hold();
+    drop(begin(&session, "gone", true));
+    remote.stop_holding();
     assert_eq!(call(&session, "next"), Ok(2));
     session.queue.update(|state| state.on_leader(true));
     assert_eq!(remote.replica.lock().times("gone"), 0);
@@ -555,27 +543,10 @@ fn blocking_command_is_not_retried_once_its_caller_is_gone() {
 fn abandoned_session_is_closed_before_its_successor_opens() {
     let remote = Arc::new(Remote::default());
     let options = SessionOptions { timeout: Duration::from_millis(20), ..SessionOptions::default() };
-    let session = Session { queue: RequestQueue::new(Arc::clone(&remote) as _, options, None) };
+    let session = session_with(&remote, options);
     assert_eq!(call(&session, "one"), Ok(1));
     thread::sleep(options.timeout);
     assert_eq!(call(&session, "two"), Ok(2));
     assert_eq!(*remote.requests.lock(), [1, 1, 2, 1]);
     assert_eq!(remote.replica.lock().table.usage().sessions, 1);
-}
-
-#[test]
-fn session_sends_unordered_commands_only_until_an_ordered_one_is_committed() {
-    let remote = Arc::new(Remote::default());
-    let session = session(&remote, 4);
-    remote.events.lock().extend([Event::Delivered, Event::Unsupported]);
-    assert_eq!(call(&session, "one"), Ok(1));
-    assert_eq!(remote.kinds.lock()[1..], [true, false]);
-    wait_until("order is tried again", || {
-        call(&session, "two").is_ok() && remote.kinds.lock().pop() == Some(true)
-    });
-
-    remote.kinds.lock().clear();
-    remote.events.lock().push_back(Event::Unsupported);
-    call(&session, "three").unwrap();
-    assert_eq!(*remote.kinds.lock(), [true, true]);
 }

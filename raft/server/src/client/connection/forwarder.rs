@@ -22,7 +22,7 @@ const FORWARDED_MAX: usize = 16_384;
 
 /// Forwards requests to other servers, using one router per group.
 pub(crate) struct Forwarder {
-    pool: Arc<ConnectionPool>,
+    pub(crate) pool: Arc<ConnectionPool>,
     routers: Mutex<BTreeMap<GroupId, Arc<Router>>>,
     /// Counts in-flight requests: each one holds a reference.
     in_flight: Arc<()>,

@@ -13,6 +13,7 @@ use crate::{
         failure::Failure,
         fifo::FifoId,
     },
+    consensus::LogIndex,
     env::{Instant, thread},
     protocol::{Read, ReadResult, Replies},
     replica::{ReadOptions, Subscriber},
@@ -37,6 +38,11 @@ pub(crate) trait Route: Send + Sync {
     /// Signals `on_leader` as soon as a quorum confirms or elects a leader, or when no server is left to ask.
     /// Drops it if the wait fails.
     fn await_leader(&self, on_leader: oneshot::Sender<()>);
+
+    /// Returns the rejection that a command would get, if the route knows without sending it that there is no leader.
+    fn missing_leader(&self) -> Option<Failure> {
+        None
+    }
 
     /// Explains why a read has not completed in time.
     fn diagnose_timeout(&self, preference: Preference) -> Diagnosis;
@@ -74,6 +80,8 @@ pub(crate) struct ReadRequest {
     pub(crate) options: ReadOptions,
     pub(crate) preference: Preference,
     pub(crate) fifo: Option<FifoId>,
+    /// An index that a sequential read must see, in addition to everything that its handle has seen.
+    pub(crate) min_index: Option<LogIndex>,
 }
 
 /// How an attempt of a read is sent.
@@ -101,6 +109,9 @@ pub(crate) struct ReadBatch {
     pub(crate) sent_at: Instant,
     /// Called if the attempt finds no change, but keeps waiting for one.
     pub(crate) on_waiting: Option<Box<dyn Fn() + Send + Sync>>,
+    /// Whether only the [index](Answers::index) of the attempt is used, so that no closure may run. A read with a
+    /// [minimum index](ReadRequest::min_index) thus learns an index that covers its handle's commands.
+    pub(crate) is_barrier: bool,
 }
 
 /// The result of a [`ReadBatch`]. By default, no read was executed.

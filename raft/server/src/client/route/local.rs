@@ -11,13 +11,14 @@ use bytes::Bytes;
 use super::interface::{Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
 use crate::{
     client::{
-        connection::{Attempt, Diagnosis, Preference},
+        connection::{Attempt, ConnectionPool, Diagnosis, Preference},
         error::CallError,
         failure::Failure,
+        forwarded::ForwardedBatch,
     },
     env::Instant,
     node::{
-        Rejection, RejectionReason, RequestError, StopReason, Ticket, UnknownReason,
+        Outcome, Rejection, RejectionReason, RequestError, StopReason, Ticket, UnknownReason,
         internals::HandleExt as _,
     },
     protocol::{LOCAL_WATCH_TIMEOUT, ReadResult},
@@ -27,13 +28,15 @@ use crate::{
 };
 
 /// The route to a running replica, and the slot that holds it.
-pub(super) struct LocalRoute {
+pub(super) struct LocalRoute<'a> {
     pub(super) replica: Arc<Replica>,
-    pub(super) slot: Arc<ReplicaSlot>,
+    pub(super) slot: &'a Arc<ReplicaSlot>,
+    pub(super) pool: &'a Arc<ConnectionPool>,
 }
 
-impl Route for LocalRoute {
+impl Route for LocalRoute<'_> {
     fn propose(&self, commands: Vec<Bytes>, _: Attempt, on_replies: OnReplies) {
+        let forwarded = ForwardedBatch::of(&self.replica, self.pool, &commands);
         // The replica validates commands with application code. Turn a panic there into a rejection,
         // or the session would wait forever for the replies.
         let ticket = catch_unwind(AssertUnwindSafe(|| self.replica.propose(commands)));
@@ -41,9 +44,17 @@ impl Route for LocalRoute {
             Ok(ticket) => ticket,
             Err(_panic) => Ticket::rejected(RejectionReason::UnknownCommand),
         };
-        let slot = Arc::clone(&self.slot);
-        ticket.on_done(move |outcome| {
-            on_replies(outcome.into_result().map_err(|error| failure_of(error, &slot)));
+        let slot = Arc::clone(self.slot);
+        ticket.on_done(move |outcome| match (outcome, forwarded) {
+            (Outcome::Rejected(rejection), Some(forwarded)) if forwarded.lacks_reason(rejection) => {
+                spawn_inline(async move {
+                    on_replies(Err(match forwarded.ask_for_reason().await {
+                        RejectionReason::UnknownCommand => Failure::NotUnderstood,
+                        reason => Failure::Rejected(Rejection { reason, ..rejection }),
+                    }));
+                });
+            }
+            (outcome, _) => on_replies(outcome.into_result().map_err(|error| failure_of(error, &slot))),
         });
     }
 
@@ -60,7 +71,7 @@ impl Route for LocalRoute {
         let watch_time = if batch.first().waits { Some(LOCAL_WATCH_TIMEOUT) } else { None };
         let mut read = ReplicaRead::new(Arc::clone(&self.replica), batch.options, watch_time);
         read.subscriber.clone_from(&batch.first().subscriber);
-        let slot = Arc::clone(&self.slot);
+        let slot = Arc::clone(self.slot);
         Some(spawn_inline(async move {
             on_answers(match serve(&mut read, &batch).await {
                 Ok(answer) => Answers { results: vec![Ok(answer)], index: Some(read.index()) },
@@ -78,6 +89,11 @@ impl Route for LocalRoute {
         });
     }
 
+    fn missing_leader(&self) -> Option<Failure> {
+        let rejection = Rejection { reason: RejectionReason::NoLeader, leader: None };
+        if self.replica.node.leader().is_none() { Some(Failure::Rejected(rejection)) } else { None }
+    }
+
     fn diagnose_timeout(&self, _: Preference) -> Diagnosis {
         Diagnosis::of("this server's state machine is slow, or no leader confirmed the read")
     }
@@ -89,6 +105,10 @@ impl Route for LocalRoute {
 
 /// Serves the only read in `batch`.
 async fn serve(read: &mut ReplicaRead, batch: &ReadBatch) -> Result<Answer, RequestError> {
+    if batch.is_barrier {
+        read.replica.read_barrier().await.into_result()?;
+        return Ok(Answer::Encoded(ReadResult::Unchanged));
+    }
     let request = batch.first();
     let begun = Instant::now();
     let mut outcome = read.check(evaluator(&read.replica, request)).await;

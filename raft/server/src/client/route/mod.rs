@@ -37,12 +37,12 @@ pub(super) struct GroupRoute {
 }
 
 enum Chosen<'a> {
-    Local(LocalRoute),
+    Local(LocalRoute<'a>),
     Remote(&'a RemoteRoute),
 }
 
-impl Deref for Chosen<'_> {
-    type Target = dyn Route;
+impl<'a> Deref for Chosen<'a> {
+    type Target = dyn Route + 'a;
 
     fn deref(&self) -> &Self::Target {
         match self {
@@ -67,7 +67,7 @@ impl GroupRoute {
     fn choose(&self) -> Result<Chosen<'_>, Failure> {
         if let Some(slot) = &self.slot {
             if let Some(replica) = slot.replica() {
-                return Ok(Chosen::Local(LocalRoute { replica, slot: Arc::clone(slot) }));
+                return Ok(Chosen::Local(LocalRoute { replica, slot, pool: &self.remote.pool }));
             }
             if let Some(reason) = slot.ended() {
                 return Err(failure_of_closed(reason));
@@ -117,6 +117,10 @@ impl Route for GroupRoute {
         if let Ok(route) = self.choose() {
             route.await_leader(on_leader);
         }
+    }
+
+    fn missing_leader(&self) -> Option<Failure> {
+        self.choose().ok()?.missing_leader()
     }
 
     fn diagnose_timeout(&self, preference: Preference) -> Diagnosis {

@@ -1,8 +1,12 @@
 //! Tests clients and servers that run different application versions.
 
-use std::marker::PhantomData;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    marker::PhantomData,
+    time::Duration,
+};
 
-use quorate::{Group, client::CallError, node::RejectionReason::UnknownCommand};
+use quorate::{Consistency, Group, Pending, client::CallError, node::RejectionReason::UnknownCommand};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::*;
@@ -138,5 +142,77 @@ fn old_application_rejects_newer_snapshot() {
 
         let error = lone_server().start(version_1::Points::default()).unwrap_err();
         assert!(matches!(error, ServerError::ApplicationTooOld { .. }), "{error}");
+    });
+}
+
+const GOOD_COMMANDS: u64 = 20_000;
+
+/// Pipelines good commands. After each `interval` of them, a thread blocks in an unknown command, until there are
+/// `threads`. Returns the number of entries, and how long the good commands take.
+fn beside_unknown_commands(threads: u64, interval: u64) -> (u64, Duration) {
+    let addresses = addresses::<1>();
+    let old = server(&addresses[0]).start(Counter::<Old>::default()).unwrap();
+    let client = client::<Counter<New>>(&addresses).with_timeout(6 * TIMEOUT);
+    let begin = Instant::now();
+    let mut blocked = Vec::new();
+    let mut in_flight = VecDeque::new();
+    for number in 0..GOOD_COMMANDS + 1_024 {
+        if number % interval == 0 && number / interval < threads {
+            let client = client.clone();
+            blocked.push(spawn(move || client.call(New::Erase)));
+        }
+        if number >= 1_024 {
+            let mut oldest: Pending<u64> = in_flight.pop_front().unwrap();
+            assert_eq!(oldest.wait(TIMEOUT), Ok(number - 1_023));
+        }
+        if number < GOOD_COMMANDS {
+            in_flight.push_back(client.call_async(New::Count));
+        }
+    }
+    let took = begin.elapsed();
+    sleep(SECOND);
+    let entries = old.status().unwrap().core.last_index.0;
+    old.stop().unwrap();
+    let _new = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
+    let replies: BTreeSet<_> = blocked.into_iter().map(|join| join().unwrap()).collect();
+    assert!(replies.into_iter().eq(GOOD_COMMANDS + 1..=GOOD_COMMANDS + threads));
+    println!("{threads} threads every {interval}: {entries} entries in {took:?}");
+    (entries, took)
+}
+
+#[test]
+fn calls_that_wait_for_an_upgrade_cost_other_commands_few_entries() {
+    for (threads, interval) in [(0, 1), (1, 1), (32, 1), (32, 500)] {
+        simulate(|| {
+            let (entries, _) = beside_unknown_commands(threads, interval);
+            assert!(entries < 25_000, "{entries} entries with {threads} threads");
+        });
+    }
+}
+
+#[test]
+fn command_that_only_the_follower_knows_holds_up_no_other() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let (old, first) = (server(&addresses[0]), addresses[0].clone());
+        drop(old.start(Counter::<Old>::default()).unwrap());
+        let old = server(&first).join(&first).start(Counter::<Old>::default()).unwrap();
+        let new = server(&addresses[1]).join(&first).learner().start(Counter::<New>::default()).unwrap();
+
+        // Nobody waits for the unknown commands.
+        let commands = [New::Count, New::Erase, New::Count, New::Erase, New::Erase, New::Count];
+        let [first, unknown, second, _, _kept, last] = commands.map(|command| new.call_async(command));
+        assert_eq!([last, second, first].map(block_on), [Ok(3), Ok(2), Ok(1)]);
+        let error = block_on(unknown).unwrap_err();
+        assert!(matches!(error, CallError::Rejected(it) if it.reason == UnknownCommand), "{error}");
+
+        let caller = new.clone();
+        let blocked = spawn(move || caller.call(New::Erase));
+        sleep(SECOND);
+        assert_eq!(new.call(New::Count), Ok(4));
+        old.stop().unwrap();
+        let _upgraded = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
+        assert_eq!(blocked(), Ok(5));
+        assert_eq!(new.with_consistency(Consistency::Local).query(New::Count), Ok(5));
     });
 }

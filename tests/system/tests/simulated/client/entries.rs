@@ -1,0 +1,146 @@
+//! Tests that a command costs one log entry and shares its round trip, whatever other commands do.
+
+use quorate::{Pending, server::ServerConfig};
+
+use super::*;
+
+fn last_index(server: &Server<Words>) -> u64 {
+    server.read(|_| ()).unwrap();
+    // The status is published on every tick.
+    sleep(SECOND / 5);
+    server.status().unwrap().core.last_index.0
+}
+
+fn wait_for_all(calls: impl IntoIterator<Item = Pending<u64>>) -> Vec<u64> {
+    calls.into_iter().map(|mut call| call.wait(6 * TIMEOUT).unwrap()).collect()
+}
+
+/// Returns how often the server syncs for 12,000 commands behind a slow one, of which the caller keeps every `step`th.
+fn syncs_for_queued_commands(server: &Server<Words>, step: usize) -> u64 {
+    let syncs = || server.status().unwrap().counters.syncs;
+    let before = syncs();
+    let hold = Hold::new("slow");
+    let slow = server.call_async(add("slow"));
+    let calls: Vec<_> = (0..12_000).map(|_| server.call_async(add("a"))).collect();
+    let kept: Vec<_> = calls.into_iter().step_by(step).collect();
+    drop(hold);
+    assert!(wait_for_all(kept).is_sorted());
+    wait_for_all([slow]);
+    last_index(server);
+    syncs() - before
+}
+
+#[test]
+fn dropped_calls_do_not_break_up_batches() {
+    simulate(|| {
+        let server = single_server();
+        let [all, half] = [1, 2].map(|step| syncs_for_queued_commands(&server, step));
+        assert!(half <= all + 5, "{half} syncs with drops, {all} without");
+    });
+}
+
+#[test]
+fn calls_dropped_during_an_outage_do_not_break_up_batches() {
+    simulate(|| {
+        let client = client::<Words>(&[ADDRESS]);
+        let calls: Vec<_> = (0..1_000).map(|_| client.call_async(add("a"))).collect();
+        sleep(SECOND);
+        let kept: Vec<_> = calls.into_iter().step_by(2).collect();
+        let server = single_server();
+        assert!(wait_for_all(kept).into_iter().eq(1..=500));
+        last_index(&server);
+        let syncs = server.status().unwrap().counters.syncs;
+        assert!(syncs < 30, "{syncs} syncs");
+    });
+}
+
+/// Pipelines `count` commands of `bytes` on each handle at once. Returns the number of entries that they cost.
+fn entries_for(server: &Server<Words>, handles: Vec<Group<Words>>, count: u64, bytes: usize) -> u64 {
+    for handle in &handles {
+        handle.call(add("open")).unwrap();
+    }
+    let before = last_index(server);
+    let start = |(number, handle): (usize, &Group<Words>)| {
+        let handle = handle.clone();
+        let command = add(&number.to_string().repeat(bytes));
+        spawn(move || wait_for_all((0..count).map(|_| handle.call_async(&command)).collect::<Vec<_>>()))
+    };
+    for join in handles.iter().enumerate().map(start).collect::<Vec<_>>() {
+        assert!(join().into_iter().eq(1..=count));
+    }
+    last_index(server) - before
+}
+
+fn three_clients(addresses: &[String]) -> Vec<Group<Words>> {
+    (0..3).map(|_| Group::clone(&client(addresses))).collect()
+}
+
+fn own_handles(servers: &[Server<Words>]) -> Vec<Group<Words>> {
+    servers.iter().map(|server| Group::clone(server)).collect()
+}
+
+/// Has room for ten of the commands below.
+fn little_room(config: &mut ServerConfig) {
+    config.raft.max_uncommitted_bytes = 100 << 10;
+}
+
+#[test]
+fn clients_of_a_busy_leader_cost_one_entry_per_command() {
+    fn check<const N: usize>() {
+        let addresses = addresses::<N>();
+        let servers = cluster_with(&addresses, little_room);
+        let entries = entries_for(&servers[0], three_clients(&addresses), 300, 10_000);
+        assert!(entries <= 905, "{entries} entries on {N} servers");
+    }
+    simulate(check::<1>);
+    simulate(check::<3>);
+}
+
+#[test]
+fn followers_of_a_busy_leader_cost_one_entry_per_command() {
+    simulate(|| {
+        let servers = cluster_with(&addresses::<3>(), little_room);
+        let entries = entries_for(&servers[0], own_handles(&servers), 300, 10_000);
+        assert!(entries <= 905, "{entries} entries");
+    });
+}
+
+#[test]
+fn window_shrinks_if_the_node_has_too_many_requests() {
+    simulate(|| {
+        let servers = cluster_with(&addresses::<3>(), |config| config.node.max_pending_requests = 100);
+        let entries = entries_for(&servers[0], own_handles(&servers), 3_000, 1);
+        assert!(entries <= 9_900, "{entries} entries");
+    });
+}
+
+#[test]
+fn leader_that_commits_nothing_rejects_waiting_commands_as_busy() {
+    simulate(|| {
+        let builder = |builder: ServerBuilder<Words>| builder.configure(little_room);
+        let server = start_on_machine(&machine(1), builder).join().unwrap().unwrap();
+        let client = client::<Words>(&ON_MACHINES[..1]);
+        client.call(add("open")).unwrap();
+        server.process.machine().stall_disk(true);
+        let large = add(&"a".repeat(70_000));
+        let stuck = client.call_async(&large);
+        let error = client.with_timeout(5 * SECOND).call(&large).unwrap_err();
+        assert_eq!(rejection_reason(&error), Some(RejectionReason::Busy), "{error}");
+        server.process.machine().stall_disk(false);
+        assert_eq!(wait_for_all([stuck, client.call_async(&large)]), [1, 2]);
+    });
+}
+
+#[test]
+fn handle_waits_for_one_window_of_its_siblings_backlog() {
+    simulate(|| {
+        let server = single_server();
+        let hold = Hold::new("a");
+        let busy = server.ordered();
+        let backlog: Vec<_> = (0..12_000).map(|_| busy.call_async(add("a"))).collect();
+        let siblings = [server.ordered().call_async(add("a")), server.call_async(add("a"))];
+        drop(hold);
+        assert_eq!(wait_for_all(siblings), [1_026, 1_027]);
+        assert!(wait_for_all(backlog).is_sorted());
+    });
+}
