@@ -30,7 +30,7 @@ fn read_settles_a_command_that_timed_out_on_a_frozen_leader() {
 fn command_in_doubt_fails_only_the_reads_of_its_own_handle() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
-        let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+        let leader = eventually("a server leads", || servers.iter().find(|server| server.run(leads)));
         leader.run(|server| server.call(add("a")).unwrap());
         for other in servers.iter().filter(|server| !server.run(leads)).collect::<Vec<_>>() {
             other.process.pause();
@@ -86,7 +86,7 @@ fn command_behind_a_full_window_during_an_outage_is_rejected() {
 fn only_a_later_request_of_its_own_handle_prevents_the_retry_of_a_rejected_command() {
     simulate(|| {
         let client = client::<Words>(&[ADDRESS]);
-        let handles = [Group::clone(&client), client.ordered(), client.ordered()];
+        let handles = [Group::clone(&client), Group::ordered(&client), Group::ordered(&client)];
         let mut calls = handles.each_ref().map(|handle| handle.call_async(add("a")));
         let errors = calls.each_mut().map(|call| call.wait(SECOND).unwrap_err());
         let _server = single_server();
