@@ -28,7 +28,7 @@ use self::{
     dispatch::Dispatch,
     guards::GuardIssuer,
     membership::MembershipChanges,
-    proposals::{Proposals, Queued},
+    proposals::{Due, Proposals},
     reads::Reads,
     snapshots::{
         Snapshots,
@@ -212,10 +212,10 @@ impl Driver {
         self.proposals.check_pause(&self.raw, self.context.now());
         while let Some(next) = self.proposals.next(&self.raw, &mut self.context) {
             let mut proposal = match next {
-                Queued::Own(proposal) => proposal,
-                Queued::Forwarded(envelope) => {
+                Due::Own(proposal) => proposal,
+                Due::Forwarded(envelope) => {
                     // `check_storage` reports a failed read.
-                    if let Err(error) = self.raw.step(*envelope) {
+                    if let Err(error) = self.raw.step(envelope) {
                         self.context.on_wrong_message(&error);
                     }
                     continue;
@@ -597,6 +597,7 @@ impl Driver {
         self.writes.jobs.shrink_to_fit();
         self.writes.pending.shrink_to_fit();
         self.proposals.queue.shrink_to_fit();
+        self.proposals.forwarded.shrink_to_fit();
     }
 
     /// Returns the node's current status, except for the fields that the main loop fills in.

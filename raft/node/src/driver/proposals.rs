@@ -5,9 +5,9 @@
 //! backup can copy all groups at the same point in time. Pauses expire automatically, and safety never
 //! depends on them.
 //!
-//! On a server, a batch also waits for room under the limits on uncommitted bytes, and so does a message with forwarded
-//! commands. If it were rejected, the leader might accept the client's next batch, and log it only to find it out of
-//! order. The wait ends once nothing has been committed for an election timeout.
+//! On a server, a batch also waits for room under the limits on uncommitted bytes, and takes turns with the messages
+//! that followers forward. If it were rejected, the leader might accept the client's next batch, and log it only to find
+//! it out of order. The wait ends once nothing has been committed for an election timeout.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -45,17 +45,21 @@ pub(crate) struct Proposal {
     pub(crate) waiter: Waiter,
 }
 
-/// Commands that wait to be proposed.
-pub(crate) enum Queued {
+/// Commands that are due to be proposed.
+pub(crate) enum Due {
     Own(Proposal),
-    Forwarded(Box<Envelope>),
+    Forwarded(Envelope),
 }
 
 pub(crate) struct Proposals {
-    /// Oldest first, each with the tick of its arrival.
-    pub(super) queue: VecDeque<(Queued, u64)>,
-    /// The number of commands and messages in the queue.
+    /// Queued proposals, oldest first, each with the tick of its arrival.
+    pub(super) queue: VecDeque<(Proposal, u64)>,
+    /// The number of commands in the queue.
     queued: usize,
+    /// The forwarded messages that wait for room, like `queue`. The followers' flow control limits them.
+    pub(super) forwarded: VecDeque<(Envelope, u64)>,
+    /// Whether the last commands that were proposed came from `queue`.
+    was_own_turn: bool,
     /// Clients whose commands are proposed but not yet committed.
     pub(crate) pending: PendingProposals,
     /// Number of commands whose waiters were dispatched to the applier.
@@ -100,6 +104,8 @@ impl Proposals {
         Self {
             queue: VecDeque::new(),
             queued: 0,
+            forwarded: VecDeque::new(),
+            was_own_turn: false,
             pending,
             dispatched: 0,
             largest: LargestCommand::default(),
@@ -121,7 +127,7 @@ impl Proposals {
             return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
-        self.queue.push_back((Queued::Own(proposal), context.now()));
+        self.queue.push_back((proposal, context.now()));
     }
 
     /// Queues a message with forwarded commands if it must wait for room. Otherwise returns it.
@@ -131,15 +137,12 @@ impl Proposals {
         raw: &RawNode,
         context: &Context,
     ) -> Option<Envelope> {
-        let may_hold = context.options.overrides.clients_retry
-            && raw.role() == StateRole::Leader
-            && self.pause.is_none()
-            && self.len() < context.options.max_pending_requests;
-        if !may_hold || (self.queue.is_empty() && raw.has_room(forwarded_bytes(&envelope))) {
+        let may_hold = context.options.overrides.clients_retry && raw.role() == StateRole::Leader;
+        let is_first = self.queue.is_empty() && self.forwarded.is_empty();
+        if !may_hold || (is_first && raw.has_room(forwarded_bytes(&envelope))) {
             return Some(envelope);
         }
-        self.queued += 1;
-        self.queue.push_back((Queued::Forwarded(Box::new(envelope)), context.now()));
+        self.forwarded.push_back((envelope, context.now()));
         None
     }
 
@@ -158,38 +161,42 @@ impl Proposals {
         }
     }
 
-    /// Returns whether the first proposal in the queue need not wait any longer.
+    /// Returns whether the commands whose turn it is need not wait any longer.
     pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
-        let Some((next, since)) = self.queue.front() else { return false };
+        let is_stalled =
+            |since: u64| context.now() >= self.pending.committed_at.max(since) + context.election_ticks;
+        if let Some((envelope, since)) = self.next_forwarded() {
+            return raw.role() != StateRole::Leader
+                || raw.has_room(forwarded_bytes(envelope))
+                || is_stalled(*since);
+        }
+        let Some((proposal, since)) = self.queue.front() else { return false };
         if self.pause.is_some() {
             return false;
         }
         if raw.leader().is_none() {
-            let may_wait = matches!(next, Queued::Own(Proposal { term: None, .. }));
-            return !may_wait || context.now() >= since + context.leader_timeout();
+            return proposal.term.is_some() || context.now() >= since + context.leader_timeout();
         }
-        let is_stalled = context.now() >= self.pending.committed_at.max(*since) + context.election_ticks;
-        !context.options.overrides.clients_retry || is_stalled || self.has_room(next, raw)
+        !context.options.overrides.clients_retry
+            || (raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes()))
+            || is_stalled(*since)
     }
 
-    fn has_room(&self, next: &Queued, raw: &RawNode) -> bool {
-        match next {
-            Queued::Own(proposal) => {
-                raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes())
-            }
-            Queued::Forwarded(envelope) => raw.has_room(forwarded_bytes(envelope)),
-        }
+    /// Returns the first forwarded message, if it is its turn.
+    fn next_forwarded(&self) -> Option<&(Envelope, u64)> {
+        let is_own_turn = !self.was_own_turn && !self.queue.is_empty() && self.pause.is_none();
+        if is_own_turn { None } else { self.forwarded.front() }
     }
 
     /// Takes the next commands to propose. The caller must pass the result for this node's own commands to
     /// [`on_proposed`](Self::on_proposed).
-    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Queued> {
+    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Due> {
         while self.has_next(raw, context) {
-            let (next, _) = self.queue.pop_front()?;
-            let Queued::Own(proposal) = next else {
-                self.queued -= 1;
-                return Some(next);
-            };
+            self.was_own_turn = self.next_forwarded().is_none();
+            if !self.was_own_turn {
+                return self.forwarded.pop_front().map(|(envelope, _)| Due::Forwarded(envelope));
+            }
+            let (proposal, _) = self.queue.pop_front()?;
             self.queued -= proposal.commands.len();
             if let Some(term) = proposal.term
                 && (raw.role() != StateRole::Leader || raw.hard_state().term != term)
@@ -202,7 +209,7 @@ impl Proposals {
                 if bytes >= self.largest.bytes {
                     self.largest = LargestCommand { bytes, since: context.now() };
                 }
-                return Some(Queued::Own(proposal));
+                return Some(Due::Own(proposal));
             } else {
                 reject_as_busy(proposal, raw, context);
             }

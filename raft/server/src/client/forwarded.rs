@@ -55,9 +55,15 @@ impl ForwardedBatch {
         use RejectionReason::{Busy, TooLarge, UnknownCommand, VersionPending};
         let commands = self.commands.iter().map(SessionCommand::dry_run).collect::<Option<_>>()?;
         let address = self.replica.metadata.address_of(ServerId::of(self.leader))?;
-        match self.pool.to(&address).call(rpc::Propose(self.replica.group, commands), CALL_TIMEOUT).await {
+        let connection = self.pool.to(&address);
+        // After a leadership transfer, the dry run would only cost the new leader entries.
+        if !connection.call(rpc::GetTopology(self.replica.group), CALL_TIMEOUT).await.ok()?.leads {
+            return None;
+        }
+        match connection.call(rpc::Propose(self.replica.group, commands), CALL_TIMEOUT).await {
             // Nothing is wrong with the commands or the leader, so it had no room for them.
-            Ok(_) => Some(Busy),
+            Ok(_) if self.replica.node.leader() == Some(self.leader) => Some(Busy),
+            Ok(_) => None,
             Err(error) => error
                 .rejection_reason()
                 .filter(|reason| matches!(reason, Busy | TooLarge { .. } | UnknownCommand | VersionPending)),

@@ -186,9 +186,13 @@ impl<S: State> Group<S> {
     /// The handle is cheap, because it shares this one's session: make one for each connection of a front end. Its
     /// clones and `with_*` copies share its order, and each call to `ordered` starts a new one.
     ///
-    /// Consecutive commands are pipelined. A read waits for all earlier requests, and delays later ones until it
-    /// completes or is dropped. It delays no other handle. A watch or a `wait_until` also waits for earlier
-    /// requests, but then delays nothing. Reads are at least [`Sequential`](Consistency::Sequential).
+    /// Consecutive commands are pipelined. If more are queued than the session can send, its handles take turns. A
+    /// read waits for all earlier requests, and delays later ones until it completes or is dropped. It delays no other
+    /// handle. A watch or a `wait_until` also waits for earlier requests, but then delays nothing. Reads are at least
+    /// [`Sequential`](Consistency::Sequential).
+    ///
+    /// After a command with an unknown outcome, the next read waits until that command can no longer take effect, and
+    /// so shows whether it has. This needs a write to the log, so the handle's reads fail while the group accepts none.
     #[must_use]
     pub fn ordered(&self) -> Self {
         Self { submitter: self.session.queue.new_ordered_handle(), ..self.clone() }

@@ -63,7 +63,7 @@ impl<T, E> Pending<T, E> {
     /// # Errors
     /// The request's error, or an error explaining why there was no result within `timeout`. You can wait
     /// again after a timeout. Waiting again on a rejected command retries it only if that keeps it in
-    /// order: its handle must not have submitted a later command, nor an ordered handle a later read. It still takes
+    /// order: its handle must not have submitted a later command, nor a later read if it is ordered. It still takes
     /// effect at most once. A reply is returned only once; later calls fail with [`CallError::AlreadyReturned`].
     pub fn wait(&mut self, timeout: Duration) -> Result<T, E> {
         // Without the timer thread, this wait still ends at its timeout.

@@ -215,6 +215,7 @@ impl SessionState {
     /// Ends the backoff.
     pub(super) fn resume(&mut self) {
         if self.is_paused {
+            self.window.stop_draining();
             for number in self.window.ready() {
                 if self.commands[&number].is_too_late() {
                     self.set_aside(number);

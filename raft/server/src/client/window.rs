@@ -2,7 +2,7 @@
 //!
 //! The servers apply a command only [after its predecessor](crate::sessions#order), and each command that they refuse
 //! still costs a log entry. The window therefore never sends past a command that is not on its way. After a failed
-//! attempt, it waits for the commands in flight and resends from there, as in the go-back-N protocol.
+//! attempt, it waits for the commands in flight, or for the backoff, and resends from there, as in the go-back-N protocol.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -63,7 +63,7 @@ impl Window {
         self.in_flight
     }
 
-    /// Returns the number of slots that are yet to be sent.
+    /// Returns the number of slots from the next one to send.
     pub(super) fn unsent(&self) -> usize {
         self.slots.len() - self.position(self.next)
     }
@@ -152,6 +152,11 @@ impl Window {
         if self.is_empty() {
             self.credit = usize::MAX;
         }
+    }
+
+    /// Allows a retry up to the first command that is still in flight, which may be waiting for a lost leader.
+    pub(super) const fn stop_draining(&mut self) {
+        self.is_draining = false;
     }
 
     /// Handles a group that is busy with this many commands in flight, by allowing half as many.

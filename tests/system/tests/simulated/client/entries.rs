@@ -54,20 +54,28 @@ fn calls_dropped_during_an_outage_do_not_break_up_batches() {
     });
 }
 
-/// Pipelines `count` commands of `bytes` on each handle at once. Returns the number of entries that they cost.
-fn entries_for(server: &Server<Words>, handles: Vec<Group<Words>>, count: u64, bytes: usize) -> u64 {
+/// Pipelines `count` commands of up to `bytes` on each handle at once. Returns the number of entries that they cost.
+fn entries_for(server: &Server<Words>, handles: Vec<Group<Words>>, count: usize, bytes: usize) -> u64 {
     for handle in &handles {
         handle.call(add("open")).unwrap();
     }
     let before = last_index(server);
+    let begin = Instant::now();
     let start = |(number, handle): (usize, &Group<Words>)| {
         let handle = handle.clone();
-        let command = add(&number.to_string().repeat(bytes));
-        spawn(move || wait_for_all((0..count).map(|_| handle.call_async(&command)).collect::<Vec<_>>()))
+        // A small command may fit where its large predecessor does not.
+        let commands = [bytes, bytes / 100].map(|bytes| add(&number.to_string().repeat(bytes)));
+        // Sending takes time, in which the leader commits earlier commands and has room again.
+        let send = move |position: usize| {
+            sleep(MILLISECOND / 100);
+            handle.call_async(&commands[position % 2])
+        };
+        spawn(move || wait_for_all((0..count).map(send).collect::<Vec<_>>()))
     };
     for join in handles.iter().enumerate().map(start).collect::<Vec<_>>() {
-        assert!(join().into_iter().eq(1..=count));
+        assert!(join().into_iter().eq((1..).flat_map(|times| [times; 2]).take(count)));
     }
+    assert!(begin.elapsed() < 2 * SECOND, "the commands took {:?}", begin.elapsed());
     last_index(server) - before
 }
 
@@ -79,7 +87,7 @@ fn own_handles(servers: &[Server<Words>]) -> Vec<Group<Words>> {
     servers.iter().map(|server| Group::clone(server)).collect()
 }
 
-/// Has room for ten of the commands below.
+/// Has room for one of the large commands below.
 fn little_room(config: &mut ServerConfig) {
     config.raft.max_uncommitted_bytes = 100 << 10;
 }
@@ -89,8 +97,8 @@ fn clients_of_a_busy_leader_cost_one_entry_per_command() {
     fn check<const N: usize>() {
         let addresses = addresses::<N>();
         let servers = cluster_with(&addresses, little_room);
-        let entries = entries_for(&servers[0], three_clients(&addresses), 300, 10_000);
-        assert!(entries <= 905, "{entries} entries on {N} servers");
+        let entries = entries_for(&servers[0], three_clients(&addresses), 100, 70_000);
+        assert!(entries <= 305, "{entries} entries on {N} servers");
     }
     simulate(check::<1>);
     simulate(check::<3>);
@@ -100,8 +108,8 @@ fn clients_of_a_busy_leader_cost_one_entry_per_command() {
 fn followers_of_a_busy_leader_cost_one_entry_per_command() {
     simulate(|| {
         let servers = cluster_with(&addresses::<3>(), little_room);
-        let entries = entries_for(&servers[0], own_handles(&servers), 300, 10_000);
-        assert!(entries <= 905, "{entries} entries");
+        let entries = entries_for(&servers[0], own_handles(&servers), 100, 70_000);
+        assert!(entries <= 305, "{entries} entries");
     });
 }
 
@@ -109,7 +117,7 @@ fn followers_of_a_busy_leader_cost_one_entry_per_command() {
 fn window_shrinks_if_the_node_has_too_many_requests() {
     simulate(|| {
         let servers = cluster_with(&addresses::<3>(), |config| config.node.max_pending_requests = 100);
-        let entries = entries_for(&servers[0], own_handles(&servers), 3_000, 1);
+        let entries = entries_for(&servers[0], own_handles(&servers), 3_000, 100);
         assert!(entries <= 9_900, "{entries} entries");
     });
 }
@@ -135,6 +143,7 @@ fn leader_that_commits_nothing_rejects_waiting_commands_as_busy() {
 fn handle_waits_for_one_window_of_its_siblings_backlog() {
     simulate(|| {
         let server = single_server();
+        server.call(add("open")).unwrap();
         let hold = Hold::new("a");
         let busy = server.ordered();
         let backlog: Vec<_> = (0..12_000).map(|_| busy.call_async(add("a"))).collect();
