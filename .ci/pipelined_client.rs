@@ -1,12 +1,12 @@
 //! A `kv_server` client for `.ci/rolling-upgrade`, which compiles it against both revisions.
 //!
 //! `pipelined_client NAME SERVERS` pipelines writes until the file `stop` exists, and prints them in the format of
-//! `kv_client list`. With `--cfg ordered`, it also checks the order of an ordered handle.
+//! `kv_client list`. It also checks the order of an ordered handle.
 
 use std::{env, error::Error, path::Path, thread, time::Duration};
 
 use quorate::Client;
-use quorate_examples::kv_store::{Command, Reply, Store};
+use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 
 const PIPELINED: u64 = 16;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,8 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // A swap is rejected if it is applied twice.
         let create = |n: u64| Command::Swap { key: format!("{name}-{n}"), value: n.to_string(), old: None };
         let calls: Vec<_> = numbers.clone().map(|number| client.call_async(create(number))).collect();
-        #[cfg(ordered)]
-        check_order(&client.ordered())?;
+        check_order(&client.ordered(), &format!("{name}-chain"))?;
         for (number, mut call) in numbers.zip(calls) {
             assert_eq!(call.wait(TIMEOUT)?, Reply::Done);
             println!("{name}-{number} = {number}");
@@ -35,11 +34,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Pipelines swaps that succeed only in order, and reads between them.
-#[cfg(ordered)]
-fn check_order(client: &Client<Store>) -> Result<(), Box<dyn Error>> {
-    use quorate_examples::kv_store::{Answer, Query};
-
-    let key = || "chain".to_owned();
+fn check_order(client: &Client<Store>, key: &str) -> Result<(), Box<dyn Error>> {
+    let key = || key.to_owned();
     let mut calls = Vec::new();
     let mut reads = Vec::new();
     for number in 0..PIPELINED {
