@@ -31,8 +31,10 @@ use crate::{
 /// | blocking, with a timeout | [`next_timeout`](Self::next_timeout) | the error, on every call |
 /// | from async code | [`next_async`](Self::next_async) | the error, on every call |
 ///
-/// A feed buffers up to 32 MiB of changes, and never delays the replica. It does not keep its server running.
-/// Dropping it unsubscribes.
+/// A feed may lag by up to 32 MiB of changes, and never delays the replica. The feeds of a group share one buffer.
+///
+/// A feed ends once its replica has stopped, after all changes that the replica made. It does not keep its server
+/// running. Dropping it unsubscribes.
 pub struct Feed<S> {
     subscriber: Arc<Subscriber>,
     slot: Arc<ReplicaSlot>,
@@ -86,11 +88,12 @@ pub enum Change<S: State> {
     ///
     /// A gap has one of these causes:
     ///
-    /// - The feed's buffer overflowed.
+    /// - This subscriber fell too far behind.
     /// - The replica restored a snapshot.
     /// - The replica restarted, for example for a repair.
     /// - The replica [halted](crate::node::Failure). The gap replaces the whole batch in which it did. Until the
     ///   replica resumes, the feed is silent, and `subscribe` fails like any other read.
+    /// - The replica did not stop within ten seconds, or an error stopped it during a batch. The feed then ends.
     /// - A command that the replica decoded could not be decoded again.
     Gap,
 }

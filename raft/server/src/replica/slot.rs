@@ -227,11 +227,17 @@ impl ReplicaSlot {
     ) -> Result<(), ServerError> {
         let mut status = self.settle(Duration::MAX);
         let result = self.follow_placement(&mut status, metadata, start);
+        self.end_feeds_if_due(status);
+        result
+    }
+
+    /// Ends the group's feeds unless a replica will keep running or start, and then releases the lock.
+    fn end_feeds_if_due(&self, status: MutexGuard<'_, SlotStatus>) {
+        let is_hung = matches!(status.state, SlotState::Hung(_, Err(_)));
         // End the feeds under the lock, before another replica can start and register new subscribers.
-        let subscribers = status.feed_end().map(|end| self.feed.end(end));
+        let subscribers = status.feed_end().map(|end| self.feed.end(end, is_hung));
         drop(status);
         drop(subscribers);
-        result
     }
 
     fn follow_placement(
@@ -287,9 +293,10 @@ impl ReplicaSlot {
     /// Rejects all further requests with `reason`, and tells the replica to stop.
     pub(super) fn close(&self, reason: CloseReason) {
         let is_removed = matches!(reason, CloseReason::GroupRemoved);
-        let first_reason = *self.status.lock().closed.get_or_insert(reason);
+        let mut status = self.status.lock();
+        status.closed.get_or_insert(reason);
         self.changed.notify_all();
-        drop(self.feed.end(FeedEnd::Closed(first_reason)));
+        self.end_feeds_if_due(status);
         match self.replica() {
             // The group was removed, so there is no replica to transfer leadership to.
             Some(replica) if is_removed => replica.node.fail(StopReason::Requested),
@@ -304,7 +311,10 @@ impl ReplicaSlot {
     /// # Errors
     /// [`StopReason`] if the replica had already stopped on its own, or is hung.
     pub(super) fn join(&self, waits: bool) -> Result<(), StopReason> {
-        self.stop(&mut self.settle(if waits { STOP_TIMEOUT } else { Duration::ZERO }), waits)
+        let mut status = self.settle(if waits { STOP_TIMEOUT } else { Duration::ZERO });
+        let stopped = self.stop(&mut status, waits);
+        self.end_feeds_if_due(status);
+        stopped
     }
 
     /// Takes the lock when no start or stop is in progress, or after `timeout`.

@@ -118,6 +118,13 @@ impl Sleep {
     pub(crate) fn on_done(self, callback: impl Fn() + Send + Sync + 'static) {
         TIMER.get().wake_at(self.end, super::waker_of(callback));
     }
+
+    /// Like [`on_done`](Self::on_done), but dropping the result cancels the timer.
+    #[must_use]
+    pub(crate) fn on_done_unless_dropped(mut self, callback: impl Fn() + Send + Sync + 'static) -> Self {
+        self.timer.get_or_insert_with(|| TIMER.get()).wake_at(self.end, super::waker_of(callback));
+        self
+    }
 }
 
 impl Future for Sleep {

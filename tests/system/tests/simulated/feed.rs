@@ -1,6 +1,7 @@
 //! Tests the change feed of a local replica.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
@@ -39,6 +40,8 @@ enum Call {
 enum Order {
     /// Waits while the number is [held](Hold).
     Push(u64),
+    /// Waits while "once" is [held](Hold), but only on the first replica that applies it after [`HOLDS_NEXT`] is set.
+    HoldOnce,
     Panic,
     /// Replies with 1 MiB.
     Inflate,
@@ -50,6 +53,11 @@ enum Order {
     FailCommit,
     /// A [`Table`] fails to sync after this command.
     FailSync,
+}
+
+thread_local! {
+    /// See [`Order::HoldOnce`]. All threads of a simulation share this.
+    static HOLDS_NEXT: Cell<bool> = const { Cell::new(false) };
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -75,11 +83,12 @@ impl<const VERSION: u32> Replicated for Trace<VERSION> {
         self.calls.push(Call::Apply(order));
         match order {
             Push(number) => Hold::wait(&number.to_string()),
+            Order::HoldOnce if HOLDS_NEXT.take() => Hold::wait("once"),
             Order::Panic => panic!("as ordered"),
             Order::Inflate => return Receipt::Large("x".repeat(1 << 20)),
             Order::ReplyWithoutEncoding => return Receipt::NotEncodable,
             Order::ReplyWithoutDecoding => return Receipt::NotDecodable,
-            Order::Reject | Order::FailCommit | Order::FailSync => {}
+            Order::HoldOnce | Order::Reject | Order::FailCommit | Order::FailSync => {}
         }
         Receipt::Calls(self.calls.len())
     }
@@ -522,6 +531,125 @@ fn feed_ends_after_its_buffered_changes_when_the_server_stops() {
         }
         assert!(matches!(server.subscribe(|_| ()), Err(CallError::Rejected(_))));
     });
+}
+
+/// Reads a feed to its end on another thread. The task returns each command's reply, `None` for a gap, and the error.
+fn follow<S: State>(mut feed: Feed<S>) -> os::Task<(Vec<Option<S::Reply>>, FeedError)> {
+    os::spawn("subscriber", move || {
+        let mut replies = Vec::new();
+        loop {
+            match feed.next().unwrap() {
+                Ok(Change::Applied { reply, .. }) => replies.push(Some(reply.unwrap())),
+                Ok(Change::Gap) => replies.push(None),
+                Ok(_) => {}
+                Err(error) => return (replies, error),
+            }
+        }
+    })
+}
+
+#[test]
+fn feed_has_all_commands_that_are_applied_while_the_server_stops() {
+    for is_named in [false, true] {
+        simulate(|| {
+            let server = start_one(lone_server());
+            let group = if is_named { start_on(&server, "named") } else { LocalGroup::clone(&server) };
+            let prompt = follow(subscribe(&group));
+            let late = subscribe(&group);
+            let calls = [SLOW; 20].map(|word| group.call_async(add(word)));
+            sleep(250 * MILLISECOND);
+            server.stop().unwrap();
+            let replies = Vec::from(calls.map(|mut call| Some(call.wait(TIMEOUT).unwrap())));
+            assert_eq!(prompt.join().unwrap(), (replies.clone(), FeedError::Stopped));
+            assert_eq!(follow(late).join().unwrap(), (replies, FeedError::Stopped));
+        });
+    }
+}
+
+#[test]
+fn subscriber_can_stop_or_drop_its_server() {
+    for is_dropped in [false, true] {
+        simulate(|| {
+            let server = start_one(lone_server());
+            let mut feed = subscribe(&server);
+            let _calls = [SLOW; 5].map(|word| server.call_async(add(word)));
+            while !matches!(feed.next(), Some(Ok(Change::Applied { .. }))) {}
+            takes(Duration::ZERO..SECOND, || if is_dropped { drop(server) } else { server.stop().unwrap() });
+            assert_eq!(follow(feed).join().unwrap(), ((2..=5).map(Some).collect(), FeedError::Stopped));
+        });
+    }
+}
+
+/// The ways in which a replica ends. After a server's removal, no thread waits for its replicas.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Ending {
+    Stop,
+    RemoveServer,
+    RemoveGroup,
+    MoveReplica,
+}
+
+/// Ends a follower's replica while it applies a command that takes `apply_time`. Returns the replies and gaps in its
+/// feed.
+fn end_during_command(ending: Ending, apply_time: Duration) -> Vec<Option<Receipt>> {
+    let addresses = addresses::<4>();
+    let servers: [Server<Trace>; 4] = cluster_with(&addresses, |_| {});
+    let groups = servers.each_ref().map(|server| match ending {
+        Ending::RemoveServer => LocalGroup::clone(server),
+        _ => server.group("named").on(&addresses[..3]).start(Trace::default()).unwrap(),
+    });
+    groups[1].call(Push(0)).unwrap();
+    servers[1].admin().group(groups[1].group_name()).transfer(&addresses[1]).wait(TIMEOUT).unwrap();
+    let subscriber = follow(subscribe(&groups[0]));
+    // A read delays this replica until the others have applied the command.
+    let delay = Hold::new("read");
+    let _read = groups[0].read_async(|_| Hold::wait("read"));
+    wait_until("the read has started", || delay.calls() == 1);
+    groups[1].call(Order::HoldOnce).unwrap();
+    sleep(100 * MILLISECOND);
+    let hold = Hold::new("once");
+    HOLDS_NEXT.set(true);
+    drop(delay);
+    wait_until("the replica applies the command", || hold.calls() == 1);
+
+    let admin = servers[1].admin();
+    let (_operation, error) = match ending {
+        Ending::Stop => {
+            let server = servers[0].clone();
+            drop(os::spawn("stop", move || server.stop()));
+            (None, FeedError::Stopped)
+        }
+        Ending::RemoveServer => (Some(admin.remove(&addresses[0])), FeedError::Stopped),
+        Ending::RemoveGroup => (Some(admin.group("named").remove()), FeedError::GroupRemoved),
+        Ending::MoveReplica => {
+            let replica = admin.group("named").replica(&addresses[0]);
+            (Some(replica.move_to(&addresses[3])), FeedError::NoLocalReplica)
+        }
+    };
+    sleep(apply_time);
+    let has_ended = subscriber.is_finished();
+    drop(hold);
+    let (replies, end) = subscriber.join().unwrap();
+    assert_eq!(end, error, "{ending:?}");
+    assert!(has_ended || apply_time < TIMEOUT, "{ending:?}");
+    replies
+}
+
+#[test]
+fn feed_ends_after_the_command_in_progress() {
+    for ending in [Ending::Stop, Ending::RemoveServer, Ending::RemoveGroup, Ending::MoveReplica] {
+        simulate(|| {
+            let replies = end_during_command(ending, 3 * SECOND);
+            assert!(matches!(replies[..], [Some(_)]), "{ending:?}: {replies:?}");
+        });
+    }
+}
+
+#[test]
+fn feed_of_a_hung_replica_ends_after_a_gap() {
+    for ending in [Ending::Stop, Ending::RemoveServer, Ending::RemoveGroup, Ending::MoveReplica] {
+        simulate(|| assert_eq!(end_during_command(ending, 20 * SECOND), [None], "{ending:?}"));
+    }
 }
 
 #[test]
