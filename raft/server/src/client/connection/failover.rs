@@ -11,6 +11,10 @@
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
+//! A server that is partitioned from the majority still responds, and serves watches that need no leader, but they see
+//! no change. If it reports no leader, the client asks it to wait for one, which outlasts an ordinary election. If
+//! that fails too, the client moves to any server that reports a leader.
+//!
 //! The client switches only to the server that responded, not to the leader that this server reports. That
 //! leader may be dead or unreachable from this client.
 
@@ -34,6 +38,17 @@ pub(super) enum ServerRole {
     Forwarder,
 }
 
+/// What a server has last reported about its replica's leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LeaderContact {
+    /// The server has not reported that it lacks a leader.
+    Assumed,
+    /// The server knows no leader, as during any election.
+    Missing,
+    /// The server has waited for a leader in vain.
+    Lost,
+}
+
 /// Input to a failover decision: the router's state when the server at `source` responds with `topology`.
 pub(super) struct Observation<'a> {
     pub(super) preference: Preference,
@@ -55,6 +70,8 @@ pub(super) struct CurrentServer<'a> {
     pub(super) liveness: Liveness,
     /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
+    /// Whether this server has [lost](LeaderContact::Lost) its leader, and watches are waiting for changes there.
+    pub(super) has_stuck_watches: bool,
 }
 
 /// The result of a failover decision.
@@ -78,6 +95,8 @@ pub(super) enum Switch {
     Reroute,
     /// The probed server has a replica, and the current server is down or has none.
     Replica,
+    /// The probed server knows a leader, and the current server's watches are stuck without one.
+    Majority,
 }
 
 /// The servers to probe next in search of a better one.
@@ -97,6 +116,19 @@ impl ServerRole {
     }
 }
 
+impl LeaderContact {
+    /// Interprets a probe response. `has_waited` says whether the server was asked to wait for a leader.
+    pub(super) fn update(&mut self, topology: &Topology, has_waited: bool) {
+        if !topology.has_replica || topology.leads || topology.leader.is_some() {
+            *self = Self::Assumed;
+        } else if has_waited {
+            *self = Self::Lost;
+        } else if *self == Self::Assumed {
+            *self = Self::Missing;
+        }
+    }
+}
+
 impl Observation<'_> {
     pub(super) fn decide(&self) -> Failover {
         let switch = self.switch();
@@ -110,7 +142,9 @@ impl Observation<'_> {
             }
         }
         if switch.is_some() || self.current.is_some_and(|current| current.address == self.source) {
+            let has_stuck_watches = switch.is_none() && self.current.is_some_and(|it| it.has_stuck_watches);
             failover.next_probe = match (ServerRole::of(self.topology), self.preference) {
+                _ if has_stuck_watches => Some(NextProbe::All),
                 (ServerRole::Forwarder, _) => Some(NextProbe::All),
                 (ServerRole::Follower, Preference::Leader) => {
                     self.topology.leader.clone().map(NextProbe::Leader)
@@ -129,6 +163,9 @@ impl Observation<'_> {
         let current = self.current.filter(|current| current.address != self.source)?;
         if prefers_leader && current.has_stuck_commands && self.may_know_another_leader(current) {
             return Some(Switch::Reroute);
+        }
+        if current.has_stuck_watches && self.names_another_leader(current.address) {
+            return Some(Switch::Majority);
         }
         let saves_a_hop = current.role == Some(ServerRole::Forwarder)
             && self.topology.has_replica

@@ -7,7 +7,8 @@
 //!
 //! # Probes
 //! A **probe** asks a server for the group's topology, and the [`failover`](super::failover) module interprets
-//! the response. The router probes its current server periodically, and all others while a request is overdue.
+//! the response. The router probes its current server periodically, and all others while a request is overdue
+//! or a watch waits on a server that has lost its leader.
 //!
 //! A [long poll](ProbeKind::LongPoll) is a probe that the server answers only once it knows a leader. The client
 //! thus learns of a new leader as soon as it is elected, without waiting for the next probe or retry.
@@ -25,7 +26,7 @@ use std::{
 };
 
 use super::{
-    failover::{CurrentServer, NextProbe, Observation, Preference, ServerRole, Switch},
+    failover::{CurrentServer, LeaderContact, NextProbe, Observation, Preference, ServerRole, Switch},
     group_ref::GroupRef,
     last_errors::{Diagnosis, LastErrors, Outage, ServerProblem},
     pool::{Attempt, Connection, ConnectionPool, Liveness},
@@ -273,6 +274,7 @@ struct Current {
     connection: Arc<Connection>,
     /// `None` until the server responds to a probe.
     role: Option<ServerRole>,
+    leader_contact: LeaderContact,
     /// Time of the server's last response.
     responded_at: Option<Instant>,
     /// Start of the current streak in which every response was a read rejected as busy.
@@ -326,6 +328,7 @@ struct InFlight {
     /// The request ID on `connection`.
     id: u64,
     is_command: bool,
+    is_watch: bool,
     /// The time at which a fast server would have responded.
     expected_at: Instant,
     routed: RoutedRequest,
@@ -425,7 +428,7 @@ impl RouterState {
         self.next_number += 1;
         self.in_flight.insert(
             number,
-            InFlight { connection: Arc::clone(connection), id, is_command, expected_at, routed },
+            InFlight { connection: Arc::clone(connection), id, is_command, is_watch, expected_at, routed },
         );
         Transmission { number, connection: Arc::clone(connection), id, is_read, sent_at: now }
     }
@@ -456,7 +459,8 @@ impl RouterState {
         }
     }
 
-    /// Probes the other servers if one does not respond. Restarts the timer while requests are in flight.
+    /// Probes the other servers if one does not respond, and the current one if it has watches but no leader.
+    /// Restarts the timer while requests are in flight.
     fn on_stall_timer(&mut self) {
         if self.in_flight.is_empty() {
             self.has_timer = false;
@@ -475,7 +479,20 @@ impl RouterState {
                 self.probe(address, ProbeKind::LongPoll, Attempt::Retry);
             }
         }
+        if let Some(current) = &self.current
+            && current.leader_contact != LeaderContact::Assumed
+            && self.has_watches(&current.connection)
+        {
+            let address = current.connection.address.clone();
+            self.probe(&address, ProbeKind::LongPoll, Attempt::Retry);
+        }
         self.actions.push(Action::StartStallTimer);
+    }
+
+    fn has_watches(&self, connection: &Arc<Connection>) -> bool {
+        self.in_flight
+            .values()
+            .any(|request| request.is_watch && Arc::ptr_eq(&request.connection, connection))
     }
 
     fn await_leader(&mut self, waiter: oneshot::Sender<()>) {
@@ -520,6 +537,9 @@ impl RouterState {
             self.schedule.probe_now();
         }
         if is_about_target {
+            if let Some(current) = self.current_if(&probe.connection) {
+                current.leader_contact.update(&topology, probe.kind == ProbeKind::LongPoll);
+            }
             self.fail_over(&probe.connection, topology);
         }
     }
@@ -555,7 +575,11 @@ impl RouterState {
         }
         let abandoned = self.take_in_flight(|request| {
             let address = &request.connection.address;
-            failover.lost.contains(address) || (request.is_command && failover.slow.contains(address))
+            failover.lost.contains(address)
+                || (request.is_command && failover.slow.contains(address))
+                || (request.is_watch
+                    && failover.switch == Some(Switch::Majority)
+                    && *address != source.address)
         });
         self.actions.extend(abandoned.into_iter().map(Action::Abandon));
 
@@ -580,8 +604,13 @@ impl RouterState {
 
     fn switch_to(&mut self, connection: &Arc<Connection>) {
         if !self.is_current(connection) {
-            let connection = Arc::clone(connection);
-            self.current = Some(Current { connection, role: None, responded_at: None, busy_since: None });
+            self.current = Some(Current {
+                connection: Arc::clone(connection),
+                role: None,
+                leader_contact: LeaderContact::Assumed,
+                responded_at: None,
+                busy_since: None,
+            });
         }
     }
 
@@ -599,6 +628,8 @@ impl RouterState {
             role: current.role,
             liveness: current.connection.liveness(),
             has_stuck_commands: !current.has_responded_within(limit) && self.in_flight.values().any(is_stuck),
+            has_stuck_watches: current.leader_contact == LeaderContact::Lost
+                && self.has_watches(&current.connection),
         })
     }
 

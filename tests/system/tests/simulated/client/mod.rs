@@ -12,6 +12,7 @@ mod liveness;
 mod local_group;
 mod order;
 mod overload;
+mod partitioned_watches;
 mod raw;
 mod reads;
 mod sessions;

@@ -6,8 +6,8 @@ use super::*;
 /// decision.
 ///
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
-/// overdue, and `stuck` if commands have been pending there for a long time. `old` is a previous server that
-/// still has requests in flight.
+/// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
+/// there without a leader. `old` is a previous server that still has requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -42,6 +42,14 @@ const CASES: &str = "
     first  | follows a     | a leader silent stalled         | switch Replica, all leave a
     first  | follows a     | a forwarder alive               | switch Replica
     first  | forwards      | a follower silent stalled       |
+    first  | has no leader | b follower alive                |
+    first  | has no leader | b follower alive isolated       | probe all
+    first  | has no leader | a follower alive isolated       |
+    first  | forwards      | a follower alive isolated       |
+    first  | follows a     | a follower alive isolated       |
+    first  | follows c     | a follower alive                |
+    first  | follows c     | a follower alive isolated       | switch Majority
+    first  | leads         | a follower alive isolated       | switch Majority
 ";
 
 fn topology(says: &str) -> Topology {
@@ -82,7 +90,9 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
     let mut current = None;
     if let [address, its_role, its_liveness, ..] = words[..] {
         let liveness = liveness(its_liveness);
-        current = Some(CurrentServer { address, role: Some(role(its_role)), liveness, has_stuck_commands });
+        let role = Some(role(its_role));
+        let has_stuck_watches = words.contains(&"isolated");
+        current = Some(CurrentServer { address, role, liveness, has_stuck_commands, has_stuck_watches });
         if has_stuck_commands || words.contains(&"stalled") {
             stalled.push((address, liveness));
         }
