@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -37,6 +37,8 @@ pub(crate) struct Replicas {
     main: Arc<ReplicaSlot>,
     /// Set once the server stops, for any reason. Slots that are added later are closed at once.
     is_closed: AtomicBool,
+    /// The first reason passed to [`fail`](Self::fail). The nodes learn it only after requests have begun to fail.
+    failure: OnceLock<StopReason>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     logger: Logger,
@@ -62,6 +64,7 @@ impl Replicas {
             slots: RwLock::new([own, Arc::clone(&main)].map(|slot| (slot.group, slot)).into()),
             main,
             is_closed: AtomicBool::new(false),
+            failure: OnceLock::new(),
             threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
             logger: factory.conditions.logger().clone(),
         }
@@ -108,8 +111,15 @@ impl Replicas {
         main.or_else(|| self.slot(GroupId::METADATA)?.latest()?.node.stop_reason())
     }
 
+    /// Returns the error that has stopped the server, or is stopping it.
+    pub(crate) fn fatal_error(&self) -> Option<StopReason> {
+        let reason = self.failure.get().cloned().or_else(|| self.stop_reason());
+        reason.filter(|reason| !matches!(reason, StopReason::Requested))
+    }
+
     /// Stops all replicas without waiting for them. The metadata and main nodes log the reason.
     pub(crate) fn fail(&self, reason: &StopReason) {
+        self.failure.get_or_init(|| reason.clone());
         self.main().node.fail(reason.clone());
         if let Some(metadata) = self.get(GroupId::METADATA) {
             metadata.node.fail(reason.clone());

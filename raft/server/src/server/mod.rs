@@ -230,10 +230,21 @@ impl<R: State> Server<R> {
     ///
     /// # Errors
     /// [`CallError`] with the reason that the server is not ready. Call again to keep waiting, unless it has
-    /// [stopped](Self::stop_reason).
+    /// [stopped](Self::stop_reason). After a fatal error, [`CallError::ReadFailed`] names the cause.
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), CallError> {
         // Unlike a plain read, this never falls back on another server's replica.
-        self.main.with_consistency(Consistency::Linearizable).wait_until_async(|_| Some(())).wait(timeout)
+        let mut ready = self.main.with_consistency(Consistency::Linearizable).wait_until_async(|_| Some(()));
+        ready.wait(timeout).map_err(|error| {
+            let reason = match self.replicas.fatal_error() {
+                Some(reason) => reason,
+                // The main replica leaves only a server that is being removed, shortly before the server stops.
+                None if error == CallError::NoLocalReplica => StopReason::Removed,
+                None => return error,
+            };
+            // The application may exit as soon as it sees the reason.
+            logging::flush();
+            CallError::ReadFailed(format!("the server has {reason}").into())
+        })
     }
 
     /// Returns why the server stopped on its own, or `None` while it is running.

@@ -135,6 +135,40 @@ fn waiters_of_all_groups_end_when_the_disk_fails() {
 }
 
 #[test]
+fn wait_ready_names_the_error_that_stops_the_server() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        servers[2].run(|server| server.call(add("a"))).unwrap();
+        sleep(SECOND);
+        let hosts = servers.each_ref().map(|server| server.process.machine().host());
+        for other in &hosts[..2] {
+            os().block(*other, hosts[2]);
+        }
+        let waiting = servers[2].spawn(|server| server.wait_ready(Duration::MAX));
+        sleep(SECOND);
+        assert!(!waiting.is_finished());
+        servers[2].process.machine().disk().fail_each(Operation::Write, Fault::IoError);
+        client::<Words>(&ON_MACHINES[..2]).call(add("a")).unwrap();
+        os().unblock_all();
+        let error = waiting.join().unwrap().unwrap_err();
+        assert_contains(&error, "storage failed");
+        assert_eq!(servers[2].run(|server| server.wait_ready(TIMEOUT)), Err(error));
+    });
+}
+
+#[test]
+fn wait_ready_names_the_removal_of_the_server_but_no_requested_stop() {
+    simulate_seeds(4, || {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        servers[0].admin().remove(&addresses[2]).wait(TIMEOUT).unwrap();
+        assert_contains(&servers[2].wait_ready(TIMEOUT).unwrap_err(), "was removed from its cluster");
+        servers[1].stop().unwrap();
+        assert!(matches!(servers[1].wait_ready(TIMEOUT), Err(CallError::Rejected(_))));
+    });
+}
+
+#[test]
 fn removed_group_rejects_commands_on_all_servers_at_once() {
     simulate(|| {
         let addresses = addresses::<4>();
