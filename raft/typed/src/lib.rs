@@ -279,6 +279,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// is no leader. A lease's duration, measured from when the request for it was sent, is never cut short,
     /// except by clock drift and one millisecond of rounding. A leader change delays expiry: see
     /// `docs/guide/state_machines.md`.
+    ///
+    /// Time advances before each command, which therefore sees the time at which the leader received it. Reads do not
+    /// advance it. In an idle group, a query can see a clock that is 5 s old, and older after a long idle period.
     fn advance_time(&mut self, _passed: Duration) {}
 
     /// Returns the time **from now** until the state machine's next timer, such as a lease, expires. The
@@ -287,6 +290,9 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The leader [advances time](Self::advance_time) when the deadline is reached, even if no command arrives,
     /// and reads see the effect one commit later. Each deadline costs a log entry, so round deadlines up if they are
     /// frequent. A deadline that stays due is retried once per [tick](quorate_node::Options::tick).
+    ///
+    /// A deadline also refreshes the clock that queries see. To keep that clock at most about a second old, return at
+    /// most one second.
     ///
     /// Without this method, a lease still expires before the next command is applied, but reads may see the expired
     /// lease until then. The library calls this method after each batch of commands, so it should be fast.

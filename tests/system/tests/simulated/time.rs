@@ -228,6 +228,65 @@ fn lease_expires_during_idle_rolling_restarts() {
     });
 }
 
+/// Returns the greatest age of the clock that queries see during `period`. The clock was `start` at `begin`.
+fn oldest_clock(
+    group: &LocalGroup<Tokens>,
+    (begin, start): (Instant, Duration),
+    period: Duration,
+) -> Duration {
+    let mut oldest = Duration::ZERO;
+    let end = Instant::now() + period;
+    while Instant::now() < end {
+        let seen = group.read(|tokens| tokens.now).unwrap();
+        oldest = oldest.max((start + begin.elapsed()).saturating_sub(seen));
+        sleep(100 * MILLISECOND);
+    }
+    oldest
+}
+
+#[test]
+fn clock_of_a_query_is_as_old_as_the_last_timestamp_but_a_command_gets_the_exact_time() {
+    simulate(|| {
+        let server = lone_server().start(Tokens::default()).unwrap();
+        let start = server.call(1_000 * SECOND).unwrap();
+        let begin = Instant::now();
+        assert_between(
+            oldest_clock(&server, (begin, start), 50 * SECOND),
+            4_800 * MILLISECOND,
+            5 * SECOND + DELAY,
+        );
+        assert_between(oldest_clock(&server, (begin, start), 50 * SECOND), 8 * SECOND, 10 * SECOND);
+        let passed = server.call(Duration::ZERO).unwrap() - start;
+        assert!(passed.abs_diff(begin.elapsed()) < 10 * MILLISECOND, "{passed:?}");
+    });
+}
+
+#[test]
+fn clock_of_a_query_stands_still_in_a_quiesced_group_without_a_deadline() {
+    simulate(|| {
+        let server = lone_server().start(Tokens::default()).unwrap();
+        let group = server.group("tokens").start(Tokens::default()).unwrap();
+        let start = group.call(MILLISECOND).unwrap();
+        sleep(30 * SECOND);
+        assert!(group.status().unwrap().is_quiesced);
+        assert!(group.read(|tokens| tokens.now).unwrap() < start + SECOND);
+        assert!(group.call(Duration::ZERO).unwrap() >= start + 30 * SECOND);
+    });
+}
+
+#[test]
+fn clock_of_a_query_is_refreshed_at_each_deadline() {
+    simulate(|| {
+        let server = lone_server().start(Tokens::default()).unwrap();
+        let group = server.group("tokens").start(Tokens::default()).unwrap();
+        for seconds in 1..20 {
+            group.call(seconds * SECOND).unwrap();
+        }
+        let start = group.call(20 * SECOND).unwrap();
+        assert!(oldest_clock(&group, (Instant::now(), start), 20 * SECOND) < SECOND + DELAY);
+    });
+}
+
 /// Each timestamp leads to a comparison, whose entry must not be taken for a client's command.
 #[test]
 fn idle_group_backs_off_timestamp_entries() {
