@@ -594,9 +594,11 @@ enum Ending {
 fn end_during_command(ending: Ending, apply_time: Duration) -> Vec<Option<Receipt>> {
     let addresses = addresses::<4>();
     let servers: [Server<Trace>; 4] = cluster_with(&addresses, |_| {});
-    let groups = servers.each_ref().map(|server| match ending {
-        Ending::RemoveServer => LocalGroup::clone(server),
-        _ => server.group("named").on(&addresses[..3]).start(Trace::default()).unwrap(),
+    let groups = servers.each_ref().map(|server| {
+        if ending == Ending::RemoveServer {
+            return LocalGroup::clone(server);
+        }
+        server.group("named").on(&addresses[..3]).start(Trace::default()).unwrap()
     });
     groups[1].call(Push(0)).unwrap();
     servers[1].admin().group(groups[1].group_name()).transfer(&addresses[1]).wait(TIMEOUT).unwrap();
