@@ -14,6 +14,7 @@ mod local_group;
 mod order;
 mod ordered_handles;
 mod overload;
+mod partitioned_watches;
 mod raw;
 mod reads;
 mod sessions;
