@@ -6,7 +6,6 @@ use std::{
     collections::{BTreeMap, VecDeque},
     env,
     error::Error,
-    future::IntoFuture,
     io,
     sync::Arc,
     time::Duration,
@@ -21,7 +20,19 @@ use axum::{
 };
 use quorate::{Replicated, Server, client::CallError};
 use serde::{Deserialize, Serialize};
-use tokio::{net::TcpListener, task::spawn_blocking, time::timeout};
+use tokio::{
+    net::TcpListener,
+    sync::Notify,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+/// How long a request waits for the cluster.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a shutdown waits for HTTP clients. Exceeds [`REQUEST_TIMEOUT`], so that a request that is waiting
+/// for the cluster still gets its response.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long an idempotency key is retained. A retry that arrives later is treated as a new request.
 const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
@@ -110,9 +121,9 @@ fn key(headers: &HeaderMap) -> Option<Key> {
     headers.get("idempotency-key").map(|key| key.as_bytes().to_vec())
 }
 
-/// Waits up to ten seconds for the cluster to respond.
+/// Waits up to [`REQUEST_TIMEOUT`] for the cluster to respond.
 async fn with_timeout<T>(response: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
-    timeout(Duration::from_secs(10), response).await.unwrap_or(Err(CallError::TimedOut))
+    timeout(REQUEST_TIMEOUT, response).await.unwrap_or(Err(CallError::TimedOut))
 }
 
 /// The response to a failed request.
@@ -158,15 +169,30 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let signal = shutdown_signal()?;
     let listener = TcpListener::bind(http).await?;
-    let serve = axum::serve(listener, routes(Arc::clone(&server))).with_graceful_shutdown(signal);
     let watched = Arc::clone(&server);
     tokio::select! {
-        served = serve.into_future() => served?,
+        served = serve(listener, routes(Arc::clone(&server)), signal) => served?,
         reason = spawn_blocking(move || watched.wait()) => return Err(reason?.into()),
     }
-    // Stop the server only now that all HTTP requests have their responses.
+    // Stop the server only after the drain, because the requests in progress need it.
     spawn_blocking(move || server.stop()).await??;
     Ok(())
+}
+
+/// Serves HTTP until `signal`, and then waits up to [`DRAIN_TIMEOUT`] for the requests in progress.
+async fn serve(listener: TcpListener, routes: Router, signal: impl Future<Output = ()>) -> io::Result<()> {
+    let drain = Arc::new(Notify::new());
+    let graceful = axum::serve(listener, routes).with_graceful_shutdown(Arc::clone(&drain).notified_owned());
+    let deadline = async {
+        signal.await;
+        drain.notify_one();
+        sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        served = graceful => served,
+        // axum would wait forever for a stalled client. Its connection closes when the process exits.
+        () = deadline => Ok(()),
+    }
 }
 
 /// Returns a future that completes on SIGTERM or SIGINT.

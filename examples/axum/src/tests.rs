@@ -1,8 +1,16 @@
-//! Tests the routes by sending HTTP requests to the router.
+//! Tests the routes by sending HTTP requests to the router, and the shutdown over TCP.
+
+use std::net::SocketAddr;
 
 use axum::{
     body::{Body, to_bytes},
     http::{Method, Request, request::Builder},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    sync::oneshot,
+    task::JoinHandle,
 };
 use tower::ServiceExt as _;
 
@@ -81,4 +89,86 @@ async fn key_of_another_request_is_rejected() {
     }
     assert_eq!(ask(&routes, Method::GET, "/jobs", "").await.1, "[\"paint\"]");
     server.stop().unwrap();
+}
+
+/// The server answers this head with `CONTINUE` once its handler waits for the body.
+const POST_HEAD: &str = "POST /echo HTTP/1.1\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n";
+const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
+const POST_EMPTY: &str = "POST /echo HTTP/1.1\r\n\r\n";
+
+struct HttpServer {
+    address: SocketAddr,
+    signal: oneshot::Sender<()>,
+    task: JoinHandle<io::Result<()>>,
+}
+
+impl HttpServer {
+    async fn start() -> Self {
+        let routes = Router::new()
+            .route("/echo", post(async |body: String| body))
+            // This response is larger than the socket buffers.
+            .route("/large", get(async || vec![0_u8; 64 << 20]));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (signal, signaled) = oneshot::channel();
+        let task = tokio::spawn(serve(listener, routes, async { signaled.await.unwrap() }));
+        Self { address, signal, task }
+    }
+
+    /// Sends `request` on a new connection, and reads only the `expected` start of the response.
+    async fn send(&self, request: &str, expected: &str) -> TcpStream {
+        let mut socket = TcpStream::connect(self.address).await.unwrap();
+        socket.write_all(request.as_bytes()).await.unwrap();
+        let mut response = vec![0; expected.len()];
+        socket.read_exact(&mut response).await.unwrap();
+        assert_eq!(response, expected.as_bytes());
+        socket
+    }
+
+    /// Sends the signal, and waits for the shutdown in virtual time.
+    async fn shut_down(self) {
+        tokio::time::pause();
+        self.signal.send(()).unwrap();
+        timeout(Duration::from_secs(3_600), self.task).await.expect("shutdown hangs").unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn shutdown_completes_when_client_stalls_in_head() {
+    let http = HttpServer::start().await;
+    let _stalled = http.send("POST /echo HT", "").await;
+    // Once a later connection has its response, the server has read the partial head.
+    http.send(POST_EMPTY, "HTTP/1.1 200").await;
+    http.shut_down().await;
+}
+
+#[tokio::test]
+async fn shutdown_completes_when_client_stalls_in_body() {
+    let http = HttpServer::start().await;
+    let _stalled = http.send(POST_HEAD, CONTINUE).await;
+    http.shut_down().await;
+}
+
+#[tokio::test]
+async fn shutdown_completes_when_client_does_not_read() {
+    let http = HttpServer::start().await;
+    let _stalled = http.send("GET /large HTTP/1.1\r\n\r\n", "HTTP/1.1 200").await;
+    http.shut_down().await;
+}
+
+#[tokio::test]
+async fn shutdown_drains_request_in_progress() {
+    let http = HttpServer::start().await;
+    let mut socket = http.send(POST_HEAD, CONTINUE).await;
+    let mut idle = http.send(POST_EMPTY, "HTTP/1.1 200").await;
+    http.signal.send(()).unwrap();
+    // The drain starts by closing idle connections.
+    idle.read_to_end(&mut Vec::new()).await.unwrap();
+    assert!(!http.task.is_finished());
+
+    socket.write_all(b"paint").await.unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("paint"), "{response}");
+    http.task.await.unwrap().unwrap();
 }
