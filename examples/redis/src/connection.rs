@@ -1,52 +1,85 @@
 //! Serves one client. One thread submits its requests, and another writes their replies in the same order.
 
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{self, BufReader, ErrorKind};
 use std::net::{Shutdown, TcpStream};
-use std::{thread, time::Duration};
+use std::{collections::VecDeque, thread, time::Duration};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use quorate::{Group, Pending};
-use rustix::net::{RecvFlags, recv};
 
+use crate::socket::{is_readable, is_reset, send_some};
 use crate::store::{Command, Reply, Store, number};
-use crate::waiters::Waiters;
+use crate::{CHECK_INTERVAL, CLIENT_TIMEOUT, is_draining, resp, waiters::Waiters};
 
-const REQUEST_BYTES_MAX: u64 = 1 << 20;
+/// How many of a connection's requests may wait for the cluster.
 const PIPELINE_MAX: usize = 256;
-const PEEK: RecvFlags = RecvFlags::PEEK.union(RecvFlags::DONTWAIT);
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Consecutive replies are sent together, up to this size.
+const FLUSH_BYTES: usize = 8 << 10;
+/// Once its unsent replies exceed this size, a client must read before it gets more.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Response {
     Pending(Pending<Reply>),
     Ready(Reply),
+    /// The reply to `HELLO`, which may also switch the protocol version.
+    Hello(Option<u8>),
+    /// Ends the connection, with or without a last reply.
+    Close(Option<Reply>),
 }
 
-/// Returns when the client closes the connection or violates the protocol.
-pub fn serve(socket: &TcpStream, group: &Group<Store>, waiters: &Waiters) -> Option<()> {
-    socket.set_nodelay(true).ok()?;
+/// Returns once the connection has ended, or has been drained.
+pub fn serve(mut socket: &TcpStream, group: &Group<Store>, waiters: &Waiters) -> io::Result<()> {
+    socket.set_nodelay(true)?;
     let (responses, queued) = bounded(PIPELINE_MAX);
-    thread::scope(move |scope| {
-        scope.spawn(move || write_replies(socket, queued).or_else(|_| socket.shutdown(Shutdown::Both)));
-        let mut parser = redis::Parser::new();
-        let mut next =
-            || redis::from_redis_value(parser.parse_value(socket.take(REQUEST_BYTES_MAX)).ok()?).ok();
-        while let Some::<Vec<Vec<u8>>>(words) = next() {
-            let words: Vec<_> = words.into_iter().map(Bytes::from).collect();
-            let invalid = || Response::Ready(Reply::error("unknown command or invalid arguments"));
-            responses.send(submit(&words, socket, group, waiters).unwrap_or_else(invalid)).ok()?;
-        }
-        responses.send(Response::Ready(Reply::error("Protocol error: expected up to 1 MiB of RESP"))).ok()
+    let write = move || match write_replies(socket, queued) {
+        Ok(()) => socket.shutdown(Shutdown::Write),
+        Err(_) => socket.shutdown(Shutdown::Both),
+    };
+    thread::scope(|scope| {
+        let writer = thread::Builder::new().spawn_scoped(scope, write)?;
+        read_requests(socket, group, waiters, responses);
+        // Discard further input, because closing a socket with unread data resets it and loses replies.
+        socket.set_read_timeout(Some(CHECK_INTERVAL))?;
+        while io::copy(&mut socket, &mut io::sink()).is_err() && !writer.is_finished() {}
+        Ok(())
     })
+}
+
+fn read_requests(socket: &TcpStream, group: &Group<Store>, waiters: &Waiters, responses: Sender<Response>) {
+    let invalid = || Response::Ready(Reply::error("unknown command or invalid arguments"));
+    let mut input = BufReader::new(socket);
+    let mut is_in_transaction = false;
+    while !is_draining() {
+        if input.buffer().is_empty() && !is_readable(socket, CHECK_INTERVAL) {
+            continue;
+        }
+        let response = match resp::read_request(&mut input) {
+            Ok(words) if words.is_empty() => continue,
+            // Reject the whole transaction, because clients do not wait for the reply to `MULTI`.
+            Ok(words) if is_in_transaction || words[0].eq_ignore_ascii_case(b"MULTI") => {
+                is_in_transaction = !matches!(&words[0].to_ascii_uppercase()[..], b"EXEC" | b"DISCARD");
+                Response::Ready(Reply::error("transactions are not supported"))
+            }
+            Ok(words) => submit(&words, socket, group, waiters).unwrap_or_else(invalid),
+            Err(error) if error.kind() != ErrorKind::InvalidData => return,
+            Err(violation) => Response::Close(Some(Reply::error(violation))),
+        };
+        let is_last = matches!(response, Response::Close(_));
+        if responses.send(response).is_err() || is_last {
+            return;
+        }
+    }
 }
 
 /// Starts a request. Only `BLPOP` blocks, and so delays the client's later requests, as in Redis.
 fn submit(words: &[Bytes], socket: &TcpStream, group: &Group<Store>, waiters: &Waiters) -> Option<Response> {
+    let call = |command: Command| Response::Pending(group.call_async(command));
     let (name, arguments) = words.split_first()?;
-    let command = match (&name.to_ascii_uppercase()[..], arguments) {
-        (b"PING", []) => return Some(Response::Ready(Reply::Status("PONG".into()))),
-        (b"GET", [key]) => return Some(Response::Pending(group.query_async(key))),
-        (b"SET", [key, value]) => Command::Set { key: key.clone(), value: value.clone(), ttl: None },
+    Some(match (&name.to_ascii_uppercase()[..], arguments) {
+        (b"GET", [key]) => Response::Pending(group.query_async(key)),
+        (b"SET", [key, value]) => call(Command::Set { key: key.clone(), value: value.clone(), ttl: None }),
         (b"SET", [key, value, unit, count]) => {
             let count = number(count).filter(|count| *count > 0)?;
             let ttl = match &unit.to_ascii_uppercase()[..] {
@@ -54,46 +87,62 @@ fn submit(words: &[Bytes], socket: &TcpStream, group: &Group<Store>, waiters: &W
                 b"PX" => Duration::from_millis(count),
                 _ => return None,
             };
-            Command::Set { key: key.clone(), value: value.clone(), ttl: Some(ttl) }
+            call(Command::Set { key: key.clone(), value: value.clone(), ttl: Some(ttl) })
         }
-        (b"INCR", [key]) => Command::Incr(key.clone()),
-        (b"LPUSH", [key, items @ ..]) if !items.is_empty() => Command::Push(key.clone(), items.to_vec()),
+        (b"INCR", [key]) => call(Command::Incr(key.clone())),
+        (b"INCRBY", [key, amount]) => call(Command::IncrBy(key.clone(), number(amount)?)),
+        (b"LPUSH", [key, _, ..]) => call(Command::Push(key.clone(), arguments[1..].to_vec())),
+        (b"BLPOP", _) if is_reset(socket) => Response::Close(None),
         (b"BLPOP", [key, seconds]) => {
             let timeout = Duration::try_from_secs_f64(number(seconds)?).ok()?;
             let timeout = if timeout.is_zero() { Duration::MAX } else { timeout };
-            let is_open = || !matches!(recv(socket, &mut [0], PEEK), Ok((0, _)));
-            return Some(Response::Ready(waiters.pop(group, key.clone(), timeout, is_open)));
+            waiters.pop(group, key, timeout, socket).map_or(Response::Close(None), Response::Ready)
         }
+        (b"PING", []) => Response::Ready(Reply::Status("PONG".into())),
+        (b"ECHO", [message]) => Response::Ready(Reply::Bulk(Some(message.clone()))),
+        (b"INFO", _) => Response::Ready(Reply::Bulk(Some("loading:0\r\n".into()))),
+        (b"HELLO", []) => Response::Hello(None),
+        (b"HELLO", [version]) => match number(version) {
+            Some(version @ (2 | 3)) => Response::Hello(Some(version)),
+            _ => Response::Ready(Reply::Error("NOPROTO unsupported protocol version".into())),
+        },
+        (b"QUIT", _) => Response::Close(Some(Reply::Status("OK".into()))),
+        // A web page could otherwise send inline commands in the body of an HTTP request.
+        (b"POST" | b"HOST:", _) => Response::Close(None),
         _ => return None,
-    };
-    Some(Response::Pending(group.call_async(command)))
+    })
 }
 
+/// Buffers what the socket does not accept, because a client may send its whole pipeline before it reads.
 fn write_replies(socket: &TcpStream, queued: Receiver<Response>) -> io::Result<()> {
-    let mut output = BufWriter::new(socket);
+    let wait = |mut pending: Pending<Reply>| pending.wait(CLUSTER_TIMEOUT).unwrap_or_else(Reply::error);
+    let mut output = VecDeque::new();
+    let mut protocol = 2;
     for response in &queued {
-        let reply = match response {
-            Response::Pending(mut pending) => pending.wait(TIMEOUT).unwrap_or_else(Reply::error),
-            Response::Ready(reply) => reply,
-        };
-        match reply {
-            Reply::Status(status) => write!(output, "+{status}\r\n")?,
-            Reply::Error(error) => write!(output, "-{}\r\n", error.replace(['\r', '\n'], " "))?,
-            Reply::Integer(number) => write!(output, ":{number}\r\n")?,
-            Reply::Bulk(Some(value)) => output.write_all(&bulk(&value))?,
-            Reply::Bulk(None) => output.write_all(b"$-1\r\n")?,
-            Reply::Empty => output.write_all(b"*-1\r\n")?,
-            Reply::Popped { key, item, .. } => {
-                output.write_all(&[b"*2\r\n".to_vec(), bulk(&key), bulk(&item)].concat())?;
+        output.extend(match response {
+            Response::Pending(pending) => resp::encode(wait(pending), protocol),
+            Response::Ready(reply) | Response::Close(Some(reply)) => resp::encode(reply, protocol),
+            Response::Hello(version) => {
+                protocol = version.unwrap_or(protocol);
+                resp::encode_hello(protocol)
+            }
+            Response::Close(None) => Vec::new(),
+        });
+        if output.len() >= FLUSH_BYTES {
+            send_some(socket, &mut output, Duration::ZERO)?;
+        }
+        while output.len() > UNSENT_BYTES_MAX {
+            if !send_some(socket, &mut output, CLIENT_TIMEOUT)? {
+                return Err(ErrorKind::TimedOut.into());
             }
         }
-        if queued.is_empty() {
-            output.flush()?;
+        // Wait only briefly, because a full queue would block the reader, and with it the client.
+        while queued.is_empty() && !output.is_empty() {
+            send_some(socket, &mut output, Duration::from_millis(5))?;
+        }
+        if output.is_empty() {
+            output.shrink_to(2 * FLUSH_BYTES);
         }
     }
     Ok(())
-}
-
-fn bulk(value: &[u8]) -> Vec<u8> {
-    [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }

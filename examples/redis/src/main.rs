@@ -4,15 +4,25 @@
 //! their meaning. One [change feed](quorate::LocalGroup::subscribe) wakes the connections that block in `BLPOP`.
 
 mod connection;
+mod resp;
+mod socket;
 mod store;
 mod waiters;
 
-use std::{error::Error, net::TcpListener, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{error::Error, net::TcpListener, path::PathBuf, sync::mpsc, thread, time::Duration};
 
 use clap::Parser;
 use quorate::{Group, Server};
 
-/// A replicated server for GET, SET, INCR, LPUSH and BLPOP.
+/// How often a waiting thread checks whether its client is gone or the server is draining.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a client may delay the shutdown, or leave its reply buffer full.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+static IS_DRAINING: AtomicBool = AtomicBool::new(false);
+
+/// A replicated server for a few Redis commands.
 #[derive(Parser)]
 struct Arguments {
     /// Address for Redis clients, which are not authenticated.
@@ -41,15 +51,36 @@ fn main() -> Result<(), Box<dyn Error>> {
     let server = builder.start(store::Store::default())?;
     server.wait_ready(Duration::MAX)?;
     let listener = TcpListener::bind(arguments.redis)?;
-    let waiters = waiters::Waiters::start(server.clone());
     let front_end = server.clone();
+    let (on_drained, drained) = mpsc::channel();
     thread::spawn(move || {
-        for socket in listener.incoming().flatten() {
-            let group = Group::ordered(&front_end);
-            let waiters = Arc::clone(&waiters);
-            // An error closes only this connection.
-            let _spawned = thread::Builder::new().spawn(move || connection::serve(&socket, &group, &waiters));
-        }
+        serve_until_drained(listener, &front_end);
+        on_drained.send(())
     });
-    Ok(server.run_until_signal()?)
+    server.run_until_signal_with(move || {
+        IS_DRAINING.store(true, Relaxed);
+        let _timed_out = drained.recv_timeout(CLIENT_TIMEOUT);
+    })?;
+    Ok(())
+}
+
+fn serve_until_drained(listener: TcpListener, server: &Server<store::Store>) {
+    let waiters = &waiters::Waiters::start(server.clone());
+    thread::scope(|scope| {
+        while !is_draining() {
+            if socket::is_readable(&listener, CHECK_INTERVAL)
+                && let Ok((socket, _)) = listener.accept()
+            {
+                let serve = move || connection::serve(&socket, &Group::ordered(server), waiters);
+                // An error closes only this connection.
+                let _spawned = thread::Builder::new().spawn_scoped(scope, serve);
+            }
+        }
+        // Refuse new connections while the scope waits for the open ones.
+        drop(listener);
+    });
+}
+
+fn is_draining() -> bool {
+    IS_DRAINING.load(Relaxed)
 }

@@ -24,6 +24,7 @@ pub enum Command {
     Incr(Bytes),
     Push(Bytes, Vec<Bytes>),
     Pop(Bytes),
+    IncrBy(Bytes, i64),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -47,10 +48,15 @@ impl Replicated for Store {
     type Reply = Reply;
     type Query = Bytes;
     type Answer = Reply;
+    const VERSION: u32 = 2;
+
+    fn introduced_in(command: &Command) -> u32 {
+        if matches!(command, Command::IncrBy(..)) { 2 } else { 1 }
+    }
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
-            Command::Incr(key) if self.lists.contains_key(&key) => Reply::Error(WRONG_TYPE.into()),
+            Command::IncrBy(key, _) if self.lists.contains_key(&key) => Reply::Error(WRONG_TYPE.into()),
             Command::Push(key, _) | Command::Pop(key) if self.strings.contains_key(&key) => {
                 Reply::Error(WRONG_TYPE.into())
             }
@@ -65,9 +71,10 @@ impl Replicated for Store {
                 }
                 Reply::Status("OK".into())
             }
-            Command::Incr(key) => {
+            Command::Incr(key) => self.apply(Command::IncrBy(key, 1)),
+            Command::IncrBy(key, amount) => {
                 let (value, _) = self.strings.entry(key).or_insert(("0".into(), None));
-                let Some(next) = number::<i64>(value).and_then(|number| number.checked_add(1)) else {
+                let Some(next) = number::<i64>(value).and_then(|number| number.checked_add(amount)) else {
                     return Reply::error("value is not an integer or out of range");
                 };
                 *value = next.to_string().into();

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use std::{collections::HashMap, thread};
+use std::{collections::HashMap, net::TcpStream, thread};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -10,9 +10,7 @@ use parking_lot::Mutex;
 use quorate::{Change, Group, Server};
 
 use crate::store::{Command, Reply, Store};
-
-/// How often a waiter checks that its client is still connected.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+use crate::{CHECK_INTERVAL, is_draining, socket::is_closed};
 
 /// A channel that holds one wakeup, for any one of a list's waiters.
 type Wakeup = (Sender<()>, Receiver<()>);
@@ -37,31 +35,31 @@ impl Waiters {
         waiters
     }
 
-    /// Waits up to `limit` for an item, while the client's connection `is_open`.
-    pub fn pop(&self, db: &Group<Store>, key: Bytes, limit: Duration, is_open: impl Fn() -> bool) -> Reply {
+    /// Waits up to `limit` for an item. Returns `None` if the client closes or the server drains meanwhile.
+    pub fn pop(&self, db: &Group<Store>, key: &Bytes, limit: Duration, client: &TcpStream) -> Option<Reply> {
         let start = Instant::now();
         // Register before the first attempt, so that no later push is missed.
         let mut lists = self.0.lock();
-        let wakeup = lists.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(bounded(1)));
+        let wakeup = lists.get(key).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(bounded(1)));
         lists.insert(key.clone(), Arc::downgrade(&wakeup));
         drop(lists);
 
         let try_pop = || db.call(Command::Pop(key.clone())).unwrap_or_else(Reply::error);
-        let mut reply = try_pop();
-        while let (Reply::Empty, Some(rest)) = (&reply, limit.checked_sub(start.elapsed())) {
+        let mut reply = Some(try_pop());
+        while let (Some(Reply::Empty), Some(rest)) = (&reply, limit.checked_sub(start.elapsed())) {
             let is_woken = wakeup.1.recv_timeout(rest.min(CHECK_INTERVAL)).is_ok();
-            if !is_open() {
-                reply = Reply::error("connection closed");
+            if is_closed(client) || is_draining() {
+                reply = None;
             } else if is_woken {
-                reply = try_pop();
+                reply = Some(try_pop());
             }
         }
-        if !matches!(reply, Reply::Empty | Reply::Popped { has_more: false, .. }) {
+        if !matches!(reply, Some(Reply::Empty | Reply::Popped { has_more: false, .. })) {
             wake(&Arc::downgrade(&wakeup));
         }
         let mut lists = self.0.lock();
         if Arc::into_inner(wakeup).is_some() {
-            lists.remove(&key);
+            lists.remove(key);
         }
         reply
     }
