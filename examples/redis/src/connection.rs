@@ -90,6 +90,8 @@ fn submit(words: &[Bytes], socket: &TcpStream, group: &Group<Store>, waiters: &W
             call(Command::Set { key: key.clone(), value: value.clone(), ttl: Some(ttl) })
         }
         (b"INCR", [key]) => call(Command::Incr(key.clone())),
+        // redis-py sends this for `incr`. Unlike `IncrBy`, `Incr` also works before version 2 is active.
+        (b"INCRBY", [key, amount]) if amount == "1" => call(Command::Incr(key.clone())),
         (b"INCRBY", [key, amount]) => call(Command::IncrBy(key.clone(), number(amount)?)),
         (b"LPUSH", [key, _, ..]) => call(Command::Push(key.clone(), arguments[1..].to_vec())),
         (b"BLPOP", _) if is_reset(socket) => Response::Close(None),

@@ -440,6 +440,13 @@ fn incrby_adds_signed_amount_without_overflow() {
     assert_eq!(redis.incr::<_, _, i64>("list", 2).unwrap_err().code(), Some("WRONGTYPE"));
 }
 
+/// A new cluster starts at version 1 of the state machine.
+#[test]
+fn incrby_one_is_pipelined_before_version_2() {
+    let cluster = Cluster::start(3);
+    assert_eq!(cluster.exchange(resp(&["INCRBY count 1"; 3])), ":1\r\n:2\r\n:3\r\n");
+}
+
 /// `redis-cli --pipe` sends its input, an empty line, and an `ECHO` whose reply marks the end.
 #[test]
 fn inline_commands_mix_with_arrays() {
