@@ -200,11 +200,16 @@ fn one_push_costs_at_most_four_entries_and_each_item_reaches_one_waiter() {
         let popped = popped.clone();
         thread::spawn(move || popped.send(connection.blpop::<_, (String, u64)>("jobs", 0.0).unwrap().1));
     }
-    eventually(|| (cluster.last_index() == before + 50).then_some(()));
+    // Other entries may come in between, so wait until the log stops growing.
+    let blocked = eventually(|| {
+        let last = cluster.last_index();
+        sleep(Duration::from_millis(200));
+        (last >= before + 50 && cluster.last_index() == last).then_some(last)
+    });
     let _: u64 = pushers[0].lpush("jobs", 0).unwrap();
     assert_eq!(items.recv_timeout(TIMEOUT), Ok(0));
     sleep(Duration::from_millis(500));
-    assert!(cluster.last_index() <= before + 50 + 4);
+    assert!(cluster.last_index() <= blocked + 4);
 
     let _: u64 = pushers[1].lpush("jobs", (1..50).collect::<Vec<_>>()).unwrap();
     let mut rest: Vec<_> = (1..50).map(|_| items.recv_timeout(TIMEOUT).unwrap()).collect();
