@@ -206,6 +206,7 @@ fn one_push_costs_at_most_four_entries_and_each_item_reaches_one_waiter() {
         sleep(Duration::from_millis(200));
         (last >= before + 50 && cluster.last_index() == last).then_some(last)
     });
+    assert!(blocked <= before + 55, "blocking costs {} entries", blocked - before);
     let _: u64 = pushers[0].lpush("jobs", 0).unwrap();
     assert_eq!(items.recv_timeout(TIMEOUT), Ok(0));
     sleep(Duration::from_millis(500));

@@ -464,7 +464,6 @@ impl SessionState {
         }
         if failure.may_concern_one() && sent.sequences.end - sent.sequences.start > 1 {
             queued.is_alone = true;
-            self.window.on_unsupported();
             return self.window.resend(sequence);
         }
         if failure.rejection_reason() == Some(RejectionReason::Busy) {

@@ -164,15 +164,6 @@ impl Window {
         self.credit = self.credit.min(in_flight.div_ceil(2) * APPLIED_PER_INCREASE);
     }
 
-    /// Handles a command that the group does not support. Another one may follow, and waste all that are in flight
-    /// behind it, so this halves their number.
-    pub(super) fn on_unsupported(&mut self) {
-        if !self.is_draining {
-            let credit = self.credit.min(self.size.saturating_mul(APPLIED_PER_INCREASE));
-            self.credit = (credit / 2).max(APPLIED_PER_INCREASE);
-        }
-    }
-
     /// Changes a slot, and goes back to it if it was sent in vain.
     fn set(&mut self, sequence: u64, slot: Slot) {
         if self.in_flight_at(sequence).is_some() {

@@ -7,6 +7,7 @@ mod digests;
 mod factory;
 pub(crate) mod failure;
 mod feed;
+mod gaps;
 mod machine;
 mod metadata_cache;
 mod reads;
@@ -30,6 +31,7 @@ pub(crate) use self::{
     factory::{ReplicaFactory, Stores},
     failure::Failures,
     feed::{Event, FeedEnd, Subscriber},
+    gaps::Position,
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions, read_threads},
     replicas::{Replicas, Suspended},
@@ -39,6 +41,7 @@ pub(crate) use self::{
     versions::Versions,
 };
 use self::{
+    gaps::Gaps,
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::StateType,
 };
@@ -61,6 +64,7 @@ pub(crate) struct Replica {
     pub(crate) group: GroupId,
     pub(crate) node: Handle<ReplicaMachine>,
     pub(crate) metadata: Arc<MetadataCache>,
+    pub(crate) gaps: Gaps,
     state_type: StateType,
     versions: Arc<Versions>,
     failures: Arc<Failures>,

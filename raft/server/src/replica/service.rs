@@ -48,6 +48,12 @@ impl Replica {
         self.node.propose_batch(commands, None, count, Outcomes::each)
     }
 
+    /// Returns whether this replica could apply all of the commands.
+    pub(crate) fn supports(&self, commands: &[Bytes]) -> bool {
+        commands.iter().all(|command| (self.state_type.checks.new)(command).is_ok())
+            && !self.is_version_pending(commands)
+    }
+
     /// Returns whether any command requires a newer state machine version than the active one. Commands are
     /// decoded only during a rolling upgrade.
     fn is_version_pending(&self, commands: &[Bytes]) -> bool {

@@ -16,14 +16,14 @@ use crate::{
     env::Instant,
     group::GroupId,
     metadata::ServerId,
-    node::{Outcome, RejectionReason, UnknownReason, internals::HandleExt as _},
+    node::{Outcome, Rejection, RejectionReason, UnknownReason, internals::HandleExt as _},
     protocol::{
         AWAIT_LEADER_TIMEOUT, BACKLOG_TIMEOUT, BATCH_BYTES, Batch, GroupRequest, NO_LEADER_TIMEOUT, Read,
         ReadReply, ReadResult, Reply, Response, Rpc as _, STALL_TIMEOUT, Topology, WATCH_TIMEOUT, reply_size,
         rpc,
     },
-    replica::{MetadataCache, ReadOptions, Replica, ReplicaRead, Replicas},
-    sessions::SessionResponse,
+    replica::{MetadataCache, Position, ReadOptions, Replica, ReplicaRead, Replicas},
+    sessions::{SessionRejection, SessionResponse},
     state::EncodingError,
     task::{timeout, until},
     util::oneshot,
@@ -123,6 +123,13 @@ async fn propose(
     permit: &Arc<Permit>,
     max_bytes: usize,
 ) -> Response {
+    use RejectionReason::{UnknownCommand, VersionPending};
+    let position = commands.first().and_then(Position::of);
+    // An unsupported command is still rejected, so that the client learns of all of them in one round trip.
+    if position.is_some_and(|position| replica.gaps.on_batch(position)) && replica.supports(&commands) {
+        let out_of_order = Some(SessionResponse::Rejected(SessionRejection::OutOfOrder));
+        return rpc::Propose::encode(Ok(vec![out_of_order; commands.len()]));
+    }
     let mut replies = Vec::new();
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
@@ -139,6 +146,11 @@ async fn propose(
             && let Some(forwarded) = forwarded.filter(|forwarded| forwarded.lacks_reason(*rejection))
         {
             rejection.reason = forwarded.ask_for_reason().await;
+        }
+        if let Outcome::Rejected(Rejection { reason: UnknownCommand | VersionPending, .. }) = outcome
+            && let Some(position) = position
+        {
+            replica.gaps.on_rejected(position);
         }
         match replica.metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),

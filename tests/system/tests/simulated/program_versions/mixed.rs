@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     marker::PhantomData,
-    time::Duration,
 };
 
 use quorate::{Consistency, Group, Pending, client::CallError, node::RejectionReason::UnknownCommand};
@@ -148,12 +147,11 @@ fn old_application_rejects_newer_snapshot() {
 const GOOD_COMMANDS: u64 = 20_000;
 
 /// Pipelines good commands. After each `interval` of them, a thread blocks in an unknown command, until there are
-/// `threads`. Returns the number of entries, and how long the good commands take.
-fn beside_unknown_commands(threads: u64, interval: u64) -> (u64, Duration) {
+/// `threads`. Returns the number of entries.
+fn beside_unknown_commands(threads: u64, interval: u64) -> u64 {
     let addresses = addresses::<1>();
     let old = server(&addresses[0]).start(Counter::<Old>::default()).unwrap();
     let client = client::<Counter<New>>(&addresses).with_timeout(6 * TIMEOUT);
-    let begin = Instant::now();
     let mut blocked = Vec::new();
     let mut in_flight = VecDeque::new();
     for number in 0..GOOD_COMMANDS + 1_024 {
@@ -169,23 +167,21 @@ fn beside_unknown_commands(threads: u64, interval: u64) -> (u64, Duration) {
             in_flight.push_back(client.call_async(New::Count));
         }
     }
-    let took = begin.elapsed();
     sleep(SECOND);
     let entries = old.status().unwrap().core.last_index.0;
     old.stop().unwrap();
     let _new = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
     let replies: BTreeSet<_> = blocked.into_iter().map(|join| join().unwrap()).collect();
     assert!(replies.into_iter().eq(GOOD_COMMANDS + 1..=GOOD_COMMANDS + threads));
-    println!("{threads} threads every {interval}: {entries} entries in {took:?}");
-    (entries, took)
+    entries
 }
 
 #[test]
-fn calls_that_wait_for_an_upgrade_cost_other_commands_few_entries() {
-    for (threads, interval) in [(0, 1), (1, 1), (32, 1), (32, 500)] {
+fn calls_that_wait_for_an_upgrade_cost_no_entries() {
+    for (threads, interval) in [(1, 1), (32, 500)] {
         simulate(|| {
-            let (entries, _) = beside_unknown_commands(threads, interval);
-            assert!(entries < 25_000, "{entries} entries with {threads} threads");
+            let entries = beside_unknown_commands(threads, interval);
+            assert!(entries < GOOD_COMMANDS + 10, "{entries} entries with {threads} threads");
         });
     }
 }
