@@ -85,6 +85,8 @@ counts! {
     ConnectionsBroken = "client connections broken",
     GreedyClients = "greedy clients that caused session evictions",
     Pipelines = "request pipelines completed in time",
+    Bursts = "bursts of commands whose cost was checked",
+    EntriesOutOfOrder = "committed entries rejected as out of order",
     OrderedRequests = "requests checked on ordered handles",
     Comparisons = "groups whose digests were compared",
     DifferencesFound = "nondeterministic commands detected",

@@ -109,7 +109,9 @@ impl Faults {
             Action::CheckHealth { .. } => self.network && self.processes && self.disks,
             Action::LargeCommand | Action::GreedyClient => self.network && self.operators,
             Action::Corrupt(_) | Action::SlowDisks { .. } => self.disks && self.processes,
-            Action::Quiet { .. } | Action::CatchUp | Action::Pipeline(_) => self.network && self.processes,
+            Action::Quiet { .. } | Action::CatchUp | Action::Pipeline(_) | Action::Burst(_) => {
+                self.network && self.processes
+            }
             Action::Congest(_) => self.network,
         }
     }

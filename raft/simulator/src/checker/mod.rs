@@ -7,6 +7,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "most messages promise nothing")]
 
 mod observer;
+mod sessions;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use quorate::{
 };
 
 pub(crate) use self::observer::{Checker, Observer};
+use self::sessions::Sessions;
 use crate::violation::{BrokenGuarantee, ensure};
 
 /// §5.2: at most one leader is elected in a term, and a quorum has voted for it.
@@ -77,6 +79,7 @@ struct Group {
     memberships: BTreeMap<EntryId, Membership>,
     /// Disk state, keyed by machine and node.
     disks: BTreeMap<(usize, NodeId), Disk>,
+    sessions: Sessions,
 }
 
 impl Group {

@@ -231,6 +231,9 @@ impl Observer {
             })?;
             group.check_committed(entry.id)?;
             group.on_entry(node.last, entry)?;
+            if group.sessions.apply(entry) {
+                shared.counts.count(Count::EntriesOutOfOrder);
+            }
         }
         if let Some(snapshot) = &ready.snapshot {
             shared.counts.count(Count::SnapshotsInstalled);

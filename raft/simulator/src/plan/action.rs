@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Congestion, Corruption, Fault, Pipeline, serde_micros};
+use super::{Burst, Congestion, Corruption, Fault, Pipeline, serde_micros};
 
 /// The machine that an action affects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -146,6 +146,9 @@ pub enum Action {
     /// Heals all faults, then pipelines many requests, often right before a leader fault. Once a leader is
     /// available, the requests must complete within their expected processing time.
     Pipeline(Pipeline),
+    /// Heals all faults, then sends a deep pipeline of commands to the main group. Without a further fault, only a
+    /// bounded number of log entries may be rejected as out of order.
+    Burst(Burst),
     /// Heals all faults, then overloads the group with slow requests that have large replies. The senders
     /// flood the server, never read their replies, or disappear. The load must not trigger an election, and a
     /// well-behaved client must be served promptly.
@@ -465,6 +468,7 @@ impl Action {
             | Self::Rebuild { .. }
             | Self::LargeCommand
             | Self::GreedyClient
+            | Self::Burst(_)
             | Self::Disaster { .. }
             | Self::RestoreBackup { .. }
             | Self::LoseSoleVoter { .. }
@@ -540,6 +544,7 @@ impl fmt::Display for Action {
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::Corrupt(corruption) => corruption.fmt(f),
             Self::Pipeline(pipeline) => write!(f, "a client pipelines {pipeline}"),
+            Self::Burst(burst) => write!(f, "a client sends {burst}"),
             Self::GreedyClient => f.write_str("a greedy client opens many sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup are sent over slow links"),
             Self::Quiet { lasts, then } => write!(f, "clients are idle for {lasts:?}, followed by {then:?}"),

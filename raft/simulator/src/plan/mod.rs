@@ -4,6 +4,7 @@
 //! loaded. It can also be shrunk, because removing any action leaves a valid plan.
 
 mod action;
+mod burst;
 mod conditions;
 mod corruption;
 mod drawing;
@@ -25,6 +26,7 @@ pub(crate) use self::validate::check_size;
 pub use action::{
     Action, AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, Impairment, LeaderLoss, Target, Via,
 };
+pub use burst::Burst;
 pub use conditions::{ClientSettings, DiskSettings, NetworkConditions, Task};
 pub use corruption::Corruption;
 pub(crate) use drawing::{draw_for_workload, settings::for_catching_up};

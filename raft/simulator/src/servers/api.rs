@@ -179,6 +179,9 @@ pub(super) trait Handle: Send + Sync {
         self.begin(request)?.wait(timeout)
     }
 
+    /// Blocks in [`Group::call`].
+    fn call(&self, command: Command, timeout: Duration) -> Result<View, CallError>;
+
     /// Sends a command and returns its type-erased pending result.
     fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
 
@@ -567,6 +570,10 @@ impl<S: AnyLedger> Handle for TypedHandle<S> {
             Request::SlowWatch(seen) => group.watch_async(known::<S::Query>(Query::SlowGet)?, &seen),
             Request::Watch(seen) => group.watch_async(known::<S::Query>(Query::Get)?, &seen),
         })
+    }
+
+    fn call(&self, command: Command, timeout: Duration) -> Result<View, CallError> {
+        self.group.with_timeout(timeout).call(known::<S::Command>(command)?)
     }
 
     fn call_async(&self, command: Command) -> Box<dyn Any + Send> {

@@ -45,6 +45,7 @@ pub(super) struct History {
     pub(super) rejected: BTreeSet<u64>,
     /// The commands of each handle, in the order in which their submissions ended.
     pub(super) submissions: BTreeMap<u64, Vec<Submission>>,
+    pub(super) ordered_reads: Vec<OrderedRead>,
 }
 
 /// A command that was passed to a handle.
@@ -53,6 +54,16 @@ pub(super) struct Submission {
     pub(super) number: u64,
     /// How many of the handle's submissions had ended when this one began. Several threads may submit at once.
     pub(super) earlier: usize,
+}
+
+/// A successful read on an ordered handle.
+#[derive(Clone, Copy)]
+pub(super) struct OrderedRead {
+    pub(super) handle: u64,
+    /// How many of the handle's submissions had ended when the read began.
+    pub(super) earlier: usize,
+    /// The number of commands that the read saw.
+    pub(super) position: u64,
 }
 
 /// Checks that no command of a handle was applied before one that was submitted earlier.
@@ -146,6 +157,7 @@ impl History {
         // A surviving server's log may contain a command that a later leader had replaced.
         kept.rejected.clear();
         kept.time_samples.clear();
+        kept.ordered_reads.clear();
         kept
     }
 
@@ -162,7 +174,24 @@ impl History {
                 format!("command {number} was applied although it was rejected or sent to another cluster")
             })?;
         }
-        self.submissions.values().try_for_each(|submissions| check_order(submissions, contents))
+        self.submissions.values().try_for_each(|submissions| check_order(submissions, contents))?;
+        self.ordered_reads.iter().try_for_each(|read| self.check_ordered_read(read, contents))
+    }
+
+    /// Checks that each earlier command of the handle was applied before the read or never, whatever its outcome.
+    fn check_ordered_read(&self, read: &OrderedRead, contents: &Contents) -> Result<(), BrokenGuarantee> {
+        let submissions = self.submissions.get(&read.handle).into_iter().flatten();
+        for Submission { number, .. } in submissions.take(read.earlier) {
+            let Some(&position) = contents.positions.get(number) else { continue };
+            ensure(position <= read.position, ORDER, || {
+                format!(
+                    "command {number} was applied at position {position}, after a later read of its ordered handle \
+                     saw only {} commands",
+                    read.position
+                )
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -196,6 +225,11 @@ mod tests {
         history.submissions.insert(1, submitted(1));
         assert_eq!(broken(history.check_end(&contents)), Some(ORDER));
         history.submissions.insert(1, submitted(0));
+        assert_eq!(broken(history.check_end(&contents)), None);
+        let read = |earlier| vec![OrderedRead { handle: 1, earlier, position: 2 }];
+        history.ordered_reads = read(1);
+        assert_eq!(broken(history.check_end(&contents)), Some(ORDER));
+        history.ordered_reads = read(0);
         assert_eq!(broken(history.check_end(&contents)), None);
         history.rejected.insert(8);
         assert_eq!(broken(history.check_end(&contents)), Some(EXACTLY_ONCE));

@@ -21,9 +21,9 @@ use self::actions::{Drawing, Kind};
 use crate::{
     counts::Count,
     plan::{
-        Action, AdminOp, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion,
-        DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target,
-        Via,
+        Action, AdminOp, Burst, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion,
+        Direction, DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned,
+        Profile, Target, Via,
     },
     random::Random,
 };
@@ -108,6 +108,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ForeignServers,
             Count::GreedyClients,
             Count::Pipelines,
+            Count::Bursts,
         ],
         Profile::Disasters => {
             &[Count::Disasters, Count::BackupsRestored, Count::BackupsTested, Count::OldServersReturned]
@@ -196,6 +197,7 @@ fn draw_with(
         group.keeps_guard = guards.per_mille(150);
     }
     let mut actions = draw_actions(profile, &plan, &mut random);
+    actions.extend(draw_bursts(profile, &mut plan));
     actions.retain(|planned| is_kept(&planned.action));
     if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
         plan.on_disk = false;
@@ -350,6 +352,38 @@ fn draw_slow_disks(profile: Profile, plan: &Plan) -> Option<Planned> {
     let fsync = if random.per_mille(300) { limit } else { random.duration(limit / 10, limit) };
     let action = Action::SlowDisks { fsync, has_fast_disk: random.per_mille(300) };
     Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), action))
+}
+
+/// For some seeds, generates a burst without a fault and one with a fault, and often lowers the limits that they reach.
+/// They come last, because their commands count toward the plan's request limit.
+fn draw_bursts(profile: Profile, plan: &mut Plan) -> Vec<Planned> {
+    let mut random = Random::new(plan.seed, "bursts");
+    if !matches!(profile, Profile::Clients | Profile::Sharded) || !random.per_mille(500) {
+        return Vec::new();
+    }
+    let nodes = &mut plan.nodes;
+    nodes.max_uncommitted_bytes = [nodes.max_uncommitted_bytes, 4_000, 20_000][random.index(3)];
+    if random.per_mille(200) {
+        nodes.max_pending_requests = 200;
+    }
+    let fault = [Fault::Pause, Fault::Pause, Fault::Isolate(Direction::Both)][random.index(3)];
+    let draw = |fault: Option<Fault>| {
+        let counts = if fault.is_some() { [1, 3, 200] } else { [400, 1_400, 1_400] };
+        let count = counts[random.index(3)];
+        let burst = Burst {
+            server: [None, None, Some(Target::Leader), Some(Target::Follower)][random.index(4)],
+            count,
+            depth: [100, count, count][random.index(3)],
+            ordered_handles: usize::from(fault.is_some()) + random.index(3),
+            drops_calls: random.per_mille(400),
+            unsupported: [0, 0, 1, 3][random.index(4)],
+            is_blocking: random.per_mille(500),
+            upgrades: fault.is_none() && random.per_mille(600),
+            fault,
+        };
+        Planned::new(plan.fault_phase, Action::Burst(burst))
+    };
+    [None, Some(fault)].map(draw).into()
 }
 
 fn draw_processors(seed: u64) -> usize {

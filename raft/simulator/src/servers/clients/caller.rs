@@ -19,7 +19,7 @@ use crate::{
     os,
     servers::{
         api::{Handle, RemoteClient, Request},
-        history::{MONOTONIC_READS, Submission, TimeSample, check_rules},
+        history::{MONOTONIC_READS, OrderedRead, Submission, TimeSample, check_rules},
         ledger::{Command, Query, View},
         names,
         shared::{ClientId, Context, name_of},
@@ -83,7 +83,8 @@ pub(in crate::servers) struct Caller {
     pub(super) may_have_reply: Arc<OnceLock<()>>,
     /// Identifies the handle in the history: the number of its first command.
     pub(super) first_command: Arc<OnceLock<u64>>,
-    pub(super) timeout: Duration,
+    pub(super) is_ordered: bool,
+    pub(in crate::servers) timeout: Duration,
 }
 
 /// The state captured when a request started.
@@ -94,6 +95,8 @@ pub(super) struct Before {
     pub(super) cluster: Option<u64>,
     latest: u64,
     seen: u64,
+    /// The number of commands that had been submitted to the handle.
+    submissions: usize,
 }
 
 /// A sent request whose result has not been checked yet.
@@ -131,16 +134,30 @@ impl Caller {
     }
 
     /// See [`Group::ordered`](quorate::Group::ordered).
-    pub(super) fn ordered(&self) -> Self {
-        Self { handle: self.handle.ordered(), first_command: Arc::default(), ..self.clone() }
+    pub(in crate::servers) fn ordered(&self) -> Self {
+        Self {
+            handle: self.handle.ordered(),
+            first_command: Arc::default(),
+            is_ordered: true,
+            ..self.clone()
+        }
+    }
+
+    pub(in crate::servers) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Returns the number of commands that have been submitted to the handle.
+    fn submissions(&self) -> usize {
+        let Some(handle) = self.first_command.get() else { return 0 };
+        self.context.lock().groups[self.group].history.submissions.get(handle).map_or(0, Vec::len)
     }
 
     /// Runs `submit`, and records that it passes the command `number` to the handle.
     fn record_submission<T>(&self, number: Option<u64>, submit: impl FnOnce() -> T) -> T {
         let Some(number) = number else { return submit() };
         let handle = *self.first_command.get_or_init(|| number);
-        let earlier =
-            self.context.lock().groups[self.group].history.submissions.get(&handle).map_or(0, Vec::len);
+        let earlier = self.submissions();
         let submitted = submit();
         let mut shared = self.context.lock();
         let submissions = shared.groups[self.group].history.submissions.entry(handle).or_default();
@@ -155,7 +172,7 @@ impl Caller {
 
     /// Sends commands sequentially, each with the given timeout, until one fails.
     pub(in crate::servers) fn append_until_error(&self, timeout: Duration) -> Result<View, CallError> {
-        let caller = Self { timeout, ..self.clone() };
+        let caller = self.with_timeout(timeout);
         loop {
             caller.append()?;
         }
@@ -164,6 +181,11 @@ impl Caller {
     /// Sends a command that is not part of the history.
     pub(in crate::servers) fn send_unchecked(&self, command: Command) -> Result<View, CallError> {
         self.handle.send(Request::Call(command), Duration::from_secs(10))
+    }
+
+    /// Blocks in `call` with a command that is not part of the history.
+    pub(in crate::servers) fn call_unchecked(&self, command: Command) -> Result<View, CallError> {
+        self.handle.call(command, self.timeout)
     }
 
     /// Sends a command without waiting for its reply.
@@ -258,6 +280,7 @@ impl Caller {
             instant: Instant::now(),
             cluster,
             seen,
+            submissions: self.submissions(),
             latest: self.context.lock().groups[self.group].history.latest,
         };
         self.trace(None, || describe(self.group, &request, None));
@@ -354,6 +377,16 @@ impl Caller {
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;
+        if self.is_ordered
+            && matches!(request, Request::Query(..) | Request::Read)
+            && let Some(&handle) = self.first_command.get()
+        {
+            history.ordered_reads.push(OrderedRead {
+                handle,
+                earlier: before.submissions,
+                position: view.position,
+            });
+        }
         let at_least = |least: u64| {
             ensure(view.position >= least, MONOTONIC_READS, || {
                 format!("the reply reflects {} commands, but the client already saw {least}", view.position)

@@ -398,6 +398,7 @@ impl Client {
                 seen: Arc::default(),
                 may_have_reply: Arc::default(),
                 first_command: Arc::default(),
+                is_ordered: false,
                 timeout: self.context.plan.clients.timeout,
             };
             self.callers.insert(group, caller);

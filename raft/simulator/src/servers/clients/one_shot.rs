@@ -12,7 +12,8 @@ use crate::{
     plan::ClientRoute,
     random::Random,
     servers::{
-        api,
+        Abort, Step,
+        api::{self, Handle},
         history::TimeSample,
         hosts::{Host, ip},
         ledger::View,
@@ -93,31 +94,30 @@ impl Clients {
             let shared = context.lock();
             (shared.cluster, shared.groups[group].incarnation)
         };
-        // Lower client numbers are reserved for the plan's clients and the workload clients.
-        let id =
-            ClientId { number: (context.plan.groups.len() + 2) * context.plan.clients.count, host: None };
         let task = process.spawn("client", move || {
-            let timeout = Duration::MAX;
-            let given = addresses.len();
-            let sent = context.now();
-            let client = api::connect(&context.plan, &addresses, cluster, timeout);
+            let client = api::connect(&context.plan, &addresses, cluster, Duration::MAX);
             let handle = api::remote_group(&client, group_name(group));
-            let caller = Caller {
-                context,
-                id,
-                group,
-                incarnation,
-                handle,
-                client: Some(client),
-                given,
-                seen: Arc::default(),
-                may_have_reply: Arc::default(),
-                first_command: Arc::default(),
-                timeout,
-            };
-            run(&caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })
+            let caller = one_shot_caller(context, None, group, incarnation, handle);
+            run_timed(&Caller { client: Some(client), given: addresses.len(), ..caller }, run)
         });
         OneShot { process, task, group }
+    }
+
+    /// Starts a one-shot client of the main group in the process of the server on host `at`.
+    pub(in crate::servers) fn start_on_server(
+        &self,
+        hosts: &[Host],
+        at: usize,
+        run: impl FnOnce(&Caller) -> Result<View, CallError> + Send + 'static,
+    ) -> Step<Task<Result<TimeSample, CallError>>> {
+        let running = hosts[at].running.as_ref().ok_or(Abort::Skipped("the server is not running"))?;
+        let program = running.output.lock().program.clone();
+        let context = self.context.clone();
+        Ok(running.process.spawn("client", move || {
+            let group = program.upgrade().and_then(|program| program.group(0));
+            let (incarnation, handle) = group.ok_or(CallError::NoLocalReplica)?;
+            run_timed(&one_shot_caller(context, Some(at), 0, incarnation, handle), run)
+        }))
     }
 
     /// Tells all clients to send requests to these groups.
@@ -139,4 +139,38 @@ impl Clients {
         }
         spawn_remote(&self.context, inside, outside);
     }
+}
+
+/// Returns a caller without a request timeout or a remote client.
+fn one_shot_caller(
+    context: Context,
+    host: Option<usize>,
+    group: usize,
+    incarnation: u64,
+    handle: Arc<dyn Handle>,
+) -> Caller {
+    // Lower client numbers are reserved for the plan's clients and the workload clients.
+    let id = ClientId { number: (context.plan.groups.len() + 2) * context.plan.clients.count, host };
+    Caller {
+        context,
+        id,
+        group,
+        incarnation,
+        handle,
+        client: None,
+        given: 0,
+        seen: Arc::default(),
+        may_have_reply: Arc::default(),
+        first_command: Arc::default(),
+        is_ordered: false,
+        timeout: Duration::MAX,
+    }
+}
+
+fn run_timed(
+    caller: &Caller,
+    run: impl FnOnce(&Caller) -> Result<View, CallError>,
+) -> Result<TimeSample, CallError> {
+    let sent = caller.context.now();
+    run(caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })
 }

@@ -10,6 +10,7 @@
 //! | `joiner` | a slow new server is not promoted too early, so losing it is harmless |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `pipeline` | pipelined requests complete promptly, regardless of how the client waits for them |
+//! | `burst` | a deep pipeline wastes few log entries, and a read decides the commands that timed out |
 //! | `overload` | clients that flood a server, never read replies, or disconnect abruptly |
 //! | `health` | the status must detect problems and must not overstate fault tolerance |
 //! | `greed` | one client opens many sessions; another still gets its reply unless its session is evicted |
@@ -18,6 +19,7 @@
 //! | `disaster` | a new cluster is recovered from the remaining disks or a backup |
 
 mod addresses;
+mod burst;
 pub(super) mod corruption;
 pub(super) mod directories;
 pub(super) mod disaster;
@@ -36,6 +38,7 @@ use std::time::Duration;
 
 use self::{
     addresses::{move_server, renumber},
+    burst::burst,
     corruption::corrupt,
     directories::{
         copy_directory, corrupt_directory, delete_directory, empty_directory, lose_databases,
@@ -99,6 +102,7 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
         Action::Migrate { via } => cluster.while_idle(|cluster| migrate(cluster, *via)),
         Action::SlowQuery { target } => cluster.while_idle(|cluster| slow_query(cluster, group, *target)),
         Action::Pipeline(drawn) => cluster.while_idle(|cluster| pipeline(cluster, group, *drawn)),
+        Action::Burst(drawn) => cluster.while_idle(|cluster| burst(cluster, *drawn)),
         Action::Overload { target } => overload(cluster, group, *target),
         Action::CheckHealth { impairment, target, victim } => {
             check_health(cluster, group, *impairment, *target, *victim)
