@@ -43,8 +43,11 @@ const LATENCY: Duration = Duration::from_millis(2);
 /// Long enough for the client to give up on the leader, and to read from its successor.
 const FAULT_TIME: Duration = Duration::from_secs(8);
 
-/// How long the client waits for an unsupported command, and for all commands together during a fault.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the client waits for all commands together during a fault. It must give up before a failover.
+const FAULT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long the client waits for an unsupported command.
+const UNSUPPORTED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Signals between the client and the main thread.
 #[derive(Default)]
@@ -80,10 +83,6 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
         inject(cluster, 0, Target::Leader, fault, FAULT_TIME)?;
     }
     signals.may_send.get_or_init(|| ());
-    if burst.fault.is_some() {
-        // Keep the connections open until the old leader has had time to forward what it received.
-        cluster.run_for(FAULT_TIME + TIMEOUT)?;
-    }
     cluster.expect(|_| (!task.is_finished()).then(|| format!("a burst of {burst} has not completed")))?;
     if let Some(Err(error)) = task.join() {
         return Err(cluster.context.violate(0, PROGRESS, format!("a burst of {burst} failed: {error}")));
@@ -154,13 +153,17 @@ fn run_client(caller: &Caller, burst: Burst, signals: &Signals) -> Result<View, 
     for handle in &handles[..burst.ordered_handles] {
         view = handle.send(Request::Query(Consistency::Linearizable, Query::Get))?;
     }
+    if burst.fault.is_some() {
+        // Keep the session open until the old leader has had time to forward what it received.
+        os::sleep(FAULT_TIME + Duration::from_secs(2));
+    }
     Ok(view)
 }
 
 /// Sends the commands through the handles in turn. Without a fault, the supported ones must not be rejected.
 fn send_commands(handles: &[Caller], burst: Burst) -> Result<(), CallError> {
     let timeout = match burst.fault {
-        Some(_) => TIMEOUT / u32::try_from(burst.count.max(1)).unwrap_or(u32::MAX),
+        Some(_) => FAULT_TIMEOUT / u32::try_from(burst.count.max(1)).unwrap_or(u32::MAX),
         None => Duration::MAX,
     };
     let wait = |call: Option<(Caller, Outstanding)>| {
@@ -176,7 +179,7 @@ fn send_commands(handles: &[Caller], burst: Burst) -> Result<(), CallError> {
     for (position, handle) in (0..burst.count).zip(handles.iter().cycle()) {
         // The unsupported commands come early, so that many others follow them.
         if position % BATCH == BATCH / 2 && position / BATCH < burst.unsupported {
-            let handle = handle.with_timeout(TIMEOUT);
+            let handle = handle.with_timeout(timeout.min(UNSUPPORTED_TIMEOUT));
             let command = Command::AppendV2(handle.next_number());
             if burst.is_blocking {
                 threads.push(os::spawn("client", move || drop(handle.call_unchecked(command))));

@@ -5,9 +5,7 @@ use std::time::Duration;
 use crate::simulate;
 use quorate_simulator::{
     Count, Report,
-    plan::{
-        Action, Burst, DiskSettings, Fault, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target,
-    },
+    plan::{DiskSettings, Fault, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target},
 };
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -34,34 +32,6 @@ fn execute(plan: Plan) -> Report {
     assert_eq!(report.violation, None);
     assert!(report.counts.of(Count::Commits) > 50, "{}", report.counts);
     report
-}
-
-/// Runs one burst on servers that have room for few uncommitted commands.
-fn execute_burst(burst: Burst) -> Report {
-    let mut plan = plan();
-    plan.nodes.max_uncommitted_bytes = 20_000;
-    plan.clients.count = 1;
-    plan.fault_phase = 2 * SECOND;
-    plan.actions = vec![Planned::new(plan.fault_phase, Action::Burst(burst))];
-    execute(plan)
-}
-
-#[test]
-fn small_byte_limit_and_dropped_calls_waste_no_entries() {
-    for server in [None, Some(Target::Leader), Some(Target::Follower)] {
-        let report = execute_burst(Burst {
-            server,
-            count: 1_400,
-            depth: 1_400,
-            ordered_handles: 1,
-            drops_calls: true,
-            unsupported: 0,
-            is_blocking: false,
-            upgrades: false,
-            fault: None,
-        });
-        assert_eq!(report.counts.of(Count::Bursts), 1, "the cost must be checked for {server:?}");
-    }
 }
 
 #[test]

@@ -31,6 +31,16 @@ macro_rules! stored {
 }
 
 stored! {
+    /// A remote client pipelines more than `max_uncommitted_bytes`. No entry may be rejected as out of order.
+    burst_exceeds_the_byte_limit,
+    /// A caller blocks with an unsupported command beside a pipeline. Only its first attempt may cost entries.
+    burst_has_an_unsupported_command,
+    /// A server proposes a batch in parts, and rejects a later part because of an unsupported command. The client must
+    /// not resend the rest as one batch.
+    burst_is_rejected_in_part,
+    /// A command times out on a frozen leader, which later forwards it. It must not take effect after the next read of
+    /// its ordered handle.
+    frozen_leader_forwards_a_command_after_a_read,
     /// Large commands cross a slow link in both directions, with a round-trip time of 170 ms. On about one
     /// schedule in eight, the two queues delay heartbeats enough to trigger an election.
     #[ignore = "known limitation: see \"Slow links\" in docs/guide/limits.md"]
