@@ -377,16 +377,7 @@ impl Caller {
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;
-        if self.is_ordered
-            && matches!(request, Request::Query(..) | Request::Read)
-            && let Some(&handle) = self.first_command.get()
-        {
-            history.ordered_reads.push(OrderedRead {
-                handle,
-                earlier: before.submissions,
-                position: view.position,
-            });
-        }
+        history.ordered_reads.extend(self.ordered_read(request, before, view));
         let at_least = |least: u64| {
             ensure(view.position >= least, MONOTONIC_READS, || {
                 format!("the reply reflects {} commands, but the client already saw {least}", view.position)
@@ -417,6 +408,15 @@ impl Caller {
         let mut seen = self.seen.lock();
         *seen = view.position.max(*seen);
         Ok(())
+    }
+
+    /// Returns the history's record of a reply, if it answers a read that follows commands on an ordered handle.
+    fn ordered_read(&self, request: &Request, before: &Before, view: &View) -> Option<OrderedRead> {
+        if !self.is_ordered || !matches!(request, Request::Query(..) | Request::Read) {
+            return None;
+        }
+        let handle = *self.first_command.get()?;
+        Some(OrderedRead { handle, earlier: before.submissions, position: view.position })
     }
 
     pub(super) fn report(&self, result: Result<(), BrokenGuarantee>) {
