@@ -270,7 +270,7 @@ impl RequestQueue {
         match (batch.first().min_index, open.consistency) {
             (None, _) => {}
             (Some(min), Consistency::AtLeast(seen)) => {
-                batch.options.consistency = Consistency::AtLeast(seen.max(min))
+                batch.options.consistency = Consistency::AtLeast(seen.max(min));
             }
             (Some(_), _) => batch.is_barrier = true,
         }

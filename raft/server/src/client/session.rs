@@ -368,7 +368,7 @@ impl SessionState {
     /// Handles the outcome of a request. Returns whether it has decided a command in doubt.
     pub(super) fn on_outcome(&mut self, batch: &CommandBatch, outcome: Result<Replies, Failure>) -> bool {
         let first_undecided = match &batch.content {
-            Content::Open => self.on_opened(outcome, batch.sent_at),
+            Content::Open => self.on_opened(&outcome, batch.sent_at),
             Content::Commands(sent) => self.on_commands(sent, outcome, batch.sent_at),
             Content::DryRun(number) => {
                 self.on_dry_run(*number, outcome, batch.sent_at);
@@ -386,7 +386,7 @@ impl SessionState {
 
     /// Handles the outcome of opening a session, which decides all earlier commands. A failure counts as a failed
     /// attempt for each waiting command. If the session was opened after all, the next attempt replaces it.
-    fn on_opened(&mut self, outcome: Result<Replies, Failure>, sent_at: Instant) -> Option<u64> {
+    fn on_opened(&mut self, outcome: &Result<Replies, Failure>, sent_at: Instant) -> Option<u64> {
         use SessionResponse::{Closed, Opened};
         self.is_opening = false;
         let failure = match outcome.as_deref() {

@@ -29,9 +29,10 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    pub(crate) fn of(command: &Bytes) -> Option<Self> {
+    /// Returns the position of the first command, if that is ordered.
+    pub(crate) fn of(commands: &[Bytes]) -> Option<Self> {
         let Ok(SessionCommand::Apply { session, sequence, first_outstanding, is_ordered: true, .. }) =
-            SessionCommand::decode(command)
+            SessionCommand::decode(commands.first()?)
         else {
             return None;
         };

@@ -124,41 +124,62 @@ async fn propose(
     max_bytes: usize,
 ) -> Response {
     use RejectionReason::{UnknownCommand, VersionPending};
-    let position = commands.first().and_then(Position::of);
+    let count = commands.len();
+    let out_of_order = Some(SessionResponse::Rejected(SessionRejection::OutOfOrder));
     // An unsupported command is still rejected, so that the client learns of all of them in one round trip.
-    if position.is_some_and(|position| replica.gaps.on_batch(position)) && replica.supports(&commands) {
-        let out_of_order = Some(SessionResponse::Rejected(SessionRejection::OutOfOrder));
-        return rpc::Propose::encode(Ok(vec![out_of_order; commands.len()]));
+    if Position::of(&commands).is_some_and(|first| replica.gaps.on_batch(first))
+        && replica.supports(&commands)
+    {
+        return rpc::Propose::encode(Ok(vec![out_of_order; count]));
     }
     let mut replies = Vec::new();
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
-        let forwarded = pool.and_then(|pool| ForwardedBatch::of(replica, pool, &commands));
-        let ticket = replica.propose(std::mem::replace(&mut commands, rest));
-        let (sender, outcome) = oneshot::channel();
-        let own = Arc::clone(permit);
-        ticket.on_done(move |outcome| {
-            let outcome = outcome.map(|replies| charge(Response::Applied(replies), own, max_bytes));
-            sender.send(outcome);
-        });
-        let mut outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
-        if let Outcome::Rejected(rejection) = &mut outcome
-            && let Some(forwarded) = forwarded.filter(|forwarded| forwarded.lacks_reason(*rejection))
-        {
-            rejection.reason = forwarded.ask_for_reason().await;
-        }
+        let part = std::mem::replace(&mut commands, rest);
+        let first = Position::of(&part);
+        let outcome = propose_part(replica, pool, part, permit, max_bytes).await;
+        let mut is_gap = false;
         if let Outcome::Rejected(Rejection { reason: UnknownCommand | VersionPending, .. }) = outcome
-            && let Some(position) = position
+            && let Some(first) = first
         {
-            replica.gaps.on_rejected(position);
+            replica.gaps.on_rejected(first);
+            is_gap = true;
         }
         match replica.metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),
             failure if replies.is_empty() => return failure,
+            // The client resends the rest, and then gets the rejection. Missing replies would leave it in doubt.
+            _ if is_gap => {
+                replies.resize(count, out_of_order);
+                break;
+            }
             _ => break,
         }
     }
     rpc::Propose::encode(Ok(replies))
+}
+
+/// Proposes commands as one batch. With a `pool`, a follower asks the leader why it rejects them.
+async fn propose_part(
+    replica: &Arc<Replica>,
+    pool: Option<&Arc<ConnectionPool>>,
+    commands: Vec<Bytes>,
+    permit: &Arc<Permit>,
+    max_bytes: usize,
+) -> Outcome<Response> {
+    let forwarded = pool.and_then(|pool| ForwardedBatch::of(replica, pool, &commands));
+    let (sender, outcome) = oneshot::channel();
+    let permit = Arc::clone(permit);
+    replica.propose(commands).on_done(move |outcome| {
+        sender.send(outcome.map(|replies| charge(Response::Applied(replies), permit, max_bytes)));
+    });
+    let mut outcome = outcome.await.unwrap_or(Outcome::Unknown(UnknownReason::Stopped));
+    if let Outcome::Rejected(rejection) = &mut outcome
+        && let Some(forwarded) = forwarded.filter(|forwarded| forwarded.lacks_reason(*rejection))
+    {
+        rejection.reason = forwarded.ask_for_reason().await;
+    }
+    outcome
 }
 
 /// A batch of reads, or a watch. Each check of the state waits for its own permit.

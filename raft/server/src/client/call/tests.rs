@@ -550,3 +550,12 @@ fn abandoned_session_is_closed_before_its_successor_opens() {
     assert_eq!(*remote.requests.lock(), [1, 1, 2, 1]);
     assert_eq!(remote.replica.lock().table.usage().sessions, 1);
 }
+
+#[test]
+fn large_commands_wait_while_64_mib_are_in_flight() {
+    let (remote, session) = open(1_024);
+    remote.hold();
+    let command = "a".repeat(8 << 20);
+    let _calls = [(); 10].map(|()| call_async(&session, &command));
+    assert_eq!([remote.release(), remote.release()], [8, 2]);
+}

@@ -6,6 +6,7 @@ use std::{
 };
 
 use quorate::{Consistency, Group, Pending, client::CallError, node::RejectionReason::UnknownCommand};
+use quorate_simulator::os::Process;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::*;
@@ -210,5 +211,46 @@ fn command_that_only_the_follower_knows_holds_up_no_other() {
         let _upgraded = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
         assert_eq!(blocked(), Ok(5));
         assert_eq!(new.with_consistency(Consistency::Local).query(New::Count), Ok(5));
+    });
+}
+
+#[test]
+fn client_that_reaches_only_a_follower_learns_why_the_leader_rejects_a_command() {
+    simulate(|| {
+        let [leader, follower, _] = ON_MACHINES;
+        let (leader_machine, follower_machine) = (machine(1), machine(2));
+        let old =
+            start_on_machine::<Counter<Old>>(&leader_machine, |builder| builder).join().unwrap().unwrap();
+        old.run(|server| server.stop().unwrap());
+        let _old = start_on_machine::<Counter<Old>>(&leader_machine, move |builder| builder.join(leader));
+        let new = start_on_machine::<Counter<New>>(&follower_machine, move |builder| {
+            builder.join(leader).learner()
+        });
+        new.join().unwrap().unwrap().run(|server| server.wait_ready(TIMEOUT).unwrap());
+        os().block(Process::current().machine().host(), leader_machine.host());
+
+        let client = client::<Counter<New>>(&[follower]);
+        let [first, unknown, last] =
+            [New::Count, New::Erase, New::Count].map(|command| client.call_async(command));
+        assert_eq!([last, first].map(block_on), [Ok(2), Ok(1)]);
+        let error = block_on(unknown).unwrap_err();
+        assert!(matches!(error, CallError::Rejected(it) if it.reason == UnknownCommand), "{error}");
+    });
+}
+
+#[test]
+fn unknown_command_is_rejected_definitely_if_its_batch_is_proposed_in_parts() {
+    simulate(|| {
+        let addresses = addresses::<1>();
+        let builder = server(&addresses[0]).configure(|config| config.max_client_commands = 2);
+        let _old = builder.start(Counter::<Old>::default()).unwrap();
+        let client = client::<Counter<New>>(&addresses);
+        let commands = [New::Count, New::Count, New::Erase, New::Count];
+        let [first, second, unknown, last] = commands.map(|command| client.call_async(command)).map(block_on);
+        assert_eq!([first, second, last], [Ok(1), Ok(2), Ok(3)]);
+        assert!(
+            matches!(unknown, Err(CallError::Rejected(it)) if it.reason == UnknownCommand),
+            "{unknown:?}"
+        );
     });
 }

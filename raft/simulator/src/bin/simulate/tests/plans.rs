@@ -35,8 +35,8 @@ stored! {
     burst_exceeds_the_byte_limit,
     /// A caller blocks with an unsupported command beside a pipeline. Only its first attempt may cost entries.
     burst_has_an_unsupported_command,
-    /// A server proposes a batch in parts, and rejects a later part because of an unsupported command. The client must
-    /// not resend the rest as one batch.
+    /// A server proposes a batch in parts, and rejects a later part because of an unsupported command. The commands
+    /// behind it must not cost two windows.
     burst_is_rejected_in_part,
     /// A command times out on a frozen leader, which later forwards it. It must not take effect after the next read of
     /// its ordered handle.
