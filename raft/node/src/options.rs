@@ -142,8 +142,7 @@ pub struct Overrides {
     /// After a large snapshot, the next one waits until the applied entries reach this multiple of the large
     /// snapshot's size (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
-    /// Whether clients look for the leader and retry, so that commands need not wait out an election here. Such clients
-    /// need their commands accepted in order, so a command waits for room instead of being rejected as busy.
+    /// Whether clients look for the leader and retry, so that commands need not wait out an election here.
     pub clients_retry: bool,
     /// Whether the node raises conditions for a hung state machine and for stalled members. If disabled,
     /// requests that are waiting for the state machine also never time out while this node is the leader. A

@@ -202,7 +202,7 @@ impl<R: Replicated> Extension for Typed<R> {
         self.clone_check = CloneCheck::new(logger);
         let stamp = |command: Bytes, time, epoch| Header { time, epoch }.before(&command);
         let clock = LogClock::new(stamp, Bytes::new, |_| true);
-        Ok(Setup { checks: None, clock: Some(clock), restores_initial_state: true })
+        Ok(Setup { clock: Some(clock), restores_initial_state: true, ..Setup::default() })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {

@@ -7,6 +7,7 @@ pub(crate) mod awaited_voters;
 pub(crate) mod contacts;
 pub(crate) mod context;
 pub(crate) mod dispatch;
+mod fair_queue;
 pub(crate) mod guards;
 pub(crate) mod membership;
 pub(crate) mod memory_budget;
@@ -28,7 +29,7 @@ use self::{
     dispatch::Dispatch,
     guards::GuardIssuer,
     membership::MembershipChanges,
-    proposals::{Due, Proposals},
+    proposals::{Commands, Proposals},
     reads::Reads,
     snapshots::{
         Snapshots,
@@ -144,14 +145,12 @@ impl Driver {
         compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
         compaction.snapshot_bytes = snapshot_bytes;
         compaction.replay_end = if dispatch.is_durable { index } else { commit };
+        let checks = setup.checks.unwrap_or(Checks { new: S::check, forwarded: S::check_forwarded });
         let mut driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.may_block(), context.options.sync_commit_index),
             dispatch,
-            proposals: Proposals::new(
-                applied,
-                setup.checks.unwrap_or(Checks { new: S::check, forwarded: S::check_forwarded }),
-            ),
+            proposals: Proposals::new(applied, checks, setup.client_of),
             reads: Reads::default(),
             membership: MembershipChanges::new(commit),
             transfers: Transfers::default(),
@@ -193,7 +192,7 @@ impl Driver {
             log_clock.stamp_forwarded(&mut envelope, &self.raw, clock);
         }
         if matches!(envelope.message, Message::Propose { .. }) {
-            let Some(due) = self.proposals.hold_forwarded(envelope, &self.raw, &self.context) else {
+            let Some(due) = self.proposals.hold_forwarded(envelope, &self.raw, self.context.now()) else {
                 return Ok(());
             };
             envelope = due;
@@ -212,10 +211,10 @@ impl Driver {
         self.proposals.check_pause(&self.raw, self.context.now());
         while let Some(next) = self.proposals.next(&self.raw, &mut self.context) {
             let mut proposal = match next {
-                Due::Own(proposal) => proposal,
-                Due::Forwarded(envelope) => {
+                Commands::Own(proposal) => proposal,
+                Commands::Forwarded(envelope) => {
                     // `check_storage` reports a failed read.
-                    if let Err(error) = self.raw.step(envelope) {
+                    if let Err(error) = self.raw.step(*envelope) {
                         self.context.on_wrong_message(&error);
                     }
                     continue;
@@ -597,7 +596,6 @@ impl Driver {
         self.writes.jobs.shrink_to_fit();
         self.writes.pending.shrink_to_fit();
         self.proposals.queue.shrink_to_fit();
-        self.proposals.forwarded.shrink_to_fit();
     }
 
     /// Returns the node's current status, except for the fields that the main loop fills in.

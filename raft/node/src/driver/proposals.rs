@@ -5,15 +5,17 @@
 //! backup can copy all groups at the same point in time. Pauses expire automatically, and safety never
 //! depends on them.
 //!
-//! On a server, a batch also waits for room under the limits on uncommitted bytes, and takes turns with the messages
-//! that followers forward. If it were rejected, the leader might accept the client's next batch, and log it only to find
-//! it out of order. The wait ends once nothing has been committed for an election timeout.
+//! On a server, commands that exceed the limits on uncommitted bytes are **held** until there is room, and their clients
+//! take turns. If a batch were rejected, the leader might accept the client's next one, and log it only to find it out
+//! of order. The wait ends once nothing has been committed for an election timeout.
 
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::PendingProposals};
+use super::{
+    context::Context, fair_queue::FairQueue, memory_budget::MemoryBudget, pending_proposals::PendingProposals,
+};
 use crate::{
     consensus::{
         self, Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode,
@@ -26,7 +28,7 @@ use crate::{
         outcome::{Outcome, Rejection, RejectionReason},
         ticket::Completion,
     },
-    state_machine::extension::Checks,
+    state_machine::extension::{Checks, ClientOf},
 };
 
 /// The request timeout grows by one tick per this many bytes of the largest pending command. Otherwise a
@@ -45,21 +47,24 @@ pub(crate) struct Proposal {
     pub(crate) waiter: Waiter,
 }
 
-/// Commands that are due to be proposed.
-pub(crate) enum Due {
+/// Commands to append to the log, or to forward.
+pub(crate) enum Commands {
     Own(Proposal),
-    Forwarded(Envelope),
+    /// A follower's message. Its flow control limits how many are held.
+    Forwarded(Box<Envelope>),
 }
 
 pub(crate) struct Proposals {
-    /// Queued proposals, oldest first, each with the tick of its arrival.
+    /// Queued proposals, oldest first, each with the tick until which it may wait for a leader.
     pub(super) queue: VecDeque<(Proposal, u64)>,
-    /// The number of commands in the queue.
+    /// The commands that wait for room.
+    held: FairQueue<Commands>,
+    /// The tick at which `held` was last empty.
+    held_since: u64,
+    /// `None` if commands are never held.
+    client_of: Option<ClientOf>,
+    /// The number of this node's commands in `queue` and `held`.
     queued: usize,
-    /// The forwarded messages that wait for room, like `queue`. The followers' flow control limits them.
-    pub(super) forwarded: VecDeque<(Envelope, u64)>,
-    /// Whether the last commands that were proposed came from `queue`.
-    was_own_turn: bool,
     /// Clients whose commands are proposed but not yet committed.
     pub(crate) pending: PendingProposals,
     /// Number of commands whose waiters were dispatched to the applier.
@@ -98,14 +103,15 @@ impl Proposal {
 
 impl Proposals {
     /// `committed` is the state machine's last applied entry at startup.
-    pub(super) fn new(committed: EntryId, checks: Checks) -> Self {
+    pub(super) fn new(committed: EntryId, checks: Checks, client_of: Option<ClientOf>) -> Self {
         let pending = PendingProposals::new(committed);
         let budget = MemoryBudget::of(usize::MAX);
         Self {
             queue: VecDeque::new(),
+            held: FairQueue::new(),
+            held_since: 0,
+            client_of,
             queued: 0,
-            forwarded: VecDeque::new(),
-            was_own_turn: false,
             pending,
             dispatched: 0,
             largest: LargestCommand::default(),
@@ -127,23 +133,7 @@ impl Proposals {
             return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
-        self.queue.push_back((proposal, context.now()));
-    }
-
-    /// Queues a message with forwarded commands if it must wait for room. Otherwise returns it.
-    pub(crate) fn hold_forwarded(
-        &mut self,
-        envelope: Envelope,
-        raw: &RawNode,
-        context: &Context,
-    ) -> Option<Envelope> {
-        let may_hold = context.options.overrides.clients_retry && raw.role() == StateRole::Leader;
-        let is_first = self.queue.is_empty() && self.forwarded.is_empty();
-        if !may_hold || (is_first && raw.has_room(forwarded_bytes(&envelope))) {
-            return Some(envelope);
-        }
-        self.forwarded.push_back((envelope, context.now()));
-        None
+        self.queue.push_back((proposal, context.now() + context.leader_timeout()));
     }
 
     /// Like `admit`, but for independent commands that share a batch. A batch is rejected as a whole, so the
@@ -161,42 +151,68 @@ impl Proposals {
         }
     }
 
-    /// Returns whether the commands whose turn it is need not wait any longer.
-    pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
-        let is_stalled =
-            |since: u64| context.now() >= self.pending.committed_at.max(since) + context.election_ticks;
-        if let Some((envelope, since)) = self.next_forwarded() {
-            return raw.role() != StateRole::Leader
-                || raw.has_room(forwarded_bytes(envelope))
-                || is_stalled(*since);
+    /// Holds a message with forwarded commands if it must wait for room. Otherwise returns it.
+    pub(crate) fn hold_forwarded(&mut self, envelope: Envelope, raw: &RawNode, now: u64) -> Option<Envelope> {
+        let may_hold = self.client_of.is_some() && raw.role() == StateRole::Leader;
+        if !may_hold || (self.held.is_empty() && raw.has_room(forwarded_bytes(&envelope))) {
+            return Some(envelope);
         }
-        let Some((proposal, since)) = self.queue.front() else { return false };
-        if self.pause.is_some() {
-            return false;
-        }
-        if raw.leader().is_none() {
-            return proposal.term.is_some() || context.now() >= since + context.leader_timeout();
-        }
-        !context.options.overrides.clients_retry
-            || (raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes()))
-            || is_stalled(*since)
+        self.hold(envelope.from.0, Commands::Forwarded(Box::new(envelope)), now);
+        None
     }
 
-    /// Returns the first forwarded message, if it is its turn.
-    fn next_forwarded(&self) -> Option<&(Envelope, u64)> {
-        let is_own_turn = !self.was_own_turn && !self.queue.is_empty() && self.pause.is_none();
-        if is_own_turn { None } else { self.forwarded.front() }
+    fn hold(&mut self, client: u64, commands: Commands, now: u64) {
+        if self.held.is_empty() {
+            self.held_since = now;
+        }
+        self.held.push(client, commands);
+    }
+
+    /// Returns whether [`next`](Self::next) has anything to do.
+    pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
+        self.is_queued_due(raw, context) || self.is_held_due(raw, context)
+    }
+
+    /// Returns whether the first proposal in the queue need not wait any longer.
+    fn is_queued_due(&self, raw: &RawNode, context: &Context) -> bool {
+        let Some((proposal, deadline)) = self.queue.front() else { return false };
+        let may_wait = proposal.term.is_none() && context.now() < *deadline;
+        self.pause.is_none() && (raw.leader().is_some() || !may_wait)
+    }
+
+    fn is_held_due(&self, raw: &RawNode, context: &Context) -> bool {
+        let Some(commands) = self.held.front() else { return false };
+        let has_room = match commands {
+            Commands::Own(proposal) => self.has_room(proposal, raw),
+            Commands::Forwarded(envelope) => raw.has_room(forwarded_bytes(envelope)),
+        };
+        has_room || context.now() >= self.pending.committed_at.max(self.held_since) + context.election_ticks
+    }
+
+    fn has_room(&self, proposal: &Proposal, raw: &RawNode) -> bool {
+        raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes())
+    }
+
+    /// Takes the next commands that need not wait, and holds those in the queue that must.
+    fn take_due(&mut self, raw: &RawNode, context: &Context) -> Option<Commands> {
+        while self.is_queued_due(raw, context) {
+            let (proposal, _) = self.queue.pop_front()?;
+            match self.client_of {
+                Some(client_of) if !self.held.is_empty() || !self.has_room(&proposal, raw) => {
+                    let client = proposal.commands.first().map_or(0, client_of);
+                    self.hold(client, Commands::Own(proposal), context.now());
+                }
+                _ => return Some(Commands::Own(proposal)),
+            }
+        }
+        if self.is_held_due(raw, context) { self.held.pop() } else { None }
     }
 
     /// Takes the next commands to propose. The caller must pass the result for this node's own commands to
     /// [`on_proposed`](Self::on_proposed).
-    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Due> {
-        while self.has_next(raw, context) {
-            self.was_own_turn = self.next_forwarded().is_none();
-            if !self.was_own_turn {
-                return self.forwarded.pop_front().map(|(envelope, _)| Due::Forwarded(envelope));
-            }
-            let (proposal, _) = self.queue.pop_front()?;
+    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Commands> {
+        while let Some(commands) = self.take_due(raw, context) {
+            let Commands::Own(proposal) = commands else { return Some(commands) };
             self.queued -= proposal.commands.len();
             if let Some(term) = proposal.term
                 && (raw.role() != StateRole::Leader || raw.hard_state().term != term)
@@ -209,7 +225,7 @@ impl Proposals {
                 if bytes >= self.largest.bytes {
                     self.largest = LargestCommand { bytes, since: context.now() };
                 }
-                return Some(Due::Own(proposal));
+                return Some(Commands::Own(proposal));
             } else {
                 reject_as_busy(proposal, raw, context);
             }
@@ -292,7 +308,7 @@ impl Proposals {
         let commit = raw.hard_state().commit;
         // A leader may also have uncommitted entries that no local client is waiting for.
         let has_uncommitted = raw.role() == StateRole::Leader && raw.status().last_index != commit;
-        let is_drained = self.pending.len() == 0 && !has_uncommitted;
+        let is_drained = self.pending.len() == 0 && self.held.is_empty() && !has_uncommitted;
         if (is_drained || now > pause.report_by)
             && let Some(client) = pause.client.take()
         {

@@ -27,6 +27,9 @@ pub struct Checks {
     pub forwarded: fn(&Bytes) -> Result<(), UnknownCommand>,
 }
 
+/// Returns a number that is the same for all commands of one client.
+pub(crate) type ClientOf = fn(&Bytes) -> u64;
+
 /// The [extension](super::StateMachine::extension) of a state machine.
 pub trait Extension {
     /// Called once, when the node starts.
@@ -65,6 +68,8 @@ pub struct Setup {
     /// Overrides the state machine's checks. Those functions have no `self`, so use this if the checks depend on the
     /// state machine instance.
     pub checks: Option<Checks>,
+    /// If set, commands wait for room instead of being rejected as busy, and their clients take turns.
+    pub client_of: Option<ClientOf>,
     /// The clock that a leader uses to timestamp commands, if the state machine measures time.
     pub clock: Option<LogClock>,
     /// Whether a new node restores the snapshot of its initial state at once, as a restart would, because snapshots may

@@ -1,5 +1,7 @@
-//! The commands that wait for room in the [window](super::window). Their handles take turns, so that one with a long
-//! backlog delays another by one window at most.
+//! The commands that wait for room in the [window](super::window).
+//!
+//! Every second slot goes to the handles in turn, so that one with a long backlog delays another by about one window.
+//! The other slots go to the oldest commands, because one handle may serve more callers than all its siblings together.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,16 +9,18 @@ use super::fifo::FifoId;
 
 #[derive(Default)]
 pub(super) struct Backlog {
+    /// The handle of each command, by number.
+    handles: BTreeMap<u64, FifoId>,
     /// The numbers of each handle's commands.
     commands: BTreeMap<FifoId, BTreeSet<u64>>,
     /// The keys of `commands`, in round-robin order.
     turns: VecDeque<FifoId>,
-    len: usize,
+    took_oldest: bool,
 }
 
 impl Backlog {
-    pub(super) const fn len(&self) -> usize {
-        self.len
+    pub(super) fn len(&self) -> usize {
+        self.handles.len()
     }
 
     pub(super) fn push(&mut self, handle: FifoId, number: u64) {
@@ -24,22 +28,30 @@ impl Backlog {
             self.turns.push_back(handle);
         }
         self.commands.entry(handle).or_default().insert(number);
-        self.len += 1;
+        self.handles.insert(number, handle);
     }
 
-    pub(super) fn remove(&mut self, handle: FifoId, number: u64) {
-        if self.commands.get_mut(&handle).is_some_and(|numbers| numbers.remove(&number)) {
-            self.len -= 1;
+    pub(super) fn remove(&mut self, number: u64) {
+        if let Some(numbers) = self.handles.remove(&number).and_then(|handle| self.commands.get_mut(&handle))
+        {
+            numbers.remove(&number);
         }
     }
 
-    /// Takes the oldest command of the handle whose turn it is.
     pub(super) fn pop(&mut self) -> Option<u64> {
+        self.took_oldest = !self.took_oldest;
+        let oldest = self.handles.keys().next().copied();
+        let number = if self.took_oldest && oldest.is_some() { oldest } else { self.take_turn() }?;
+        self.remove(number);
+        Some(number)
+    }
+
+    /// Returns the oldest command of the handle whose turn it is, and forgets the handles before it that have none.
+    fn take_turn(&mut self) -> Option<u64> {
         loop {
             let handle = self.turns.pop_front()?;
-            if let Some(number) = self.commands.get_mut(&handle).and_then(BTreeSet::pop_first) {
+            if let Some(&number) = self.commands.get(&handle).and_then(BTreeSet::first) {
                 self.turns.push_back(handle);
-                self.len -= 1;
                 return Some(number);
             }
             self.commands.remove(&handle);

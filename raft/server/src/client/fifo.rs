@@ -72,6 +72,14 @@ pub(super) struct FifoTable {
     fifos: BTreeMap<FifoId, Fifo>,
     /// The FIFOs that may have a request to release.
     changed: Vec<FifoId>,
+    blocked: BTreeMap<FifoId, BlockedRead>,
+}
+
+/// The numbers of a FIFO's first request, which is a command, and of its first held one, which is a read.
+#[derive(Clone, Copy)]
+pub(super) struct BlockedRead {
+    pub(super) command: u64,
+    pub(super) read: u64,
 }
 
 #[derive(Default)]
@@ -103,12 +111,15 @@ impl FifoTable {
         self.changed.push(ended.fifo);
     }
 
-    /// Returns the number of the read that holds the FIFO's later requests, or that is held itself.
+    /// Returns the reads that wait for a command.
+    pub(super) fn blocked_reads(&self) -> impl Iterator<Item = BlockedRead> {
+        self.blocked.values().copied()
+    }
+
+    /// Returns the number of the read that holds the FIFO's commands, if any are held.
     pub(super) fn first_read(&self, id: FifoId) -> Option<u64> {
-        let fifo = self.fifos.get(&id)?;
-        let first = fifo.requests.first_key_value().into_iter();
-        let mut candidates = first.chain(fifo.requests.range(fifo.held_from..).next());
-        candidates.find(|(_, kind)| **kind != RequestKind::Command).map(|(number, _)| *number)
+        let first = self.fifos.get(&id)?.requests.keys().next().copied();
+        self.blocked.get(&id).map(|blocked| blocked.read).or(first)
     }
 
     /// Returns the next request to release.
@@ -117,6 +128,11 @@ impl FifoTable {
             if let Some(fifo) = self.fifos.get_mut(id) {
                 if let Some(released) = fifo.release() {
                     return Some(released);
+                }
+                if let Some(blocked) = fifo.blocked_read() {
+                    self.blocked.insert(*id, blocked);
+                } else {
+                    self.blocked.remove(id);
                 }
                 if fifo.requests.is_empty() {
                     self.fifos.remove(id);
@@ -129,6 +145,13 @@ impl FifoTable {
 }
 
 impl Fifo {
+    /// Call this when the FIFO has nothing to release.
+    fn blocked_read(&self) -> Option<BlockedRead> {
+        let (&command, RequestKind::Command) = self.requests.first_key_value()? else { return None };
+        let (&read, _) = self.requests.range(self.held_from..).next()?;
+        Some(BlockedRead { command, read })
+    }
+
     fn release(&mut self) -> Option<Released> {
         let (&first, &first_kind) = self.requests.first_key_value()?;
         let (&number, &kind) = self.requests.range(self.held_from..).next()?;

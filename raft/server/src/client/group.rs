@@ -97,7 +97,7 @@ impl<S: State> Group<S> {
         };
         let options = ReadOptions { consistency, ..self.reads };
         // A read that any replica can serve goes to the nearest one.
-        let prefers_leader = options.needs_leader() && !self.reads_from_followers;
+        let prefers_leader = (options.needs_leader() || min_index.is_some()) && !self.reads_from_followers;
         let preference = if prefers_leader { Preference::Leader } else { Preference::First };
         Reader { queue: &self.session.queue, options, preference, submitter: &self.submitter, min_index }
     }

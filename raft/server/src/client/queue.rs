@@ -375,7 +375,10 @@ impl QueueState {
 
     /// Returns the reads that are held until a new session [decides](super::session#commands-in-doubt) a command.
     fn reads_awaiting_decision(&self) -> impl Iterator<Item = u64> {
-        self.session.undecided_handles().filter_map(|handle| self.fifos.first_read(handle))
+        let count = if self.session.is_decision_stalled() { usize::MAX } else { 0 };
+        let blocked = self.fifos.blocked_reads().take(count);
+        // A command that has left the session holds a read only while it is undecided.
+        blocked.filter(|blocked| !self.session.contains(blocked.command)).map(|blocked| blocked.read)
     }
 
     /// Counts the failure to open a session as a failed attempt of each read that waits for it. Returns those that end.

@@ -27,7 +27,7 @@ use super::{
     connection::{Attempt, Diagnosis},
     error::CallError,
     failure::Failure,
-    fifo::{Ended, FifoId},
+    fifo::Ended,
     retry::Attempts,
     window::Window,
 };
@@ -136,10 +136,13 @@ impl SessionState {
         self.commands.is_empty()
     }
 
-    /// Returns the handles that have an undecided command, if no command in the window can decide it.
-    pub(super) fn undecided_handles(&self) -> impl Iterator<Item = FifoId> {
-        let count = if self.window.is_empty() { usize::MAX } else { 0 };
-        self.undecided.values().take(count).map(|ended| ended.fifo)
+    /// Returns whether a command may be undecided, and none in the window can decide it.
+    pub(super) fn is_decision_stalled(&self) -> bool {
+        !self.undecided.is_empty() && self.window.is_empty()
+    }
+
+    pub(super) fn contains(&self, number: u64) -> bool {
+        self.commands.contains_key(&number)
     }
 
     /// Adds a command, which is held until it is [released](Self::release).
@@ -246,7 +249,7 @@ impl SessionState {
 /// Sending.
 impl SessionState {
     /// Returns the next request and its encoded commands, if one is due. `awaits_decision` says whether a read waits
-    /// for one of the [undecided handles](Self::undecided_handles).
+    /// for an undecided command.
     pub(super) fn take_batch(&mut self, awaits_decision: bool) -> Option<(CommandBatch, Vec<Bytes>)> {
         if let Some(number) = self.dry_runs.pop_first() {
             let payload = &self.commands[&number].command.payload;
@@ -318,10 +321,6 @@ impl SessionState {
         }
         if first.is_alone {
             return 1;
-        }
-        // One of the commands that were sent alone is about to be rejected.
-        if self.window.last_sent().is_some_and(|number| self.commands[&number].is_alone) {
-            return 0;
         }
         let session = self.session_of(first);
         let together = self.sendable().take_while(|it| !it.is_alone && self.session_of(it) == session);
@@ -572,7 +571,7 @@ impl SessionState {
         let Some(queued) = self.commands.get(&number) else { return };
         match queued.stage {
             Stage::Held => {}
-            Stage::Backlog => self.backlog.remove(queued.command.submitter.id, number),
+            Stage::Backlog => self.backlog.remove(number),
             Stage::Window(sequence) => {
                 self.window.remove(sequence, was_applied);
                 if self.window.is_empty() {

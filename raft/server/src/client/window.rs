@@ -73,11 +73,6 @@ impl Window {
         if let Some(Slot::InFlight(number)) = self.slot(sequence) { Some(number) } else { None }
     }
 
-    /// Returns the command that was sent last, if it is in flight.
-    pub(super) fn last_sent(&self) -> Option<u64> {
-        self.in_flight_at(self.next - 1)
-    }
-
     /// Returns the commands that are not in flight, in order.
     pub(super) fn ready(&self) -> Vec<u64> {
         self.slots.iter().filter_map(|slot| slot.ready()).collect()

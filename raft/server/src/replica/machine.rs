@@ -579,7 +579,8 @@ impl Extension for ReplicaMachine {
             let stamp = |command, time, _epoch| stamp(command, time);
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         });
-        Ok(Setup { checks: Some(self.state.state_type.checks), clock, ..Setup::default() })
+        let checks = Some(self.state.state_type.checks);
+        Ok(Setup { checks, client_of: Some(SessionCommand::client_of), clock, ..Setup::default() })
     }
 
     fn intercept(&mut self, entry: &Entry) -> Result<bool, DatabaseError> {

@@ -142,6 +142,11 @@ impl SessionCommand {
         matches!(encoded.first(), Some(&(PLAIN | APPLY | APPLY_ORDERED)))
     }
 
+    /// Returns the nonce of the session in which `encoded` is applied, or 0 if there is none.
+    pub(crate) fn client_of(encoded: &Bytes) -> u64 {
+        if let Ok(Self::Apply { session, .. }) = Self::decode(encoded) { session.nonce } else { 0 }
+    }
+
     /// Returns a [dry run](super#dry-runs) of the same size as `encoded`, if that is an [`Apply`](Self::Apply).
     pub(crate) fn dry_run(encoded: &Bytes) -> Option<Bytes> {
         let mut command = Self::decode(encoded).ok()?;

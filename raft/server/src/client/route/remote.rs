@@ -53,7 +53,8 @@ impl Route for RemoteRoute {
         // Batch only where it adds no latency: on a leader that runs reads sequentially on the state machine
         // thread anyway.
         let runs_on_applier = read.closure.is_none() && !read.options.in_background && !read.is_on_disk;
-        if read.preference == Preference::Leader && runs_on_applier { Mode::Batched } else { Mode::Alone }
+        let may_share = read.preference == Preference::Leader && read.min_index.is_none();
+        if may_share && runs_on_applier { Mode::Batched } else { Mode::Alone }
     }
 
     fn read(&self, batch: Arc<ReadBatch>, on_answers: OnAnswers) -> Option<Arc<InlineTask>> {

@@ -34,8 +34,8 @@ use crate::{
 
 const COST: &str = "bounded cost of commands";
 
-/// The maximum number of commands in one request.
-const BATCH: usize = 64;
+/// The number of good commands between two unsupported ones.
+const SPACING: usize = 64;
 
 /// Short enough for a burst to end soon, even if each command needs its own round trip.
 const LATENCY: Duration = Duration::from_millis(2);
@@ -135,8 +135,7 @@ fn waste_max(plan: &Plan, burst: Burst) -> usize {
     let in_flight = (burst.depth + 1 + burst.unsupported).min(commands).min(window);
     // A node may still count a command as pending when the client sends the one that replaces it.
     let may_be_busy = 2 * in_flight >= plan.nodes.max_pending_requests;
-    let of_overload = if may_be_busy { 2 * in_flight + commands / 2 } else { 0 };
-    burst.unsupported * (in_flight + BATCH) + of_overload
+    if may_be_busy { 2 * in_flight + commands / 2 } else { 0 }
 }
 
 fn run_client(caller: &Caller, burst: Burst, signals: &Signals) -> Result<View, CallError> {
@@ -178,7 +177,7 @@ fn send_commands(handles: &[Caller], burst: Burst) -> Result<(), CallError> {
     let mut threads = Vec::new();
     for (position, handle) in (0..burst.count).zip(handles.iter().cycle()) {
         // The unsupported commands come early, so that many others follow them.
-        if position % BATCH == BATCH / 2 && position / BATCH < burst.unsupported {
+        if position % SPACING == SPACING / 2 && position / SPACING < burst.unsupported {
             let handle = handle.with_timeout(timeout.min(UNSUPPORTED_TIMEOUT));
             let command = Command::AppendV2(handle.next_number());
             if burst.is_blocking {

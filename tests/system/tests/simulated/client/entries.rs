@@ -149,7 +149,37 @@ fn handle_waits_for_one_window_of_its_siblings_backlog() {
         let backlog: Vec<_> = (0..12_000).map(|_| busy.call_async(add("a"))).collect();
         let siblings = [server.ordered().call_async(add("a")), server.call_async(add("a"))];
         drop(hold);
-        assert_eq!(wait_for_all(siblings), [1_026, 1_027]);
+        let positions = wait_for_all(siblings);
+        assert!(positions.iter().all(|position| *position <= 1_024 + 6), "{positions:?}");
         assert!(wait_for_all(backlog).is_sorted());
+    });
+}
+
+#[test]
+fn handle_with_many_commands_is_not_starved_by_many_siblings() {
+    simulate(|| {
+        let server = single_server();
+        let hold = Hold::new("a");
+        let plain: Vec<_> = (0..2_024).map(|_| server.call_async(add("a"))).collect();
+        let siblings: Vec<_> = (0..200).map(|_| server.ordered()).collect();
+        let _calls: Vec<_> = siblings.iter().cycle().take(4_000).map(|it| it.call_async(add("a"))).collect();
+        drop(hold);
+        let last = wait_for_all(plain).pop().unwrap();
+        assert!(last <= 3_024, "the last command is number {last}");
+    });
+}
+
+#[test]
+fn light_client_does_not_wait_for_the_backlog_of_a_busy_leader() {
+    simulate(|| {
+        let server = start_one(server(ADDRESS).configure(little_room));
+        let light = client::<Words>(&[ADDRESS]);
+        light.call(add("open")).unwrap();
+        let large = "a".repeat(70_000);
+        let _bulk: Vec<_> = (0..100).map(|_| server.call_async(add(&large))).collect();
+        sleep(5 * MILLISECOND);
+        light.call(add("light")).unwrap();
+        let applied = server.with_consistency(quorate::Consistency::Local).query(count(&large)).unwrap();
+        assert!(applied < 50, "{applied} large commands went first");
     });
 }

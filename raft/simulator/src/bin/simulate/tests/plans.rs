@@ -33,10 +33,10 @@ macro_rules! stored {
 stored! {
     /// A remote client pipelines more than `max_uncommitted_bytes`. No entry may be rejected as out of order.
     burst_exceeds_the_byte_limit,
-    /// A caller blocks with an unsupported command beside a pipeline. Only its first attempt may cost entries.
+    /// A caller blocks with an unsupported command beside a pipeline. It must not cost entries.
     burst_has_an_unsupported_command,
     /// A server proposes a batch in parts, and rejects a later part because of an unsupported command. The commands
-    /// behind it must not cost two windows.
+    /// behind it must not cost entries.
     burst_is_rejected_in_part,
     /// A command times out on a frozen leader, which later forwards it. It must not take effect after the next read of
     /// its ordered handle.
