@@ -55,8 +55,8 @@ fn calls_dropped_during_an_outage_do_not_break_up_batches() {
 }
 
 /// Pipelines `count` commands of up to `bytes` on each handle at once. Returns the number of entries that they cost.
-fn entries_for(server: &Server<Words>, handles: Vec<Group<Words>>, count: usize, bytes: usize) -> u64 {
-    for handle in &handles {
+fn entries_for(server: &Server<Words>, handles: &[Group<Words>], count: usize, bytes: usize) -> u64 {
+    for handle in handles {
         handle.call(add("open")).unwrap();
     }
     let before = last_index(server);
@@ -97,7 +97,7 @@ fn clients_of_a_busy_leader_cost_one_entry_per_command() {
     fn check<const N: usize>() {
         let addresses = addresses::<N>();
         let servers = cluster_with(&addresses, little_room);
-        let entries = entries_for(&servers[0], three_clients(&addresses), 100, 70_000);
+        let entries = entries_for(&servers[0], &three_clients(&addresses), 100, 70_000);
         assert!(entries <= 305, "{entries} entries on {N} servers");
     }
     simulate(check::<1>);
@@ -108,7 +108,7 @@ fn clients_of_a_busy_leader_cost_one_entry_per_command() {
 fn followers_of_a_busy_leader_cost_one_entry_per_command() {
     simulate(|| {
         let servers = cluster_with(&addresses::<3>(), little_room);
-        let entries = entries_for(&servers[0], own_handles(&servers), 100, 70_000);
+        let entries = entries_for(&servers[0], &own_handles(&servers), 100, 70_000);
         assert!(entries <= 305, "{entries} entries");
     });
 }
@@ -117,7 +117,7 @@ fn followers_of_a_busy_leader_cost_one_entry_per_command() {
 fn window_shrinks_if_the_node_has_too_many_requests() {
     simulate(|| {
         let servers = cluster_with(&addresses::<3>(), |config| config.node.max_pending_requests = 100);
-        let entries = entries_for(&servers[0], own_handles(&servers), 3_000, 100);
+        let entries = entries_for(&servers[0], &own_handles(&servers), 3_000, 100);
         assert!(entries <= 9_900, "{entries} entries");
     });
 }

@@ -127,7 +127,7 @@ fn response_to(address: &str, request: &[u8]) -> String {
     connection.send(0, request).unwrap();
     match connection.receive().unwrap().1 {
         Verdict::Served(response) => response,
-        verdict => panic!("{verdict:?}"),
+        verdict @ (Verdict::Forbidden(_) | Verdict::NotUnderstood) => panic!("{verdict:?}"),
     }
 }
 
