@@ -12,7 +12,7 @@ pub(super) struct Command {
     pub(super) number: u64,
     pub(super) submitter: Arc<Submitter>,
     /// Whether the caller blocks until the command ends, so that no later command can depend on its place.
-    is_blocking: bool,
+    pub(super) is_blocking: bool,
     /// The session and sequence number of an attempt that may have been applied. Servers deduplicate by them, so all
     /// retries must use them.
     pub(super) in_doubt: Option<(SessionId, u64)>,

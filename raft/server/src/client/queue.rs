@@ -272,7 +272,7 @@ impl RequestQueue {
             (Some(min), Consistency::AtLeast(seen)) => {
                 batch.options.consistency = Consistency::AtLeast(seen.max(min));
             }
-            (Some(_), _) => batch.is_barrier = true,
+            (Some(min), _) => batch.is_barrier = !open.has_seen(min),
         }
         if batch.first().waits {
             let queue = Arc::clone(self);

@@ -193,12 +193,20 @@ impl SessionState {
     pub(super) fn on_timeout(&mut self, number: u64, outage: Option<Failure>) {
         let is_in_flight = self.is_in_flight(number);
         let Some(queued) = self.commands.get_mut(&number) else { return };
-        queued.wait = None;
+        let has_waited = queued.wait.take().is_some_and(|(_, timeout)| !timeout.is_zero());
         if is_in_flight || queued.command.in_doubt.is_some() {
             return;
         }
-        let outage = if queued.stage == Stage::Held { outage } else { None };
-        if let Some(failure) = queued.attempts.last_failure().or(self.blocker.as_ref()).cloned().or(outage) {
+        let failure = match queued.stage {
+            Stage::Window(_) | Stage::Aside => {
+                queued.attempts.last_failure().or(self.blocker.as_ref()).cloned()
+            }
+            // A caller that can wait again must not lose its whole backlog to a brief failure.
+            Stage::Backlog if queued.command.is_blocking => self.blocker.clone(),
+            Stage::Held if has_waited => self.blocker.clone().filter(Failure::is_outage).or(outage),
+            Stage::Backlog | Stage::Held => None,
+        };
+        if let Some(failure) = failure {
             self.reject(number, failure.before_sending());
         }
     }

@@ -122,3 +122,19 @@ fn read_at_a_future_index_waits_for_it_and_sees_earlier_commands() {
         }
     });
 }
+
+#[test]
+fn polling_during_an_outage_keeps_the_commands_outside_the_window() {
+    simulate(|| {
+        let client = client::<Words>(&[ADDRESS]);
+        let ordered = client.ordered();
+        let _window: Vec<_> = (0..1_024).map(|_| client.call_async(add("a"))).collect();
+        let _read = ordered.query_async(count("b"));
+        let mut calls = [&client, &client, &ordered, &ordered].map(|handle| handle.call_async(add("b")));
+        sleep(SECOND);
+        assert_eq!(calls[0].wait(MILLISECOND), Err(CallError::TimedOut));
+        assert!(calls.iter_mut().all(|call| call.wait(Duration::ZERO) == Err(CallError::TimedOut)));
+        let _server = single_server();
+        assert!(calls.iter_mut().all(|call| call.wait(TIMEOUT).is_ok()));
+    });
+}
