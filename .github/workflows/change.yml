@@ -42,7 +42,6 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { check: msrv, runner: ubuntu-latest }
           - { check: wasm, runner: ubuntu-latest }
           # The build script of `ring` needs a C compiler for the target.
           - { check: windows, runner: windows-latest }

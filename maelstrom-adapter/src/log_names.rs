@@ -59,6 +59,10 @@ impl Serializer for Pairs<'_> {
 }
 
 impl KV for Pairs<'_> {
+    #[expect(
+        clippy::clone_on_copy,
+        reason = "`Key` is not `Copy` if the application enables `slog/dynamic-keys`"
+    )]
     fn serialize(&self, _record: &Record<'_>, serializer: &mut dyn Serializer) -> slog::Result {
         self.pairs.iter().try_for_each(|(key, value)| serializer.emit_str(Key::clone(key), value))
     }

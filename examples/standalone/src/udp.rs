@@ -34,7 +34,7 @@ impl Encoding {
                 wire::encode(envelope, &mut bytes)?;
                 Ok(bytes.into())
             }
-            Self::Serde => Ok(postcard::to_allocvec(envelope)?),
+            Self::Serde => Ok(postcard::to_vec(envelope)?),
         }
     }
 

@@ -46,7 +46,6 @@ use options::{Command, CommandLine};
 
 /// Runs the command-line interface. The exit code is 0 if the verdict is valid, 1 if it is invalid, and 2 if
 /// the test could not be run.
-#[must_use]
 pub fn main() -> ExitCode {
     match CommandLine::parse().command {
         #[cfg(target_os = "linux")]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt as _, SeedableRng, seq::IndexedRandom};
 use rand_pcg::Pcg64Mcg;
 
 /// A deterministic random number generator: the same seed always gives the same numbers.

@@ -3,12 +3,6 @@
 //! `cargo test` and the fuzzer in `tests/fuzz` share these functions. A panic or hang on any input is a bug.
 //! All targets except [`Port`] and [`Handshakes`] are deterministic.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test should fail at once if an assumption is wrong"
-)]
-
 mod calls;
 mod choices;
 mod disk;

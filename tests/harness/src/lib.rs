@@ -6,13 +6,6 @@
 //!
 //! The harness uses no randomness and no clocks.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test should fail at once if an assumption is wrong"
-)]
-
 mod cluster;
 mod faults;
 mod machine;

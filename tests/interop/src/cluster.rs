@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_consensus::{ConfChange, StorageWriter};
 use raft::eraftpb::MessageType;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{

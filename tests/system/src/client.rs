@@ -8,7 +8,7 @@ use std::{
 
 use linearizability::Operation;
 use quorate::{Client, Group, client::CallError};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use crate::{

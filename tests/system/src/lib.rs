@@ -34,5 +34,9 @@ pub mod server;
 pub mod servers;
 pub mod soak;
 
+// Only the tests use this crate, but dev-dependencies cannot be optional.
+#[cfg(feature = "tls")]
+use rcgen as _;
+
 pub use options::{CommandLine, Fault};
 pub use run::{Error, Report, run};

@@ -2,7 +2,7 @@
 
 use std::{fmt, mem, ops::Range, time::Duration};
 
-use rand::{Rng as _, SeedableRng as _, seq::SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, seq::SliceRandom as _};
 use rand_pcg::Pcg64;
 
 /// The faults of one round, in order. All servers are running at its beginning and at its end.

@@ -137,7 +137,6 @@ fn start_groups(
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "the crash test reads it")]
 fn answer(server: &Server<Registers>, groups: &[LocalGroup<Registers>], request: &str) {
     match request.split_once(' ') {
         Some(("transfer", address)) => println!("{}", transfer(server, address)),
@@ -168,7 +167,6 @@ fn start_group(server: &Server<Registers>, name: &str) -> String {
 }
 
 /// Panics on the thread that reads the state, with a hook that does not block if the standard error is full.
-#[expect(clippy::panic, reason = "the test asks for it")]
 fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
     let logger = logging::non_blocking(logging::to_stderr(Level::Error));
     set_hook(Box::new(move |panic| slog::error!(logger, "{panic}")));

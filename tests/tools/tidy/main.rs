@@ -2,12 +2,6 @@
 //!
 //! Each failure names the file and the line, and says what to write instead.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test should fail immediately if an assumption is wrong"
-)]
-
 mod dependencies;
 mod documents;
 mod golden_files;

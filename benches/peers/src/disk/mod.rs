@@ -24,7 +24,7 @@ use quorate::{
     log::DiskStorage,
 };
 use quorate_benches::disk::{self, RawFile, frame_bytes};
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use tempfile::TempDir;
 

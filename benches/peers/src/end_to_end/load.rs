@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 

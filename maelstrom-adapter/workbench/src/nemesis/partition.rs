@@ -1,6 +1,6 @@
 //! Network partition shapes and the links they cut.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use rand_pcg::Pcg64Mcg;
 

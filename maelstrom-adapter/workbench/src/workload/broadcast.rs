@@ -1,6 +1,6 @@
 //! `broadcast`: a client sends a message to one node, which must forward it to all others.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

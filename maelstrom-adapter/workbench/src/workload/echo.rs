@@ -1,6 +1,6 @@
 //! `echo`: a node responds with the payload it was sent.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! `g-set`: a grow-only set.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 

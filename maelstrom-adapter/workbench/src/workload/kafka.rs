@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -1,7 +1,7 @@
 //! Key selection. A key is replaced after a fixed number of writes, which keeps its history short enough to
 //! check.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 
 /// Key selection options.

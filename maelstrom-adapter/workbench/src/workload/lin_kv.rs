@@ -5,7 +5,7 @@
 //! succeed. The number of operations and clients per key is limited to keep its history short. Some reads
 //! target retired keys, to detect older data lost in a crash.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

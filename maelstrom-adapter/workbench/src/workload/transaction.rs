@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use isolation::Model;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -19,7 +19,7 @@ use crate::{
 #[track_caller]
 fn through_serde<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Option<T> {
     let json = serde_json::from_str(&serde_json::to_string(value).unwrap()).ok();
-    assert_eq!(postcard::from_bytes(&postcard::to_extend(value, Vec::new()).unwrap()).ok(), json);
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(value).unwrap()).ok(), json);
     json
 }
 
@@ -205,9 +205,7 @@ fn entries_that_are_not_contiguous_are_rejected() {
     for second in [EntryId::new(3, 19), EntryId::new(2, 18)] {
         let entries = vec![Entry::noop(ID), Entry::noop(second)];
         assert!(serde_json::from_str::<Entries>(&serde_json::to_string(&entries).unwrap()).is_err());
-        assert!(
-            postcard::from_bytes::<Entries>(&postcard::to_extend(&entries, Vec::new()).unwrap()).is_err()
-        );
+        assert!(postcard::from_bytes::<Entries>(&postcard::to_vec(&entries).unwrap()).is_err());
 
         // `Entries` cannot hold non-contiguous entries, so append them to the encoded message by hand.
         let append = Message::AppendRequest { previous: ID, entries: Entries::EMPTY, commit: ID.index };

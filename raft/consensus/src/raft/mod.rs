@@ -18,7 +18,7 @@ pub(crate) mod step;
 
 use alloc::{boxed::Box, vec::Vec};
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use slog::Logger;
 

@@ -154,11 +154,10 @@ fn forward_order(context: &Bytes) -> Option<ForwardOrder> {
 }
 
 fn unpacked(bytes: &Bytes) -> Result<Vec<u64>, WireError> {
-    let chunks = bytes.chunks_exact(8);
-    if !chunks.remainder().is_empty() {
+    let (numbers, []) = bytes.as_chunks() else {
         return Err(WireError::Missing { message: "propose_rejected", field: "part of a sequence number" });
-    }
-    Ok(chunks.map(|chunk| chunk.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect())
+    };
+    Ok(numbers.iter().copied().map(u64::from_be_bytes).collect())
 }
 
 pub(super) fn snapshot(wire: Option<proto::Snapshot>) -> Result<Snapshot, WireError> {

@@ -59,7 +59,7 @@ impl Buffered {
     }
 
     fn flush(&self) {
-        fs::write(&self.path, postcard::to_extend(&self.journal, Vec::new()).unwrap()).unwrap();
+        fs::write(&self.path, postcard::to_vec(&self.journal).unwrap()).unwrap();
     }
 }
 

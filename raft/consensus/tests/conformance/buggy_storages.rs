@@ -498,7 +498,7 @@ fn key(flaw: Flaw, index: u64) -> Vec<u8> {
         Flaw::KeysAreLittleEndian => index.to_le_bytes().into(),
         Flaw::KeysAreDecimal => index.to_string().into(),
         Flaw::KeysAreZeroPadded => format!("{index:010}").into(),
-        Flaw::KeysAreVarints => postcard::to_extend(&index, Vec::new()).unwrap(),
+        Flaw::KeysAreVarints => postcard::to_vec(&index).unwrap(),
         Flaw::KeysHave32Bits => index.to_be_bytes()[4..].into(),
         _ => index.to_be_bytes().into(),
     }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use rand::Rng;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 
 /// The tick counts of all nodes.

@@ -3,7 +3,7 @@
 
 use harness::{IoMode, Machine, Node};
 use quorate_consensus::{Envelope, LogIndex};
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt as _, seq::SliceRandom};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{stray_messages::STRANGER, world::World};

@@ -1,7 +1,7 @@
 //! The fault phase's random scheduler.
 
 use quorate_consensus::{NodeId, RawNode, SnapshotStatus};
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::{
     profile::Profile,

@@ -1,7 +1,7 @@
 //! A simulated operator that proposes random membership changes.
 
 use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange, ConfChangeError, StateRole, Transition};
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::world::World;
 

@@ -1,7 +1,7 @@
 //! The parameters derived from a seed: cluster size, workload and faults.
 
 use quorate_consensus::{Config, Membership, NodeId};
-use rand::Rng;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 
 /// One kind of run.

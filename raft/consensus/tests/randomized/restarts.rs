@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use harness::Machine;
 use quorate_consensus::{Snapshot, Storage, StorageWriter};
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::world::{World, add_tracers};
 

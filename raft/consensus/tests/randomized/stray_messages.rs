@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::{Entries, EntryId, Envelope, LogIndex, Message, NodeId, Term};
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::world::World;
 

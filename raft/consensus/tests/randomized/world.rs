@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use harness::{IoMode, Machine, Network, Node};
 use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{

@@ -7,7 +7,7 @@ use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
     Envelope, ForwardOutcome, LogIndex, Message, NodeId, Proposed, RawNode, ReadOutcome, StateRole,
 };
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 const ELECTION: u32 = 10;

@@ -15,7 +15,7 @@ pub(crate) struct Arguments<'a>(pub(crate) ArgumentConsumer<'a>);
 impl Arguments<'_> {
     /// Takes the next argument without a key.
     pub(crate) fn next<T: Parse>(&mut self) -> Result<Option<T>> {
-        self.0.next_pos().map(|argument| T::parse(&argument.value)).transpose()
+        self.0.next_pos().map(T::parse).transpose()
     }
 
     pub(crate) fn require<T: Parse>(&mut self, what: &str) -> Result<T> {
@@ -24,11 +24,11 @@ impl Arguments<'_> {
 
     /// Takes all arguments without a key.
     pub(crate) fn rest<T: Parse>(&mut self) -> Result<Vec<T>> {
-        self.0.rest_pos().iter().map(|argument| T::parse(&argument.value)).collect()
+        std::iter::from_fn(|| self.0.next_pos()).map(T::parse).collect()
     }
 
     pub(crate) fn option<T: Parse>(&mut self, key: &str) -> Result<Option<T>> {
-        self.0.lookup(key).map(|argument| T::parse(&argument.value)).transpose()
+        self.0.take_key(key).map(T::parse).transpose()
     }
 
     /// Takes a list of nodes, or the word `all`.
@@ -73,14 +73,14 @@ impl Arguments<'_> {
             return Ok(ConfChange::leave_joint());
         }
         let mut steps = Vec::new();
-        for argument in self.0.rest_key() {
-            let step = match argument.name() {
+        while let Some((key, nodes)) = self.0.next_key() {
+            let step = match key {
                 "add-voter" => ChangeStep::AddVoter,
                 "add-learner" => ChangeStep::AddLearner,
                 "remove" => ChangeStep::Remove,
                 other => return Err(format!("{other:?} is not a step of a change").into()),
             };
-            steps.extend(Vec::parse(&argument.value)?.into_iter().map(step));
+            steps.extend(Vec::parse(nodes)?.into_iter().map(step));
         }
         Ok(ConfChange::of(steps, transition))
     }

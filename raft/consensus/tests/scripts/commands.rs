@@ -29,7 +29,7 @@
 //! | `membership nodes=3`, `change add-voter=4` | computes the result of a membership change, without a cluster |
 //! | `committed "1 2 3" outgoing="4" idx="5 6 _ 7"`, `vote "1 2 3" votes="y n _"` | computes which index is committed, and the result of an election |
 
-use goldenscript::{Command, Runner};
+use goldenscript::{Command, Context, Runner};
 use harness::IoMode;
 use quorate_consensus::{LogIndex, Membership, NodeId, Proposed, RawNode, SnapshotStatus};
 
@@ -44,7 +44,9 @@ pub(crate) struct Script {
 }
 
 impl Runner for Script {
-    fn run(&mut self, command: &Command) -> Result<String> {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, _: &Context) -> Result<String> {
         let arguments = &mut Arguments(command.consume_args());
         let output = match command.name.as_str() {
             "membership" => {
@@ -61,7 +63,7 @@ impl Runner for Script {
                 transcript.take_output()
             }
         };
-        arguments.0.reject_rest()?;
+        arguments.0.reject_next()?;
         Ok(output)
     }
 }

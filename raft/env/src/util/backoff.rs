@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_pcg::Pcg32;
 
 /// Computes retry delays. The upper bound doubles after each attempt, up to a limit, and each delay is a

@@ -4,14 +4,13 @@
 //! | bytes | meaning |
 //! |---|---|
 //! | `0x01` | the format version |
-//! | the rest | the value, in the [postcard wire format](https://postcard.jamesmunns.com/wire-format) |
+//! | the rest | the value, in the [postcard wire format](https://postcard.rs/wire/1.1/) |
 //!
 //! Postcard does not limit nesting depth, so **types encoded here must not be recursive**. It identifies
 //! fields and variants by position, so `raft/server/src/server/format_tests.rs` pins the encoding of each
 //! type.
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
 const FORMAT: u8 = 0x01;
@@ -37,7 +36,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
 /// Appends an encoded value to `out`.
 pub fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     // Compute the size first, so that the buffer grows only once.
-    let size = postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default();
+    let size = postcard::serialized_size(value).unwrap_or_default();
     let start = out.len() + 1;
     out.resize(start + size, FORMAT);
     let is_encoded = postcard::to_slice(value, &mut out[start..]).is_ok();
@@ -50,8 +49,5 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
         [format, ..] => return Err(DecodeError::UnknownFormat(*format)),
         [] => bytes,
     };
-    match postcard::take_from_bytes(rest) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(DecodeError::Invalid),
-    }
+    postcard::from_bytes_exact(rest).or(Err(DecodeError::Invalid))
 }

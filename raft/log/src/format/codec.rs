@@ -2,7 +2,6 @@
 
 use std::{io, path::Path};
 
-use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -41,7 +40,7 @@ pub(crate) fn integers<const N: usize>(bytes: &[u8]) -> Option<[u32; N]> {
 }
 
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> u64 {
-    postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default() as u64
+    postcard::serialized_size(value).unwrap_or_default() as u64
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -52,7 +51,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+    postcard::from_bytes_exact(bytes).ok()
 }
 
 /// A file type with the header layout `magic version length checksum value`. The checksum is seeded with the

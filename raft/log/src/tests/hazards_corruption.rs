@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{files::*, *};
 use crate::format::{

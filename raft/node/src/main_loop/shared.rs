@@ -84,7 +84,7 @@ impl QueueLimit {
     fn acquire(&self, reserve: usize) -> bool {
         let max = self.max.saturating_add(reserve);
         let add = |queued| if queued < max { Some(queued + 1) } else { None };
-        let has_room = self.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let has_room = self.queued.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if !has_room {
             self.rejected.fetch_add(1, Ordering::Relaxed);
         }

@@ -1,6 +1,6 @@
 //! Tests with failure detectors that exchange server heartbeats step by step.
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use super::*;

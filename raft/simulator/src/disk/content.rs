@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use rand::Rng;
+use rand::RngExt as _;
 use rand_pcg::Pcg64Mcg;
 
 use super::{

@@ -6,7 +6,7 @@ use quorate::{
     log::{DiskLog, DiskStorage, OpenError},
 };
 use quorate_simulator::disk::SimulatedFileSystem;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 use slog::{Discard, Logger, o};
 

@@ -5,7 +5,7 @@ use std::env;
 pub(crate) use harness::replay::seeds;
 use harness::replay::{self, number_from_environment};
 use quorate_simulator::disk::{SimulatedFileSystem, Unsynced};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{

@@ -4,7 +4,7 @@ use quorate::{
     NodeId,
     consensus::{Entry, EntryId, HardState, LogIndex, MajorityConfig, Membership, Snapshot},
 };
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use crate::model::{Action, State, Write, unique_bytes};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use harness::replay::{self, number_from_environment};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
 /// The corpus of one fuzz target. Each input reaches code that no other one reaches.

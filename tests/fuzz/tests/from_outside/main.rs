@@ -7,12 +7,6 @@
 //! `QUORATE_CASES` sets the number of inputs. To reproduce a failure, set `QUORATE_SEED` to a seed or
 //! `QUORATE_INPUT` to an input file. Either one also prints every call.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test should fail at once if an assumption is wrong"
-)]
-
 mod disks;
 mod found;
 mod inputs;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use interop::{Cluster, Program, Settings, mixtures};
 use quorate_consensus::{ChangeStep, ConfChange, NodeId, Transition};
-use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_pcg::Pcg64Mcg;
 
 /// A cluster, and the faults that happen to it.

@@ -1,5 +1,4 @@
 //! The crash test binary, which also runs as each server process. See the library docs for an overview.
-#![expect(clippy::print_stdout, reason = "this program prints a report")]
 
 use std::{alloc::System, env, path::Path, process::ExitCode};
 

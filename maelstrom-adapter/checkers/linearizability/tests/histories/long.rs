@@ -38,7 +38,7 @@ fn correct_history(clients: usize, length: usize, pending_one_in: u64) -> Vec<Op
         if let (Write(value) | Swap(_, value), true) = (action, has_effect) {
             state = value;
         }
-        let answer = Some(ms(answer)).filter(|_| !is_pending);
+        let answer = if is_pending { None } else { Some(ms(answer)) };
         history.push(Operation { client, call: ms(call), answer, action });
     }
     history

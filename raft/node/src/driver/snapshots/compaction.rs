@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, ops::RangeInclusive, time::Duration};
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use crate::{

@@ -111,14 +111,14 @@ impl SharedGuard {
         // The first caller to find the guard expired also revokes it. Otherwise a late follower response
         // could renew a guard that was already reported as expired.
         let end = |until| (now >= until).then_some(ENDED);
-        self.until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, end).is_err()
+        self.until.try_update(Ordering::Relaxed, Ordering::Relaxed, end).is_err()
     }
 
     /// Extends the guard. Returns `false` if it has already ended.
     pub(crate) fn renew(&self, until: Duration) -> bool {
         let until = nanoseconds(until);
         let prolong = |before: u64| (before != ENDED).then_some(until.max(before));
-        self.until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, prolong).is_ok()
+        self.until.try_update(Ordering::Relaxed, Ordering::Relaxed, prolong).is_ok()
     }
 
     pub(crate) fn end(&self) {

@@ -4,7 +4,7 @@ mod servers;
 
 use std::time::Duration;
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use self::servers::{ELECTION_TICKS, Servers};

@@ -1,6 +1,6 @@
 //! Tests for the placement table: group names, IDs and replica placement.
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg32;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests which sessions and responses are evicted when the table is full.
 
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use super::{

@@ -236,7 +236,7 @@ fn running_server_retries_opening_a_state_after_descriptor_exhaustion() {
     let directory = tempfile::tempdir().unwrap();
     let failures = AtomicU32::new(2);
     let state = OnDisk::new(move |directory: &Path| {
-        match failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) {
+        match failures.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) {
             Ok(_) => Err(crate::env::out_of_descriptors_error().into()),
             Err(_) => Lines::open(directory),
         }

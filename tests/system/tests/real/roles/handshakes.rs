@@ -61,7 +61,10 @@ fn greet_with_certificate(address: &str, authority: &Authority, role: Role, hell
     let ([certificate, key], mut roots) = (authority.issue(role, 3000), rustls::RootCertStore::empty());
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     roots.add(parse(&authority.certificate)).unwrap();
-    let config = rustls::ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(
+    #[expect(deprecated, reason = "the servers use ring too")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = builder.unwrap().with_root_certificates(roots).with_client_auth_cert(
         vec![parse(&certificate)],
         PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
     );

@@ -54,7 +54,8 @@ fn snapshot_without_its_data_is_dropped_until_the_transport_is_fixed() {
         });
         nodes.take(N3).stop().unwrap();
         let count = eventually("the log is compacted", || {
-            Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_created >= 3)
+            let count = nodes.apply(N1, "x");
+            (nodes.status(N1).counters.snapshots_created >= 3).then_some(count)
         });
         let log = Log::default();
         let journal = Journal::default();

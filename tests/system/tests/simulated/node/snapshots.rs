@@ -23,7 +23,8 @@ fn short_log(nodes: &mut Nodes) {
 /// Applies commands until node 1 has made three snapshots. Returns their number.
 fn apply_until_compacted(nodes: &Nodes) -> usize {
     eventually("the log is compacted", || {
-        Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_created >= 3)
+        let count = nodes.apply(N1, "x");
+        (nodes.status(N1).counters.snapshots_created >= 3).then_some(count)
     })
 }
 

@@ -140,7 +140,7 @@ fn relay(target: SocketAddr, corruption: Arc<AtomicU32>) -> String {
         while let Ok(count @ 1..) = from.read(&mut piece) {
             // A longer length in the header of a frame would be noticed only when that many bytes have come.
             let take = |left: u32| left.checked_sub(1).filter(|_| passed >= 64 && count > 9);
-            if corruption.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+            if corruption.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                 piece[count - 1] ^= 0x10;
             }
             passed += count;

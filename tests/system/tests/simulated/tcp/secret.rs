@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

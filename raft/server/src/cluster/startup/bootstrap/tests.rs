@@ -1,6 +1,6 @@
 //! Bootstrap tests: no matter which messages or data are lost, at most one cluster is created.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_pcg::Pcg64;
 
 use super::*;
