@@ -264,14 +264,14 @@ impl SessionState {
             let command = SessionCommand::encode_apply(SessionId::NONE, 1, 1, true, payload);
             return Some((CommandBatch::new(Content::DryRun(number), Attempt::Retry), vec![command]));
         }
+        if self.is_paused {
+            return None;
+        }
         self.close_gaps();
         while !self.window.is_full()
             && let Some(number) = self.backlog.pop()
         {
             self.enter_window(number);
-        }
-        if self.is_paused {
-            return None;
         }
         if awaits_decision && self.window.is_empty() {
             self.abandon();
@@ -299,7 +299,7 @@ impl SessionState {
     /// Gives the commands in the window new, consecutive sequence numbers, because each gap costs a round trip. This is
     /// safe only if none of them can be applied under its old number.
     fn close_gaps(&mut self) {
-        if self.is_paused || self.window.in_flight() > 0 || !self.window.has_gap() {
+        if self.window.in_flight() > 0 || !self.window.has_gap() {
             return;
         }
         let numbers = self.window.ready();

@@ -559,3 +559,13 @@ fn large_commands_wait_while_64_mib_are_in_flight() {
     let _calls = [(); 10].map(|()| call_async(&session, &command));
     assert_eq!([remote.release(), remote.release()], [8, 2]);
 }
+
+#[test]
+fn commands_that_time_out_in_a_paused_window_are_not_replaced_from_the_backlog() {
+    let (remote, session) = open(4);
+    pause_for_long(&session);
+    remote.events.lock().push_back(Event::NoLeader);
+    let mut calls = [(); 12].map(|()| call_async(&session, "command"));
+    let failed = calls.iter_mut().map(|call| call.wait(Duration::ZERO)).filter(Result::is_err).count();
+    assert_eq!(failed, 4);
+}
