@@ -126,17 +126,16 @@ async fn propose(
     use RejectionReason::{UnknownCommand, VersionPending};
     let count = commands.len();
     let out_of_order = Some(SessionResponse::Rejected(SessionRejection::OutOfOrder));
-    // An unsupported command is still rejected, so that the client learns of all of them in one round trip.
-    if Position::of(&commands).is_some_and(|first| replica.gaps.on_batch(first))
-        && replica.supports(&commands)
-    {
-        return rpc::Propose::encode(Ok(vec![out_of_order; count]));
-    }
     let mut replies = Vec::new();
     while !commands.is_empty() {
         let rest = commands.split_off(commands.len().min(permit.control.max_commands));
         let part = std::mem::replace(&mut commands, rest);
         let first = Position::of(&part);
+        // An unsupported command is still rejected, so that the client learns of all of them in one round trip.
+        if first.is_some_and(|first| replica.gaps.on_batch(first)) && replica.supports(&part) {
+            replies.resize(count, out_of_order);
+            break;
+        }
         let outcome = propose_part(replica, pool, part, permit, max_bytes).await;
         let mut is_gap = false;
         if let Outcome::Rejected(Rejection { reason: UnknownCommand | VersionPending, .. }) = outcome
