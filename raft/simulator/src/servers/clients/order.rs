@@ -2,7 +2,7 @@
 //!
 //! The [history](crate::servers::history) checks the order of commands whose replies never arrive.
 
-use quorate::{CallError, Consistency};
+use quorate::{CallError, Consistency, internals::env::Instant};
 
 use super::Caller;
 use crate::{
@@ -33,8 +33,11 @@ impl Caller {
             }
         }
         let mut previous = View::default();
+        // The requests share one timeout, so that a pipeline takes no longer than any other step.
+        let sent = Instant::now();
         for (outstanding, is_command) in requests {
-            let Ok(view) = caller.wait(outstanding) else { continue };
+            let time_left = caller.timeout.saturating_sub(sent.elapsed());
+            let Ok(view) = caller.with_timeout(time_left).wait(outstanding) else { continue };
             let least = previous.position + u64::from(is_command);
             let is_comparable = view.origin == previous.origin && !view.is_foreign;
             self.report(ensure(!is_comparable || view.position >= least, ORDER, || {
