@@ -1,11 +1,13 @@
 //! The commands that wait for room in the [window](super::window).
 //!
-//! Every second slot goes to the handles in turn, so that one with a long backlog delays another by about one window.
-//! The other slots go to the oldest commands, because one handle may serve more callers than all its siblings together.
+//! The handles take turns, so that one with a long backlog delays another by about one window. A turn takes up to one
+//! batch, whose replies then wake few threads. After each turn, as many of the oldest commands follow, because one
+//! handle may serve more callers than all its siblings together.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::fifo::FifoId;
+use crate::protocol::BATCH_MAX;
 
 #[derive(Default)]
 pub(super) struct Backlog {
@@ -13,9 +15,12 @@ pub(super) struct Backlog {
     handles: BTreeMap<u64, FifoId>,
     /// The numbers of each handle's commands.
     commands: BTreeMap<FifoId, BTreeSet<u64>>,
-    /// The keys of `commands`, in round-robin order.
+    /// The keys of `commands`, in round-robin order. It is the first one's turn.
     turns: VecDeque<FifoId>,
-    took_oldest: bool,
+    /// How many commands the current turn has taken.
+    taken: usize,
+    /// How many of the oldest commands go before the current turn.
+    oldest_due: usize,
 }
 
 impl Backlog {
@@ -32,29 +37,38 @@ impl Backlog {
     }
 
     pub(super) fn remove(&mut self, number: u64) {
-        if let Some(numbers) = self.handles.remove(&number).and_then(|handle| self.commands.get_mut(&handle))
+        if let Some(handle) = self.handles.remove(&number)
+            && let Some(numbers) = self.commands.get_mut(&handle)
         {
             numbers.remove(&number);
         }
     }
 
     pub(super) fn pop(&mut self) -> Option<u64> {
-        self.took_oldest = !self.took_oldest;
-        let oldest = self.handles.keys().next().copied();
-        let number = if self.took_oldest && oldest.is_some() { oldest } else { self.take_turn() }?;
-        self.remove(number);
-        Some(number)
-    }
-
-    /// Returns the oldest command of the handle whose turn it is, and forgets the handles before it that have none.
-    fn take_turn(&mut self) -> Option<u64> {
         loop {
-            let handle = self.turns.pop_front()?;
-            if let Some(&number) = self.commands.get(&handle).and_then(BTreeSet::first) {
-                self.turns.push_back(handle);
+            if self.oldest_due > 0
+                && let Some(&number) = self.handles.keys().next()
+            {
+                self.oldest_due -= 1;
+                self.remove(number);
                 return Some(number);
             }
-            self.commands.remove(&handle);
+            let handle = *self.turns.front()?;
+            let numbers = self.commands.get_mut(&handle)?;
+            if self.taken < BATCH_MAX
+                && let Some(number) = numbers.pop_first()
+            {
+                self.taken += 1;
+                self.handles.remove(&number);
+                return Some(number);
+            }
+            self.turns.pop_front();
+            if numbers.is_empty() {
+                self.commands.remove(&handle);
+            } else {
+                self.turns.push_back(handle);
+            }
+            self.oldest_due = std::mem::take(&mut self.taken);
         }
     }
 }

@@ -92,6 +92,9 @@ impl<S: State> Group<S> {
         let is_ordered = self.submitter.fifo().is_some();
         let (consistency, min_index) = match self.reads.consistency {
             Consistency::Local if is_ordered => (Consistency::Sequential, None),
+            Consistency::AtLeast(index) if is_ordered && self.session.queue.watermark.has_seen(index) => {
+                (Consistency::Linearizable, None)
+            }
             Consistency::AtLeast(index) if is_ordered => (Consistency::Sequential, Some(index)),
             consistency => (consistency, None),
         };

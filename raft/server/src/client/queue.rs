@@ -62,7 +62,7 @@ pub(super) type CommandReceiver = oneshot::Receiver<CommandResult>;
 /// Sends requests to one group and retries them until they complete.
 pub(super) struct RequestQueue {
     pub(super) route: Arc<dyn Route>,
-    watermark: ReadWatermark,
+    pub(super) watermark: ReadWatermark,
     /// See [`CloseBarrier`].
     barrier: Weak<LatchGuard>,
     state: Mutex<QueueState>,
@@ -272,7 +272,7 @@ impl RequestQueue {
             (Some(min), Consistency::AtLeast(seen)) => {
                 batch.options.consistency = Consistency::AtLeast(seen.max(min));
             }
-            (Some(min), _) => batch.is_barrier = !open.has_seen(min),
+            (Some(_), _) => batch.is_barrier = true,
         }
         if batch.first().waits {
             let queue = Arc::clone(self);

@@ -25,14 +25,12 @@ pub(super) struct OpenRead {
     pub(super) consistency: Consistency,
 }
 
-impl OpenRead {
-    /// Returns whether the entry at `index` is known to be committed, so that a linearizable read sees it.
-    pub(super) const fn has_seen(&self, index: LogIndex) -> bool {
-        index.0 <= self.before.index
-    }
-}
-
 impl ReadWatermark {
+    /// Returns whether the entry at `index` is known to be committed, so that a linearizable read sees it.
+    pub(super) fn has_seen(&self, index: LogIndex) -> bool {
+        index.0 <= self.0.lock().index
+    }
+
     /// Starts a read.
     pub(super) fn begin(&self, consistency: Consistency) -> OpenRead {
         let before = *self.0.lock();

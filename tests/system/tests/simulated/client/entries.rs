@@ -150,7 +150,7 @@ fn handle_waits_for_one_window_of_its_siblings_backlog() {
         let siblings = [server.ordered().call_async(add("a")), server.call_async(add("a"))];
         drop(hold);
         let positions = wait_for_all(siblings);
-        assert!(positions.iter().all(|position| *position <= 1_024 + 6), "{positions:?}");
+        assert!(positions.iter().all(|position| *position <= 1_024 + 2 * 64 + 3), "{positions:?}");
         assert!(wait_for_all(backlog).is_sorted());
     });
 }
