@@ -1,7 +1,5 @@
 //! Tests the example on a single database, in simulated clusters, and with real processes that get killed.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod batches;
 mod import;
 mod locks;
