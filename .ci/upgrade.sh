@@ -30,8 +30,11 @@ build() (
     for name in quorate quorate_examples serde; do
         libraries+=(--extern "$name=$(grep -oEm1 "[^\"]*/lib$name(-[0-9a-f]+)?\.rlib" <<<"$artifacts")")
     done
+    for name in "${output%/examples}"/build/*/*/out; do
+        libraries+=(-L "dependency=$name")
+    done
     for name in "${@:2}"; do
-        "${compiler[@]}" --edition 2024 -L "$output/../deps" "${libraries[@]}" --out-dir "$output" "$root/.ci/$name.rs"
+        "${compiler[@]}" --edition 2024 "${libraries[@]}" --out-dir "$output" "$root/.ci/$name.rs"
     done
 )
 
