@@ -35,8 +35,8 @@ use crate::{
 /// command that takes longer than the timeout to transmit would be retried forever.
 const BYTES_PER_TICK: usize = 8 << 10;
 
-/// Upper bound on the per-command overhead of the log entry and timestamp.
-const ENTRY_BYTES: usize = 64;
+/// Upper bound on the per-command overhead of the log entry, with its timestamp or the ID of a forwarded command.
+const ENTRY_BYTES: usize = 65;
 
 /// One or more commands that a client proposed together.
 pub(crate) struct Proposal {
@@ -373,4 +373,18 @@ fn forwarded_bytes(envelope: &Envelope) -> usize {
 fn reject_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {
     context.counters.requests_rejected += 1;
     proposal.waiter.fail(Outcome::rejected(RejectionReason::Busy, raw.leader()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{ForwardId, NodeId};
+
+    /// Otherwise a follower would release a held batch too early, and reject it as busy.
+    #[test]
+    fn estimated_size_covers_a_forwarded_command() {
+        let mut forwarded = consensus::Proposal::command(Bytes::new());
+        forwarded.context = ForwardId { origin: NodeId(1), sequence: 1 }.to_context();
+        assert!(forwarded.size() <= ENTRY_BYTES, "{} bytes", forwarded.size());
+    }
 }
