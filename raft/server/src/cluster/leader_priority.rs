@@ -15,10 +15,7 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, membership::desired_members,
-    reconciler::Ticker,
-};
+use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     admin::VoterHealth,
     consensus::NodeId,
@@ -148,7 +145,7 @@ impl PriorityController {
                 continue;
             }
             for replica in self.replicas.all().iter().filter(|replica| replica.leads()) {
-                let desired = desired_members(&metadata, replica.group).unwrap_or_default();
+                let desired = metadata.desired_members(replica.group).unwrap_or_default();
                 if let Some(node) = desired.wanted().find(|node| ServerId::of(*node) == server) {
                     let replaced = replica.node.status().core.replaced_leader;
                     candidates.entry(server).or_default().push(Candidate {

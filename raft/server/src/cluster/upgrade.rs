@@ -15,10 +15,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, membership::desired_members,
-    reconciler::Ticker,
-};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker};
 use crate::{
     consensus::NodeId,
     group::GroupId,
@@ -100,7 +97,7 @@ impl Upgrader {
         for group in groups {
             // Include joining servers. They have already passed the version check for joining, which is not
             // repeated for the new version.
-            let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
+            let desired = self.metadata.snapshot().desired_members(group).unwrap_or_default();
             for node in desired.all() {
                 servers.entry(ServerId::of(node)).or_default().push(group);
             }

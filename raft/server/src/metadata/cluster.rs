@@ -6,10 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ServerId,
     initial_members::InitialMembers,
     members::{MemberChange, MemberReply, MemberTable},
-    placement::{GroupChange, GroupReply, PlacementTable},
+    placement::{ForceNewCluster, GroupChange, GroupReply, PlacementTable},
 };
 use crate::{
     group::{GroupId, METADATA_NAME},
@@ -32,21 +31,6 @@ pub(crate) enum MetadataCommand {
     Members(MemberChange),
     Groups(GroupChange),
     ForceNewCluster(ForceNewCluster),
-}
-
-/// Converts a cluster's metadata for a new cluster that is restored from it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct ForceNewCluster {
-    /// The old cluster's ID.
-    pub(crate) predecessor: u64,
-    /// The first server's node ID.
-    pub(crate) node: ServerId,
-    /// The first server's directory ID.
-    pub(crate) dir_id: u64,
-    /// Command timestamp in milliseconds since 1970. The epochs of new groups start from it.
-    pub(crate) clock_ms: u64,
-    /// The groups to keep, as inclusive ID ranges. All other groups are removed.
-    pub(crate) groups: Vec<(GroupId, GroupId)>,
 }
 
 /// The reply to a [`MetadataCommand`].

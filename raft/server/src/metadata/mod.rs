@@ -8,6 +8,7 @@
 
 mod address;
 mod cluster;
+mod desired_members;
 mod initial_members;
 mod members;
 mod placement;
@@ -15,9 +16,10 @@ mod server_id;
 
 pub(crate) use self::{
     address::OptionalAddress,
-    cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
+    cluster::{ClusterMetadata, MetadataCommand, MetadataReply},
+    desired_members::DesiredMembers,
     initial_members::{InitialMember, InitialMembers, MemberInfo, Nonce},
     members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
-    placement::{GroupChange, GroupReply, Placement, Skip},
+    placement::{ForceNewCluster, GroupChange, GroupReply, Placement, Skip},
     server_id::ServerId,
 };

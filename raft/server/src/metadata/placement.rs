@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::group::Placement;
-use super::{ServerId, cluster::ForceNewCluster};
+pub(crate) use self::group::{Placement, Skip};
+use super::ServerId;
 use crate::{
     consensus::NodeId,
     group::{GroupId, replica_on},
@@ -88,17 +88,19 @@ pub(crate) enum GroupChange {
     EndSkipRound { group: GroupId, round: u64 },
 }
 
-/// The decision to skip a command: see [`failure`](crate::replica::failure).
+/// Converts a cluster's metadata for a new cluster that is restored from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Skip {
-    pub(crate) group: GroupId,
-    pub(crate) index: u64,
-    /// The skip round in which the promises were given. All replicas of this
-    /// [generation](Placement::generation) have promised, except those in `left`.
-    pub(crate) round: u64,
-    pub(crate) generation: u64,
-    /// Replicas that were being removed, and are no longer members.
-    pub(crate) left: Vec<NodeId>,
+pub(crate) struct ForceNewCluster {
+    /// The old cluster's ID.
+    pub(crate) predecessor: u64,
+    /// The first server's node ID.
+    pub(crate) node: ServerId,
+    /// The first server's directory ID.
+    pub(crate) dir_id: u64,
+    /// Command timestamp in milliseconds since 1970. The epochs of new groups start from it.
+    pub(crate) clock_ms: u64,
+    /// The groups to keep, as inclusive ID ranges. All other groups are removed.
+    pub(crate) groups: Vec<(GroupId, GroupId)>,
 }
 
 /// The result of a [`GroupChange`].
@@ -135,16 +137,6 @@ impl PlacementTargets {
     /// Returns whether `server` is a member that is not being removed.
     fn contains(&self, server: ServerId) -> bool {
         self.voters.contains(&server) || self.joining.contains_key(&server) || self.learners.contains(&server)
-    }
-}
-
-/// Returns the default number of replicas of a group. More than five replicas only make a group slower, and
-/// an even number tolerates no more failures than the odd number below it.
-const fn replicas_for(servers: usize) -> usize {
-    match servers {
-        0..=2 => servers,
-        3..=4 => 3,
-        _ => 5,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     io::{self, ErrorKind},
     mem,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -11,13 +11,12 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Shared,
-    admission::Charge,
-    requests::{NextStep, Requests},
+    admission::{AdmissionControl, Charge},
+    requests::{NextStep, Requests, Service},
 };
 use crate::{
     env::Instant,
-    health::event,
+    health::{Conditions, event},
     protocol::{
         self, AdminRequest, ErrorResponse, NOTICE_ID, PeerRequest, QUIET_PONGS, Request, Response,
         SERVER_IDLE_TIMEOUT,
@@ -53,6 +52,15 @@ const PIECE_BYTES: usize = 60 << 10;
 
 /// Under memory pressure, a connection may be closed if it takes longer than this to transfer a message.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+/// State shared by all of a server's connections.
+pub(super) struct Shared {
+    pub(super) service: Arc<dyn Service>,
+    pub(super) control: Arc<AdmissionControl>,
+    /// The maximum request size.
+    pub(super) max_bytes: usize,
+    pub(super) conditions: Conditions,
+}
 
 /// The server side of a client connection.
 pub(super) struct Connection {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{
     admission::{Permit, RequestKind, Throttle},
-    requests::NextStep,
+    requests::{HEAD_BYTES, NextStep},
 };
 use crate::{
     client::{ConnectionPool, ForwardedBatch, Forwarder},
@@ -28,9 +28,6 @@ use crate::{
     task::{timeout, until},
     util::oneshot,
 };
-
-/// The maximum size of a response, excluding application data.
-pub(super) const HEAD_BYTES: usize = 64;
 
 /// The time limit for a batch of reads, which run back to back. The client must retry any remaining reads,
 /// each as a separate request.

@@ -12,9 +12,8 @@ use std::{
 use slog::{debug, error};
 
 use super::{
-    Shared,
     admission::Throttle,
-    connection::{Connection, Next},
+    connection::{Connection, Next, Shared},
     requests::Requests,
     wakeups::Wakeups,
 };

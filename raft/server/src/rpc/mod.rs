@@ -23,7 +23,6 @@ mod connection;
 mod downloads;
 mod group_service;
 mod io_thread;
-
 mod requests;
 mod service;
 mod wakeups;
@@ -38,11 +37,14 @@ use std::{
     time::Duration,
 };
 
-use self::io_thread::{IoThread, Queue};
 pub(crate) use self::{
     admission::AdmissionControl,
     requests::Service,
     service::{Dispatcher, RpcService},
+};
+use self::{
+    connection::Shared,
+    io_thread::{IoThread, Queue},
 };
 use crate::{
     env::thread,
@@ -64,15 +66,6 @@ pub(crate) struct RpcServer {
     /// A counter that selects the thread for the next connection.
     next: AtomicUsize,
     shared: Arc<Shared>,
-}
-
-/// State shared by all of a server's connections.
-struct Shared {
-    service: Arc<dyn Service>,
-    control: Arc<AdmissionControl>,
-    /// The maximum request size.
-    max_bytes: usize,
-    conditions: Conditions,
 }
 
 impl RpcServer {

@@ -13,10 +13,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind, Turn},
-    group_service::HEAD_BYTES,
-};
+use super::admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind, Turn};
 use crate::{
     env::Instant,
     group::GroupId,
@@ -24,6 +21,9 @@ use crate::{
     task::{BoxFuture, TaskSet},
     tcp::internals::frame::{self, Kind},
 };
+
+/// The maximum size of a response, excluding application data.
+pub(super) const HEAD_BYTES: usize = 64;
 
 /// The memory overhead per in-flight request, on top of its own size.
 const REQUEST_OVERHEAD: usize = 2 << 10;

@@ -10,8 +10,8 @@ use std::{
 use super::{
     admission::RequestKind,
     downloads::Downloads,
-    group_service::{self, HEAD_BYTES},
-    requests::{NextStep, Service},
+    group_service,
+    requests::{HEAD_BYTES, NextStep, Service},
 };
 use crate::{
     admin::LocalServer,

@@ -4,10 +4,11 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use slog::warn;
 
-use super::{Server, builder::Settings, repair::Discard, shutdown::Threads};
+use super::{Server, builder::Settings, shutdown::Threads};
 use crate::{
     client::LocalGroup,
     cluster::{EventLog, MetadataStore, Peers, Services},
+    consensus::{Envelope, NodeId, SnapshotStatus},
     data_dir::{DataDir, Skips},
     env::{net::resolve, sync::Mutex, thread},
     error::ServerError,
@@ -24,6 +25,7 @@ use crate::{
     rpc::{AdmissionControl, RpcServer, RpcService},
     state::State,
     tcp::{Identity, TcpError, TcpTransport, internals::TransportExt as _},
+    transport::Inbox,
     util::{latch::LatchGuard, resource_errors::is_exhausted},
 };
 
@@ -268,6 +270,17 @@ impl StartingServer {
             }
         }
     }
+}
+
+/// Drops incoming messages for the metadata group's node until that node starts.
+struct Discard;
+
+impl Inbox for Discard {
+    fn deliver(&self, _envelope: Envelope) {}
+
+    fn report_unreachable(&self, _node: NodeId) {}
+
+    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
 }
 
 pub(super) fn resolve_listen_address(address: &str) -> Result<Vec<SocketAddr>, ServerError> {

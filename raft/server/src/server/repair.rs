@@ -6,7 +6,6 @@ use super::assembly::{Components, StartingServer};
 use crate::{
     client::expand_seeds,
     cluster::{RemotePeers, discover},
-    consensus::{Envelope, NodeId, SnapshotStatus},
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,
@@ -14,23 +13,11 @@ use crate::{
     log::internals::LogRepair as _,
     repair::{RepairState, Repairer},
     task::block_on,
-    transport::Inbox,
     util::backoff::BackoffRange,
 };
 
 /// The backoff before the other servers are asked again.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(1) };
-
-/// Drops incoming messages for the metadata group's node until that node starts.
-pub(super) struct Discard;
-
-impl Inbox for Discard {
-    fn deliver(&self, _envelope: Envelope) {}
-
-    fn report_unreachable(&self, _node: NodeId) {}
-
-    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
-}
 
 impl StartingServer {
     /// Blocks until both `group` and the metadata group are free of corruption. The metadata group is

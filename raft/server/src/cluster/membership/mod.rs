@@ -7,8 +7,8 @@ mod task;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+pub(super) use self::catch_up::CatchUp;
 use self::task::{MembershipTask, is_metadata_converging};
-pub(super) use self::{catch_up::CatchUp, task::desired_members};
 use super::{MetadataStore, Peers, Services, reconciler::Ticker};
 use crate::{
     env::Instant,
@@ -66,7 +66,8 @@ impl MembershipController {
                 let is_due = !changes.contains(group)
                     && retries.get(&group).is_none_or(|(due, _)| *due <= Instant::now());
                 if let Some(replica) = self.replicas.get(group).filter(|replica| is_due && replica.leads()) {
-                    changes.spawn(group, Box::pin(MembershipTask::new(self, replica).run()));
+                    let task = MembershipTask::new(&self.metadata, &self.peers, &self.config, replica);
+                    changes.spawn(group, Box::pin(task.run()));
                 }
             }
             for (group, end) in ticker.tick_with(&mut changes).await {

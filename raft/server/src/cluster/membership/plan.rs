@@ -6,21 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::consensus::{Membership, NodeId};
-
-/// The members that a group should have according to the metadata.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(in crate::cluster) struct DesiredMembers {
-    /// Required voters. No other voter is removed until all of these are promoted.
-    pub(super) voters: Vec<NodeId>,
-    /// Replicas to promote once they are ready. No other change waits for them.
-    pub(super) joining: Vec<NodeId>,
-    /// Permanent learners, which are added even if they are not running. A voter listed here is demoted
-    /// instead of removed.
-    pub(super) learners: Vec<NodeId>,
-    /// Voters that must not be removed yet.
-    pub(super) kept: Vec<NodeId>,
-}
+use crate::{
+    consensus::{Membership, NodeId},
+    metadata::DesiredMembers,
+};
 
 /// The leader's observations of the replicas.
 #[derive(Default)]
@@ -46,16 +35,6 @@ pub(super) enum Step {
 }
 
 impl DesiredMembers {
-    /// Returns all replicas that should become voters.
-    pub(in crate::cluster) fn wanted(&self) -> impl Iterator<Item = NodeId> {
-        self.voters.iter().chain(&self.joining).copied()
-    }
-
-    /// Returns all replicas that should be members.
-    pub(in crate::cluster) fn all(&self) -> impl Iterator<Item = NodeId> {
-        self.wanted().chain(self.learners.iter().copied())
-    }
-
     /// Returns a copy of the desired members in which outgoing voters that are down can be removed
     /// immediately. Outgoing voters that are running still stay until their replacements are promoted.
     pub(super) fn without_waiting(&self, membership: &Membership, observed: &Observed) -> Self {

@@ -7,9 +7,8 @@ use std::{
 };
 
 use super::{
-    MembershipController,
     catch_up::CatchUp,
-    plan::{DesiredMembers, Observed, Step},
+    plan::{Observed, Step},
 };
 use crate::{
     cluster::{
@@ -19,7 +18,10 @@ use crate::{
     },
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::GroupId,
-    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand, ServerId},
+    metadata::{
+        ClusterMetadata, DesiredMembers, GroupChange, Member, MemberChange, MemberState, MetadataCommand,
+        ServerId,
+    },
     node::{Outcome, RequestError, internals::HandleExt as _},
     protocol::rpc,
     replica::{GroupConfig, Replica},
@@ -29,31 +31,6 @@ use crate::{
 
 /// A learner that lags by more committed entries than this is not promoted, because it could delay commits.
 const LAG_MAX: u64 = 4_096;
-
-/// Returns a group's desired members, or `None` if the group does not exist.
-pub(in crate::cluster) fn desired_members(
-    metadata: &ClusterMetadata,
-    group: GroupId,
-) -> Option<DesiredMembers> {
-    if group != GroupId::METADATA {
-        let placement = metadata.groups.group(group)?;
-        let voters = placement.members.clone();
-        let learners = placement.learners.clone();
-        return Some(DesiredMembers { voters, learners, ..Default::default() });
-    }
-    let members = &metadata.members;
-    // A server stops as soon as it learns of its removal, so a leaving server stays in the metadata group
-    // until its other replicas have moved away. It stays only as a learner, because it may be dead. Even a
-    // server that was taken over stays, because it may come back with the last copy of a group.
-    let leaving = members.in_state(MemberState::Leaving);
-    let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
-    Some(DesiredMembers {
-        voters: members.matching(Member::is_voter).map(ServerId::node_id).collect(),
-        joining: members.matching(Member::awaits_vote).map(ServerId::node_id).collect(),
-        learners: members.learners().chain(leaving).map(ServerId::node_id).collect(),
-        kept: Vec::new(),
-    })
-}
 
 /// Returns the metadata commands that mark pending changes as complete, for those changes that `membership`
 /// already reflects.
@@ -85,7 +62,7 @@ fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Members
 /// Returns whether the metadata leader has pending work, assuming that `metadata` is up to date.
 pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Membership) -> bool {
     let step = |desired: DesiredMembers| desired.next_step(membership, &Observed::default());
-    desired_members(metadata, GroupId::METADATA).map(step) != Some(Step::Done)
+    metadata.desired_members(GroupId::METADATA).map(step) != Some(Step::Done)
         || !done_changes(metadata, GroupId::METADATA, membership).is_empty()
 }
 
@@ -124,7 +101,9 @@ pub(super) struct MembershipTask<'a> {
 
 impl<'a> MembershipTask<'a> {
     pub(super) fn new(
-        MembershipController { metadata, peers, config, .. }: &'a MembershipController,
+        metadata: &'a MetadataStore,
+        peers: &'a Peers,
+        config: &'a GroupConfig,
         replica: Arc<Replica>,
     ) -> Self {
         Self { metadata, peers, config, replica, targets: BTreeMap::new(), catch_ups: BTreeMap::new() }
@@ -142,7 +121,7 @@ impl<'a> MembershipTask<'a> {
             let (step, problems) = self.plan(&desired, &status).await;
             // Replan if the desired members changed during the probes. A server that was removed meanwhile
             // has no groups left to catch up in, so it would wrongly appear caught up.
-            if desired_members(&self.metadata.snapshot(), self.replica.group) != Some(desired) {
+            if self.metadata.snapshot().desired_members(self.replica.group) != Some(desired) {
                 continue;
             }
             match step {
@@ -175,7 +154,8 @@ impl<'a> MembershipTask<'a> {
         }
         let found = {
             let metadata = self.metadata.snapshot();
-            desired_members(&metadata, group)
+            metadata
+                .desired_members(group)
                 .map(|desired| (desired, done_changes(&metadata, group, &before.membership)))
         };
         result_of(timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await)?;

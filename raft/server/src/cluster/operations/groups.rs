@@ -12,10 +12,7 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, RejectionCause, Unhealthy, VoterHealth, rejected},
-    cluster::{
-        OPERATION_TIMEOUT, PROBE_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members,
-        upgrade::check_version,
-    },
+    cluster::{OPERATION_TIMEOUT, PROBE_TIMEOUT, RESPONSE_TIMEOUT, upgrade::check_version},
     consensus::{NodeId, TransferError},
     group::GroupId,
     metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
@@ -114,7 +111,7 @@ impl Operations {
         // Rerun the preflight check after a timeout, because the server may have become unhealthy.
         self.metadata
             .retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))?;
-        let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
+        let desired = self.metadata.snapshot().desired_members(group).unwrap_or_default();
         if desired.wanted().any(|voter| self.priority(voter) > self.priority(server.node_id())) {
             warn!(
                 self.conditions.logger(),
@@ -172,7 +169,7 @@ impl Operations {
                 format!("{server} is a read replica, which cannot lead; promote it first"),
             );
         }
-        let desired = desired_members(&self.metadata.snapshot(), group);
+        let desired = self.metadata.snapshot().desired_members(group);
         let desired = desired.ok_or(GroupReply::NoGroup).and_then(|desired| {
             let missing = if group == GroupId::MAIN { GroupReply::NoServer } else { GroupReply::NoReplica };
             desired.wanted().find(|node| ServerId::of(*node) == server).ok_or(missing(server))

@@ -4,7 +4,6 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use slog::Logger;
 
-use super::Watchdog;
 use crate::{
     consensus::StorageError,
     data_dir::{DataDir, MetaFile, Skips},
@@ -54,17 +53,19 @@ pub(super) struct DiskProbe {
 
 impl DiskProbe {
     pub(super) fn new(
-        watchdog: &Watchdog,
         directory: &DataDir,
+        replicas: &Arc<Replicas>,
         runtime: &Arc<Runtime>,
         skips: &Arc<Skips>,
+        status: &Arc<Mutex<DiskStatus>>,
+        logger: &Logger,
     ) -> Self {
         Self {
-            replicas: Arc::clone(&watchdog.replicas),
+            replicas: Arc::clone(replicas),
             runtime: Arc::clone(runtime),
             skips: Arc::clone(skips),
-            status: Arc::clone(&watchdog.disk),
-            logger: watchdog.conditions.logger().clone(),
+            status: Arc::clone(status),
+            logger: logger.clone(),
             files: directory.shared_files(),
             identity: Arc::clone(&directory.identity_file),
             directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),

@@ -169,7 +169,8 @@ impl Watchdog {
         skips: &Arc<Skips>,
         after_check: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
-        let mut probe = DiskProbe::new(&self, directory, runtime, skips);
+        let mut probe =
+            DiskProbe::new(directory, &self.replicas, runtime, skips, &self.disk, self.conditions.logger());
         probe.measure();
         threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
         threads.repeat("quorate-watchdog", CHECK_INTERVAL, move || {

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Skip, replicas_for};
 use crate::{
     consensus::{Membership, NodeId},
-    group::{MAIN_NAME, describe_group, replica_on},
+    group::{GroupId, MAIN_NAME, describe_group, replica_on},
     metadata::ServerId,
     state::InitialState,
     util::list,
@@ -54,6 +53,29 @@ pub(crate) struct Placement {
     pub(crate) skipped: BTreeSet<u64>,
     /// Number of finished attempts to skip a command. A replica's promise is valid for one round.
     pub(crate) skip_round: u64,
+}
+
+/// The decision to skip a command: see [`failure`](crate::replica::failure).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Skip {
+    pub(crate) group: GroupId,
+    pub(crate) index: u64,
+    /// The skip round in which the promises were given. All replicas of this
+    /// [generation](Placement::generation) have promised, except those in `left`.
+    pub(crate) round: u64,
+    pub(crate) generation: u64,
+    /// Replicas that were being removed, and are no longer members.
+    pub(crate) left: Vec<NodeId>,
+}
+
+/// Returns the default number of replicas of a group. More than five replicas only make a group slower, and
+/// an even number tolerates no more failures than the odd number below it.
+const fn replicas_for(servers: usize) -> usize {
+    match servers {
+        0..=2 => servers,
+        3..=4 => 3,
+        _ => 5,
+    }
 }
 
 impl Placement {
