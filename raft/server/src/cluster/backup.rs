@@ -23,7 +23,6 @@ use std::{
     time::Duration,
 };
 
-use super::{COPY_TIMEOUT, MetadataStore, PAUSE_MAX, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services};
 use crate::{
     admin::ClusterStatus,
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
@@ -36,6 +35,7 @@ use crate::{
     node::{Consistency, Export, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
     protocol::{PeerRequest, rpc},
     replica::Replicas,
+    services::{COPY_TIMEOUT, MetadataStore, PAUSE_MAX, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services},
     task::{block_on, sleep, timeout, until},
     util::backoff::BackoffRange,
 };

@@ -37,90 +37,12 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
-mod backup;
-mod discovery;
-mod event_log;
-mod leader_priority;
-mod lifecycle;
-mod membership;
-mod metadata_store;
-mod operations;
-mod peers;
-mod placement;
-pub(crate) mod reconciler;
-mod registration;
-mod repair;
-mod rivals;
-mod skip;
-mod startup;
-mod status;
-mod timing;
-mod upgrade;
-mod verification;
-mod watchdog;
-mod workers;
-
-use std::{sync::Arc, time::Duration};
-
-use self::timing::{
-    CATCH_UP_TIMEOUT, CHECK_INTERVAL, COPY_TIMEOUT, GRACE_PERIOD, OPERATION_TIMEOUT, PAUSE_MAX,
-    PROBE_TIMEOUT, RESPONSE_TIMEOUT,
-};
-pub(crate) use self::{
-    backup::Backups,
-    discovery::{Discovery, discover, serve_announce},
-    event_log::EventLog,
-    leader_priority::PriorityController,
-    lifecycle::Lifecycle,
-    membership::MembershipController,
-    metadata_store::MetadataStore,
-    operations::Operations,
-    peers::Peers,
-    placement::PlacementController,
-    registration::Registrar,
-    repair::{Rebuilder, RemotePeers, RepairSource, Repairs},
-    rivals::{Rival, RivalDetector, find_rival},
-    skip::Skipper,
-    startup::{Join, JoinService},
-    status::Reporter,
-    upgrade::Upgrader,
-    verification::Verifier,
-    watchdog::Watchdog,
-    workers::Workers,
-};
-use crate::{
-    admin::AdminError,
-    env::{Instant, thread},
-    replica::{GroupConfig, Replica, Replicas, Runtime},
-    util::backoff::BackoffRange,
-};
-
-/// The services from which controllers are built.
-pub(crate) struct Services {
-    pub(crate) metadata: Arc<MetadataStore>,
-    pub(crate) replicas: Arc<Replicas>,
-    pub(crate) runtime: Arc<Runtime>,
-    pub(crate) peers: Arc<Peers>,
-    /// The settings of the main group.
-    pub(crate) config: Arc<GroupConfig>,
-}
-
-/// Retries `attempt`, passing it the remaining time, until it returns a result, `replica` stops, or `limit`
-/// elapses.
-fn retry<T>(
-    replica: &Replica,
-    limit: Duration,
-    mut attempt: impl FnMut(Duration) -> Option<Result<T, AdminError>>,
-) -> Result<T, AdminError> {
-    let begin = Instant::now();
-    let mut backoff = BackoffRange::OPERATION.start();
-    loop {
-        if let Some(end) = attempt(limit.saturating_sub(begin.elapsed())) {
-            return end;
-        }
-        if begin.elapsed() >= limit || replica.node.stop_reason().is_some() {
-            return Err(AdminError::Aborted);
-        }
-        thread::sleep(backoff.next());
-    }
-}
+pub(crate) mod backup;
+pub(crate) mod bootstrap;
+pub(crate) mod divergence;
+pub(crate) mod membership;
+pub(crate) mod monitoring;
+pub(crate) mod operations;
+pub(crate) mod repair;
+pub(crate) mod skip;
+pub(crate) mod upgrade;

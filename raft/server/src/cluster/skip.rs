@@ -6,9 +6,6 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use super::{
-    GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker,
-};
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected},
     consensus::{LogIndex, NodeId},
@@ -19,6 +16,7 @@ use crate::{
     node::{Failure, FailureCause, Method},
     protocol::{ErrorResponse, RpcError, rpc},
     replica::{Failures, Replicas, Runtime},
+    services::{GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Ticker},
     task::{TaskSet, block_on, join_all, sleep, timeout},
     util::backoff::BackoffRange,
 };

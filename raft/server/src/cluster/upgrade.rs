@@ -15,7 +15,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker};
 use crate::{
     consensus::NodeId,
     group::GroupId,
@@ -23,6 +22,7 @@ use crate::{
     metadata::{MemberChange, MetadataCommand, ServerId},
     protocol::{VersionSupport, rpc},
     replica::{Replicas, Versions},
+    services::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Ticker},
     sessions::SystemCommand,
     task::{sleep, timeout},
     util::backoff::BackoffRange,

@@ -18,11 +18,12 @@ use super::{
     view::{Status, View},
 };
 use crate::{
-    cluster::{MetadataStore, Reporter},
+    cluster::monitoring::Reporter,
     env::{Instant, random_u64, unix_millis},
     health::Condition,
     metadata::OptionalAddress,
     metrics::{self, Metrics},
+    services::MetadataStore,
     util::text::hide_quoted,
 };
 

@@ -11,7 +11,7 @@ use super::history::{History, Point};
 use crate::{
     NodeId,
     admin::{ClusterStatus, Event, GroupStatus, ServerStatus},
-    cluster::Reporter,
+    cluster::monitoring::Reporter,
     env::unix_millis,
     group::GroupId,
 };

@@ -48,7 +48,7 @@ pub(crate) enum PeerRequest {
     /// little-endian), followed by the states.
     Export(Vec<GroupId>),
     /// Returns [`LogSummaries`] of the server's data for these groups. Like `Entries` and `State`, this
-    /// request is used for [repair](crate::repair) and is served even if the replicas are not running.
+    /// request is used for [repair](crate::cluster::repair) and is served even if the replicas are not running.
     Summaries(Vec<GroupId>),
     /// Requests the entries from `first` to `last`. The response is [`Entries`](super::Response::Entries),
     /// which may contain only a prefix.

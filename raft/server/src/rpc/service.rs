@@ -18,8 +18,13 @@ use crate::{
     backup::{CopyError, Manifest},
     client::{ConnectionPool, Forwarder},
     cluster::{
-        Backups, MetadataStore, Operations, Registrar, RepairSource, Reporter, Skipper, Verifier,
-        serve_announce,
+        backup::Backups,
+        bootstrap::{Registrar, serve_announce},
+        divergence::Verifier,
+        monitoring::Reporter,
+        operations::Operations,
+        repair::RepairSource,
+        skip::Skipper,
     },
     consensus::StorageError,
     env,
@@ -31,6 +36,7 @@ use crate::{
         rpc,
     },
     replica::{MetadataCache, Replicas, Runtime, Versions},
+    services::MetadataStore,
     task::{BoxFuture, block_on},
     util::{blocking_pool::BlockingPool, oneshot},
 };

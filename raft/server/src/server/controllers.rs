@@ -11,15 +11,21 @@ use super::{
 };
 use crate::{
     cluster::{
-        Backups, Discovery, Lifecycle, MembershipController, Operations, PlacementController,
-        PriorityController, Rebuilder, Registrar, Repairs, Reporter, RivalDetector, Services, Skipper,
-        Upgrader, Verifier, Watchdog, reconciler,
+        backup::Backups,
+        bootstrap::{Discovery, Registrar, RivalDetector},
+        divergence::Verifier,
+        membership::{Lifecycle, MembershipController, PlacementController, PriorityController},
+        monitoring::{Reporter, Watchdog},
+        operations::Operations,
+        repair::{Rebuilder, Repairer, Repairs, Scrubber},
+        skip::Skipper,
+        upgrade::Upgrader,
     },
     env::thread,
     metadata::OptionalAddress,
-    repair::{Repairer, Scrubber},
     replica::Stores,
     rpc::Dispatcher,
+    services::{Services, reconciler},
     util::oneshot,
 };
 

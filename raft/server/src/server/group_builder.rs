@@ -8,13 +8,13 @@ use super::{Server, start_argument};
 use crate::{
     admin::AdminError,
     client::{ConnectionPool, LocalGroup},
-    cluster::MetadataStore,
     env::{self, thread_role::ThreadRole},
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{GroupChange, MetadataCommand},
     node::StopReason,
     replica::{CloseReason, GroupConfig, ReplicaFactory, ReplicaSlot, Replicas, named_group_config},
+    services::MetadataStore,
     state::{InitialState, StartArgument, State},
 };
 

@@ -65,7 +65,7 @@ pub use self::{
 use crate::{
     admin::{Admin, GroupStatus, LocalServer, ServerStatus},
     client::{CallError, ConnectionPool, Group, LocalGroup},
-    cluster::{MetadataStore, Reporter},
+    cluster::monitoring::Reporter,
     consensus::NodeId,
     env::{signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,
@@ -73,6 +73,7 @@ use crate::{
     metrics::Metrics,
     node::{Consistency, StopReason},
     replica::{ReplicaFactory, Replicas},
+    services::MetadataStore,
     state::State,
     util::oneshot,
 };

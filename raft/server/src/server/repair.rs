@@ -5,13 +5,15 @@ use std::{collections::BTreeSet, time::Duration};
 use super::assembly::{Components, StartingServer};
 use crate::{
     client::expand_seeds,
-    cluster::{RemotePeers, discover},
+    cluster::{
+        bootstrap::discover,
+        repair::{RemotePeers, RepairState, Repairer},
+    },
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,
     health::{Kind, raise},
     log::internals::LogRepair as _,
-    repair::{RepairState, Repairer},
     task::block_on,
     util::backoff::BackoffRange,
 };

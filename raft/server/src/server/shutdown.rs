@@ -3,12 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    cluster::{Peers, PriorityController, Workers},
+    cluster::membership::PriorityController,
     data_dir::DataDir,
     logging,
     node::{Component, StopReason},
     replica::{Replicas, STOP_TIMEOUT},
     rpc::RpcServer,
+    services::{Peers, Workers},
     util::{latch::Latch, oneshot},
 };
 

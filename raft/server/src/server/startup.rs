@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     client::{ClusterPin, ConnectionPool},
-    cluster::{EventLog, Join, JoinService, Rival, find_rival},
+    cluster::{
+        bootstrap::{Join, JoinService, Rival, find_rival},
+        monitoring::EventLog,
+    },
     data_dir::{DataDir, Stage},
     env::{net::resolve, random_u64, sync::Mutex},
     error::ServerError,

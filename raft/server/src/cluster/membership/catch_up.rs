@@ -9,12 +9,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     admin::{Unhealthy, VoterHealth},
-    cluster::{PROBE_TIMEOUT, Peers},
     env::Instant,
     group::GroupId,
     metadata::{ClusterMetadata, Member, ServerId},
     protocol::{ReplicaProgress, rpc},
     replica::{GroupConfig, MetadataCache},
+    services::{PROBE_TIMEOUT, Peers},
 };
 
 /// Catch-up is complete once a round takes less than this.
@@ -29,7 +29,7 @@ const UNAVAILABLE_TIMEOUTS: u32 = 10;
 
 /// The progress of one server that is catching up.
 #[derive(Default)]
-pub(in crate::cluster) struct CatchUp {
+pub(crate) struct CatchUp {
     /// Number of completed rounds.
     rounds: u32,
     round_start: Option<Instant>,

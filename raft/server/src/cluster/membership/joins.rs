@@ -12,10 +12,10 @@ use slog::warn;
 
 use super::{MembershipController, catch_up::CatchUp};
 use crate::{
-    cluster::{CHECK_INTERVAL, reconciler::Ticker},
     env::Instant,
     group::GroupId,
     metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
+    services::{CHECK_INTERVAL, Ticker},
     task::join_all,
 };
 

@@ -2,19 +2,25 @@
 
 mod catch_up;
 mod joins;
+mod leader_priority;
+mod lifecycle;
+mod placement;
 mod plan;
 mod task;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-pub(super) use self::catch_up::CatchUp;
 use self::task::{MembershipTask, is_metadata_converging};
-use super::{MetadataStore, Peers, Services, reconciler::Ticker};
+pub(crate) use self::{
+    catch_up::CatchUp, leader_priority::PriorityController, lifecycle::Lifecycle,
+    placement::PlacementController,
+};
 use crate::{
     env::Instant,
     group::GroupId,
     health::{Conditions, Kind, raise},
     replica::{GroupConfig, Replicas},
+    services::{MetadataStore, Peers, Services, Ticker},
     task::TaskSet,
     util::backoff::{Backoff, BackoffRange},
 };

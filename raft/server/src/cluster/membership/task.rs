@@ -11,11 +11,7 @@ use super::{
     plan::{Observed, Step},
 };
 use crate::{
-    cluster::{
-        MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
-        metadata_store::UndecodableReply,
-        upgrade::{UnsupportedVersion, check_version},
-    },
+    cluster::upgrade::{UnsupportedVersion, check_version},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::GroupId,
     metadata::{
@@ -25,6 +21,7 @@ use crate::{
     node::{Outcome, RequestError, internals::HandleExt as _},
     protocol::rpc,
     replica::{GroupConfig, Replica},
+    services::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, UndecodableReply},
     task::{any, sleep, timeout},
     util::backoff::BackoffRange,
 };

@@ -3,11 +3,11 @@
 use super::Operations;
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected},
-    cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::LogIndex,
     log::internals::LogRepair as _,
     node::{Outcome, internals::HandleExt as _},
     replica::Replica,
+    services::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT},
     sessions::SessionCommand,
     task::{block_on, join_all, timeout},
 };

@@ -12,12 +12,13 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, RejectionCause, Unhealthy, VoterHealth, rejected},
-    cluster::{OPERATION_TIMEOUT, PROBE_TIMEOUT, RESPONSE_TIMEOUT, upgrade::check_version},
+    cluster::upgrade::check_version,
     consensus::{NodeId, TransferError},
     group::GroupId,
     metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
     node::{Outcome, RejectionReason},
     protocol::{ErrorResponse, RpcError, rpc},
+    services::{OPERATION_TIMEOUT, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     task::{block_on, join_all, timeout},
 };
 

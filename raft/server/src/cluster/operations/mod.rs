@@ -15,7 +15,7 @@ mod servers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Services, Skipper, Watchdog};
+use super::{monitoring::Watchdog, repair::Rebuilder, skip::Skipper};
 use crate::{
     admin::{AdminError, BlockedOn, Operation, RejectionCause, rejected, spawn_operation},
     env::{Instant, sync::Mutex},
@@ -24,6 +24,7 @@ use crate::{
     node::RejectionReason,
     protocol::{AdminCommand, ErrorResponse},
     replica::{GroupConfig, Replicas, Runtime},
+    services::{MetadataStore, OPERATION_TIMEOUT, Peers, Services},
 };
 
 /// Maximum number of concurrent operations, each of which uses a thread.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use super::Operations;
 use crate::{
     admin::{AdminError, BlockedOn, Comparison, RejectionCause, Unhealthy, VoterHealth},
-    cluster::PROBE_TIMEOUT,
     group::{MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
+    services::PROBE_TIMEOUT,
 };
 
 /// Builds an error that names the consequence and the server at fault. Returns `InProgress` if waiting may

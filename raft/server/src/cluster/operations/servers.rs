@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, Unhealthy, VoterHealth, rejected},
-    cluster::{OPERATION_TIMEOUT, membership::CatchUp},
+    cluster::membership::CatchUp,
     group::{MAIN_NAME, METADATA_NAME},
     health::Kind,
     metadata::{
@@ -16,6 +16,7 @@ use crate::{
         MetadataReply, ServerId,
     },
     node::StopReason,
+    services::OPERATION_TIMEOUT,
     task::block_on,
 };
 

@@ -3,10 +3,17 @@
 //! The metadata and main groups are repaired on the thread that starts the server, because startup needs
 //! them. Afterward, a dedicated thread scrubs the log and repairs any corruption.
 
+mod metrics;
 mod peers;
+mod plan;
 mod rebuild;
+mod repairer;
+mod scrubber;
 mod source;
 mod state_copy;
+#[cfg(test)]
+mod tests;
+mod voters;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +22,13 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
-use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, Workers};
+pub(crate) use self::{
+    peers::RemotePeers,
+    rebuild::Rebuilder,
+    repairer::{RepairState, Repairer},
+    scrubber::Scrubber,
+    source::RepairSource,
+};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
@@ -26,8 +38,8 @@ use crate::{
     metadata::ServerId,
     node::internals::HandleExt as _,
     protocol::rpc,
-    repair::{RepairState, Repairer, Scrubber},
     replica::{Replica, Replicas, Runtime},
+    services::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, Workers},
     sessions::SessionCommand,
     task::{block_on, timeout},
 };

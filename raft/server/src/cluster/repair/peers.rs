@@ -8,17 +8,16 @@ use std::{
     time::Duration,
 };
 
-use super::state_copy;
+use super::{plan::Summaries, repairer::Peers, state_copy};
 use crate::{
     client::{Connection, ConnectionPool, expand_seeds},
-    cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
     metadata::ServerId,
     node::Export,
     protocol::{ErrorResponse, RpcError, rpc},
-    repair::{Peers, Summaries},
     replica::MetadataCache,
+    services::PROBE_TIMEOUT,
     task::{block_on, join_all},
 };
 

@@ -1,7 +1,7 @@
 //! Rebuilds a diverged replica from a source replica chosen by the operator.
 //!
 //! The server stops its diverged replica, installs a copy of the source's state as its snapshot (as a
-//! [repair](crate::repair) does), and restarts it. The log and the membership are unchanged. If the copy
+//! [repair](super) does), and restarts it. The log and the membership are unchanged. If the copy
 //! fails, the replica restarts from its own snapshot and log.
 //!
 //! **Precondition: while the replica is stopped, the source can still learn of every commit that the replica
@@ -21,10 +21,7 @@ use slog::info;
 use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected},
-    cluster::{
-        CATCH_UP_TIMEOUT, CHECK_INTERVAL, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers,
-        RESPONSE_TIMEOUT, Services, Verifier, retry,
-    },
+    cluster::divergence::Verifier,
     consensus::{LogIndex, NodeId},
     env::{Instant, thread},
     group::GroupId,
@@ -34,6 +31,10 @@ use crate::{
     node::Export,
     protocol::{AdminCommand, ErrorResponse, RpcError, rpc},
     replica::{Replica, Replicas, Runtime, Suspended},
+    services::{
+        CATCH_UP_TIMEOUT, CHECK_INTERVAL, MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers,
+        RESPONSE_TIMEOUT, Services, retry,
+    },
     task::{block_on, timeout},
 };
 

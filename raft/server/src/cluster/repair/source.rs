@@ -11,7 +11,6 @@ use super::state_copy;
 use crate::{
     admin::AdminError,
     backup::export_of,
-    cluster::{CATCH_UP_TIMEOUT, COPY_TIMEOUT, OPERATION_TIMEOUT, retry},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::{DiskLog, internals::LogRepair as _},
@@ -21,6 +20,7 @@ use crate::{
     },
     protocol::{LogSummaries, ReplicaSummary},
     replica::{MetadataCache, Replica, Replicas, Runtime},
+    services::{CATCH_UP_TIMEOUT, COPY_TIMEOUT, OPERATION_TIMEOUT, retry},
     task::{block_on, timeout},
 };
 

@@ -3,28 +3,28 @@
 use std::time::Duration;
 
 /// Interval for checks and retries that need network or disk I/O.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A server counts as down if it does not respond within this time.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum time for which a backup pauses commands.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(4);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// How long an operation waits for an unhealthy server that may just be starting up.
-pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// How long to wait for a peer's response, or for the outcome of a proposed command.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A rebuild fails if its source does not catch up with the diverged replica within this time.
-pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a backup or repair waits for a replica to provide a copy of its state.
-pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for admin operations. It is generous because a new replica may have to receive a large state.
-pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 const _: () = {
     assert!(

@@ -47,14 +47,14 @@ pub(crate) struct Ticker {
 
 impl Ticker {
     /// Waits for the next tick.
-    pub(super) async fn tick(&self) {
+    pub(crate) async fn tick(&self) {
         let (sender, tick) = oneshot::channel();
         self.waiters.borrow_mut().push(sender);
         tick.await;
     }
 
     /// Waits for the first tick that is at least `interval` from now.
-    pub(super) async fn tick_after(&self, interval: Duration) {
+    pub(crate) async fn tick_after(&self, interval: Duration) {
         let start = Instant::now();
         while start.elapsed() < interval {
             self.tick().await;
@@ -62,7 +62,7 @@ impl Ticker {
     }
 
     /// Calls `check` now and at each tick, until it returns `Some`.
-    pub(super) async fn when<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
+    pub(crate) async fn when<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         loop {
             if let Some(value) = check() {
                 return value;
@@ -72,7 +72,7 @@ impl Ticker {
     }
 
     /// Drives per-group tasks until the next tick, and returns the results of those that complete.
-    pub(super) async fn tick_with<F: Future + Unpin>(
+    pub(crate) async fn tick_with<F: Future + Unpin>(
         &self,
         tasks: &mut TaskSet<GroupId, F>,
     ) -> Vec<(GroupId, F::Output)> {

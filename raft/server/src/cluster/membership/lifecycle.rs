@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::{MetadataStore, Peers, Services, reconciler::Ticker};
 use crate::{
     data_dir::{DataDir, Stage},
     error::ServerError,
@@ -10,6 +9,7 @@ use crate::{
     metadata::MemberInfo,
     node::StopReason,
     replica::Replicas,
+    services::{MetadataStore, Peers, Services, Ticker},
     task::until,
 };
 

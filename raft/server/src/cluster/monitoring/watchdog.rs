@@ -7,9 +7,6 @@
 //! A second thread [probes the disk](DiskProbe) periodically, so that faults are detected even on an idle
 //! server.
 
-mod disk_probe;
-mod progress;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -20,12 +17,12 @@ use std::{
     time::Duration,
 };
 
-use self::{
+use super::{
     disk_probe::{DiskProbe, DiskStatus, PROBE_INTERVAL},
     progress::{CheckTime, LagTimer, StallTimer},
 };
-use super::{CHECK_INTERVAL, MetadataStore, Peers, Services, Verifier, Workers, verification::ADVICE};
 use crate::{
+    cluster::divergence::{ADVICE, Verifier},
     consensus::{LogIndex, NodeId, StateRole, Term},
     data_dir::{DataDir, Skips},
     env::{Instant, sync::Mutex},
@@ -33,8 +30,12 @@ use crate::{
     health::{Conditions, Kind, event},
     log::{DiskLog, DiskUsage},
     metadata::{MemberState, ServerId},
-    node::{NodeStatus, internals::Call, internals::HandleExt as _},
+    node::{
+        NodeStatus,
+        internals::{Call, HandleExt as _},
+    },
     replica::{GroupConfig, Replica, Replicas, Runtime},
+    services::{CHECK_INTERVAL, MetadataStore, Peers, Services, Workers},
     util::{blocking_pool::BlockingPool, list},
 };
 
@@ -185,7 +186,7 @@ impl Watchdog {
     }
 
     /// Updates the disk usage now, instead of at the next probe.
-    pub(super) fn measure_disk(&self, log: &DiskLog) {
+    pub(crate) fn measure_disk(&self, log: &DiskLog) {
         if let Some(usage) = log.disk_usage() {
             self.disk.lock().usage = usage;
         }

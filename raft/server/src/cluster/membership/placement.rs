@@ -7,8 +7,8 @@ use std::{
     task::Poll,
 };
 
-use super::{CHECK_INTERVAL, MetadataStore, Services, Verifier, reconciler::Ticker};
 use crate::{
+    cluster::divergence::Verifier,
     consensus::StorageError,
     data_dir::Skips,
     env::Instant,
@@ -17,6 +17,7 @@ use crate::{
     health::{Conditions, Kind, raise},
     node::StopReason,
     replica::{Failures, ReplicaFactory, Replicas, Runtime, STOP_TIMEOUT},
+    services::{CHECK_INTERVAL, MetadataStore, Services, Ticker},
     util::oneshot,
 };
 

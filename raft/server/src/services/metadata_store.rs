@@ -2,7 +2,10 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use super::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT, retry};
+use super::{
+    retry,
+    timing::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT},
+};
 use crate::{
     admin::{AdminError, BlockedOn, RejectionCause, rejected},
     env::Instant,
@@ -32,7 +35,7 @@ impl MetadataStore {
     }
 
     /// Returns the status of the local metadata replica.
-    pub(super) fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         self.replica.node.status()
     }
 
@@ -40,12 +43,12 @@ impl MetadataStore {
         self.replica.node.status_changes()
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.replica.leads()
     }
 
     /// Proposes a command without waiting for the result. The caller must retry if it does not take effect.
-    pub(super) fn submit(&self, command: &MetadataCommand) {
+    pub(crate) fn submit(&self, command: &MetadataCommand) {
         let _ticket = self.replica.submit(command.encode());
     }
 
@@ -72,7 +75,7 @@ impl MetadataStore {
     }
 
     /// Proposes metadata commands, which are applied in order, and returns their replies.
-    pub(super) async fn propose(
+    pub(crate) async fn propose(
         &self,
         commands: &[MetadataCommand],
     ) -> Outcome<Result<Vec<MetadataReply>, UndecodableReply>> {
@@ -100,12 +103,12 @@ impl MetadataStore {
     }
 
     /// Commits one command, and returns its reply.
-    pub(super) fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, AdminError> {
+    pub(crate) fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, AdminError> {
         self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(AdminError::Aborted)
     }
 
     /// Retries `attempt` until it returns a result, the server stops, or `limit` elapses.
-    pub(super) fn retry<T>(
+    pub(crate) fn retry<T>(
         &self,
         limit: Duration,
         attempt: impl FnMut(Duration) -> Option<Result<T, AdminError>>,
@@ -115,7 +118,7 @@ impl MetadataStore {
 
     /// Retries `attempt` until it returns a value or fails. An `InProgress` error is retried during the grace
     /// period, and is turned into a rejection after that.
-    pub(super) fn retry_with_grace<T>(
+    pub(crate) fn retry_with_grace<T>(
         &self,
         blocked_on: &BlockedOn,
         attempt: impl Fn() -> Result<Option<T>, AdminError>,
@@ -135,7 +138,7 @@ impl MetadataStore {
     }
 
     /// Converts a rejection from the placement table into an operator-facing error.
-    pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
+    pub(crate) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
         let name = |server| self.describe_server(server);
         let cause = match reply {
             GroupReply::NoGroup => RejectionCause::UnknownGroup,
@@ -164,7 +167,7 @@ impl MetadataStore {
     }
 
     /// Formats a server's ID and address for operator-facing messages.
-    pub(super) fn describe_server(&self, server: ServerId) -> String {
+    pub(crate) fn describe_server(&self, server: ServerId) -> String {
         match self.address_of(server) {
             Some(address) => format!("{server} at {address}"),
             None => server.to_string(),
@@ -249,7 +252,7 @@ impl Deref for MetadataStore {
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 #[error("cannot decode a reply from the metadata group; check the cluster status before retrying")]
-pub(super) struct UndecodableReply;
+pub(crate) struct UndecodableReply;
 
 fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>, UndecodableReply> {
     let decode = |response| match response {

@@ -10,7 +10,10 @@ use tempfile::TempDir;
 
 use observed_files::Observed;
 
-use super::{Peers, RepairState, Repairer, Summaries};
+use super::{
+    plan::Summaries,
+    repairer::{Peers, RepairState, Repairer},
+};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _,
@@ -20,11 +23,7 @@ use crate::{
     health::Conditions,
     log::{
         DiskLog, DiskOptions, DiskReader, DiskStorage, OpenError,
-        internals::LogRepair as _,
-        internals::Overrides,
-        internals::ReaderRepair as _,
-        internals::open_log,
-        internals::{LogSummary, OnCorruption},
+        internals::{LogRepair as _, LogSummary, OnCorruption, Overrides, ReaderRepair as _, open_log},
     },
     logging,
     node::Export,

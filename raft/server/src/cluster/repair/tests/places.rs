@@ -7,9 +7,9 @@ use std::{
 
 use super::*;
 use crate::{
+    cluster::repair::scrubber::Scrubber,
     consensus::Term,
-    log::{internals::LogRepair as _, internals::ReaderRepair as _},
-    repair::Scrubber,
+    log::internals::{LogRepair as _, ReaderRepair as _},
 };
 
 pub(super) const OTHER: GroupId = GroupId(1);

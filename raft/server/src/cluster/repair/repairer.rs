@@ -17,13 +17,6 @@
 //! | [`scrubber`] | reads the whole log periodically, to find corruption while other copies are intact |
 //! | this module | executes the steps, reaching other servers only through [`Peers`] |
 
-mod metrics;
-mod plan;
-mod scrubber;
-#[cfg(test)]
-mod tests;
-mod voters;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -32,9 +25,9 @@ use std::{
 
 use slog::{info, warn};
 
-pub(crate) use self::{metrics::RepairMetrics, scrubber::Scrubber};
-use self::{
-    plan::{DiscardReason, Step},
+use super::{
+    metrics::RepairMetrics,
+    plan::{self, DiscardReason, Step, Summaries},
     voters::VoterSet,
 };
 use crate::{
@@ -44,12 +37,9 @@ use crate::{
     health::{Conditions, event},
     log::{
         DiskLog, DiskReader,
-        internals::LogRepair as _,
-        internals::ReaderRepair as _,
-        internals::{LogSummary, describe_entries},
+        internals::{LogRepair as _, LogSummary, ReaderRepair as _, describe_entries},
     },
     node::Export,
-    protocol::ReplicaSummary,
 };
 
 /// The other servers of the cluster.
@@ -69,9 +59,6 @@ pub(crate) trait Peers {
     /// Fetches a snapshot that covers the log at least up to `least`.
     fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export>;
 }
-
-/// Summaries of one group's remote replicas, keyed by server.
-pub(crate) type Summaries = BTreeMap<NodeId, ReplicaSummary>;
 
 /// A group's status after a repair round.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -241,7 +228,7 @@ impl Repairer {
     }
 
     /// Stores the prefix of `entries` whose indexes and terms match the local log, starting at `first`.
-    fn store_entries(
+    pub(super) fn store_entries(
         &self,
         log: &DiskLog,
         reader: &DiskReader,

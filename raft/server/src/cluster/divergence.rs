@@ -9,7 +9,6 @@ use std::{
     sync::Arc,
 };
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     NodeId,
     admin::Comparison,
@@ -19,6 +18,7 @@ use crate::{
     metrics::Encoder,
     protocol::ErrorResponse,
     replica::{Digests, Replicas},
+    services::{MetadataStore, PROBE_TIMEOUT, Peers, Services, Ticker},
     sessions::SystemCommand,
     status::ReplicaDigest,
     task::{TaskSet, timeout},

@@ -17,7 +17,7 @@ pub(crate) struct Workers {
 impl Workers {
     /// Spawns a thread that calls `step` repeatedly: first after `pause`, then after the delay that each call
     /// returns.
-    pub(super) fn repeat(
+    pub(crate) fn repeat(
         &mut self,
         name: &str,
         mut pause: Duration,

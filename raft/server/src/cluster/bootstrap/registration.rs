@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, Services, reconciler::Ticker, startup::check_clocks};
+use super::join::check_clocks;
 use crate::{
     group::GroupId,
     health::{Conditions, Kind, event},
@@ -14,6 +14,7 @@ use crate::{
     },
     node::RejectionReason,
     protocol::ErrorResponse,
+    services::{MetadataStore, Peers, RESPONSE_TIMEOUT, Services, Ticker},
     task::{sleep, timeout},
     util::backoff::BackoffRange,
 };

@@ -14,12 +14,13 @@ use std::{
 use slog::info;
 
 use super::{
-    EventLog, MetadataStore, Peers, Services, Verifier, Watchdog, reconciler::Ticker,
-    watchdog::UnhealthyServers,
+    event_log::EventLog,
+    watchdog::{UnhealthyServers, Watchdog},
 };
 use crate::{
     NodeId,
     admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
+    cluster::divergence::Verifier,
     consensus::LogIndex,
     env::{self, Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
@@ -28,6 +29,7 @@ use crate::{
     node::{NodeStatus, internals::HandleExt as _},
     protocol::ReplicaProgress,
     replica::{Failures, GroupConfig, Replica, Replicas, Versions},
+    services::{MetadataStore, Peers, Services, Ticker},
     util::{list, millis},
 };
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::PROBE_TIMEOUT;
+use super::timing::PROBE_TIMEOUT;
 use crate::{
     admin::{Admin, ClusterStatus, LocalServer},
     client::{ClusterPin, Connection, ConnectionPool},
@@ -65,7 +65,7 @@ impl Peers {
     }
 
     /// Sends a request to `server` and waits up to `limit` for the reply.
-    pub(super) async fn call<R: Rpc>(
+    pub(crate) async fn call<R: Rpc>(
         &self,
         server: ServerId,
         request: R,
@@ -78,7 +78,7 @@ impl Peers {
     }
 
     /// Calls `servers` concurrently and returns the successful replies.
-    pub(super) async fn call_all<R: Rpc>(
+    pub(crate) async fn call_all<R: Rpc>(
         &self,
         servers: impl Iterator<Item = ServerId>,
         request: R,
@@ -89,20 +89,20 @@ impl Peers {
     }
 
     /// Returns the connection to `server`. Fails if no address is known.
-    pub(super) fn connection_to(&self, server: ServerId) -> io::Result<Arc<Connection>> {
+    pub(crate) fn connection_to(&self, server: ServerId) -> io::Result<Arc<Connection>> {
         let address =
             self.metadata.address_of(server).ok_or_else(|| io::Error::other(RpcError::NoAddress))?;
         Ok(self.pool.to_node(server, &address))
     }
 
     /// Returns whether `server` responds and is running a replica of the group.
-    pub(super) async fn is_running(&self, group: GroupId, server: ServerId) -> bool {
+    pub(crate) async fn is_running(&self, group: GroupId, server: ServerId) -> bool {
         let topology = self.call(server, rpc::GetTopology(group), PROBE_TIMEOUT).await;
         topology.is_ok_and(|topology| topology.has_replica)
     }
 
     /// Returns the subset of `servers` that is running.
-    pub(super) async fn running_servers(
+    pub(crate) async fn running_servers(
         &self,
         servers: impl IntoIterator<Item = ServerId>,
     ) -> BTreeSet<ServerId> {
@@ -112,12 +112,12 @@ impl Peers {
     }
 
     /// Returns an admin client for cluster-wide queries, or `None` if the server was dropped.
-    pub(super) fn admin(&self, limit: Duration) -> Option<Admin> {
+    pub(crate) fn admin(&self, limit: Duration) -> Option<Admin> {
         Some(Admin::local(self.local.get()?.upgrade()?, &self.pool, limit))
     }
 
     /// Collects the status of all servers, waiting up to `limit` for unresponsive ones.
-    pub(super) fn collect_status(&self, limit: Duration) -> ClusterStatus {
+    pub(crate) fn collect_status(&self, limit: Duration) -> ClusterStatus {
         // The local server always responds.
         self.admin(limit).and_then(|admin| admin.status().ok()).unwrap_or_default()
     }

@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use slog::{Logger, warn};
 
-use super::bootstrap::{Bootstrap, Step};
+use super::protocol::{Bootstrap, Step};
 use crate::{
     client::{ConnectionPool, expand_seed},
-    cluster::RESPONSE_TIMEOUT,
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
     error::{JoinError, ServerError},
@@ -17,6 +16,7 @@ use crate::{
     protocol::{
         BootstrapState, ErrorResponse, PeerRequest, Request, Response, Rpc, RpcError, VersionSupport, rpc,
     },
+    services::RESPONSE_TIMEOUT,
     state::{InitialState, StartArgument},
     task::block_on,
     tcp::{TcpTransport, internals::TransportExt as _},

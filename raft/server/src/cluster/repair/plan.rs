@@ -33,9 +33,9 @@
 //!
 //! `docs/design.md` explains the one case in which an entry is discarded without a proof.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Summaries, voters::VoterSet};
+use super::voters::VoterSet;
 use crate::{
     consensus::NodeId,
     group::GroupId,
@@ -44,6 +44,9 @@ use crate::{
     state::RECOVER_AGAIN,
     util::list,
 };
+
+/// Summaries of one group's remote replicas, keyed by server.
+pub(crate) type Summaries = BTreeMap<NodeId, ReplicaSummary>;
 
 /// The next repair step. The numbers are log indexes.
 #[derive(Clone, PartialEq, Eq, Debug)]

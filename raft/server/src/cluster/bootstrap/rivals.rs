@@ -15,12 +15,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services};
 use crate::{
     client::{ConnectionPool, expand_seeds},
     group::GroupId,
     health::{Conditions, Kind},
     protocol::rpc,
+    services::{MetadataStore, PROBE_TIMEOUT, Peers, Services},
     task::{join_all, sleep},
     tcp::internals::TransportExt as _,
     util::backoff::BackoffRange,

@@ -10,12 +10,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     client::{ConnectionPool, expand_seeds},
     metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, ErrorResponse, RpcError, rpc},
     replica::MetadataCache,
+    services::{MetadataStore, PROBE_TIMEOUT, Peers, Services, Ticker},
     task::{any, sleep},
     util::backoff::BackoffRange,
 };

@@ -15,7 +15,6 @@ use std::{
     time::Duration,
 };
 
-use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, reconciler::Ticker};
 use crate::{
     admin::VoterHealth,
     consensus::NodeId,
@@ -24,6 +23,7 @@ use crate::{
     metadata::ServerId,
     protocol::rpc,
     replica::Replicas,
+    services::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Services, Ticker},
     task::{block_on_timeout, join_all, sleep},
     util::backoff::BackoffRange,
 };
