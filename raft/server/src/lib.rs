@@ -89,6 +89,7 @@ pub mod admin;
 mod backup;
 pub mod client;
 mod cluster;
+mod connection;
 #[cfg(feature = "dashboard")]
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "its HTTP port is not simulated")]
 mod dashboard;

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The modules in `raft/server/src`, from the lowest layer to the highest. A module may import only earlier ones.
-const SERVER_LAYERS: &str = "task sessions state metadata status protocol error data_dir backup recovery replica client admin services \
+const SERVER_LAYERS: &str = "task sessions state metadata status protocol connection error data_dir backup recovery replica client admin services \
     cluster rpc dashboard server group_api internals";
 
 /// The modules in `raft/node/src`, from lowest to highest. Each line is a layer in `docs/ARCHITECTURE.md`.

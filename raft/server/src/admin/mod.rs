@@ -61,7 +61,8 @@ pub(crate) use self::{
 };
 use crate::{
     backup::Output,
-    client::{Client, ClientBuilder, ConnectionPool},
+    client::{Client, ClientBuilder},
+    connection::ConnectionPool,
     consensus::LogIndex,
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,

@@ -12,7 +12,7 @@ use crate::{
     NodeId,
     admin::RejectionCause,
     backup::{self, CopyError, Manifest, Output},
-    client::{ConnectionPool, Diagnosis, GroupRef, Outage, Preference, Router, expand_seeds},
+    connection::{ConnectionPool, Diagnosis, GroupRef, Outage, Preference, Router, expand_seeds},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,

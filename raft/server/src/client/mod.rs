@@ -6,50 +6,30 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of errors are treated alike")]
 
-mod backlog;
-mod builder;
-mod call;
-mod command;
-mod connection;
 mod error;
-mod failure;
-mod feed;
-mod fifo;
-mod forwarded;
-mod group;
-mod leadership;
-mod local_group;
-mod pending;
+mod handle;
 mod queue;
-mod read;
-mod read_table;
-mod retry;
 mod route;
-mod session;
-mod watermark;
-mod window;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-pub(crate) use self::connection::{
-    ClusterPin, Connection, ConnectionPool, Diagnosis, Download, Forwarder, GroupRef, Outage, Preference,
-    Router, expand_seed, expand_seeds,
-};
-pub(crate) use self::forwarded::ForwardedBatch;
 #[doc(hidden)]
-pub use self::pending::Waitable;
+pub use self::handle::pending::Waitable;
+pub(crate) use self::route::ForwardedBatch;
 pub use self::{
-    builder::ClientBuilder,
     error::CallError,
-    feed::{Change, Feed, FeedError},
-    group::Group,
-    leadership::GroupLeadership,
-    local_group::LocalGroup,
-    pending::Pending,
+    handle::{
+        builder::ClientBuilder,
+        feed::{Change, Feed, FeedError},
+        group::Group,
+        leadership::GroupLeadership,
+        local_group::LocalGroup,
+        pending::Pending,
+    },
 };
 use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
-use crate::{node::Consistency, protocol::CALL_TIMEOUT, state::State};
+use crate::{connection::GroupRef, node::Consistency, protocol::CALL_TIMEOUT, state::State};
 
 /// A client for a cluster of [`Server`](crate::Server)s, for applications that do not run a server
 /// themselves. It dereferences to the main [`Group`], which has the methods for commands and reads.

@@ -26,7 +26,7 @@ use std::{
 use crate::{
     admin::ClusterStatus,
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
-    client::Download,
+    connection::Download,
     consensus::WriteSnapshotFn,
     env::{self, Instant, thread},
     group::GroupId,

@@ -8,10 +8,12 @@ use bytes::Bytes;
 
 use super::{
     admission::{Permit, RequestKind, Throttle},
+    forwarder::Forwarder,
     requests::{HEAD_BYTES, NextStep},
 };
 use crate::{
-    client::{ConnectionPool, ForwardedBatch, Forwarder},
+    client::ForwardedBatch,
+    connection::ConnectionPool,
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,

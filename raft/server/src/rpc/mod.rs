@@ -21,6 +21,7 @@
 mod admission;
 mod connection;
 mod downloads;
+mod forwarder;
 mod group_service;
 mod io_thread;
 mod requests;

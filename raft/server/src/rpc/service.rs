@@ -10,13 +10,13 @@ use std::{
 use super::{
     admission::RequestKind,
     downloads::Downloads,
+    forwarder::Forwarder,
     group_service,
     requests::{HEAD_BYTES, NextStep, Service},
 };
 use crate::{
     admin::LocalServer,
     backup::{CopyError, Manifest},
-    client::{ConnectionPool, Forwarder},
     cluster::{
         backup::Backups,
         bootstrap::{Registrar, serve_announce},
@@ -26,6 +26,7 @@ use crate::{
         repair::RepairSource,
         skip::Skipper,
     },
+    connection::ConnectionPool,
     consensus::StorageError,
     env,
     group::GroupId,

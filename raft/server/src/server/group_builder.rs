@@ -7,7 +7,8 @@ use slog::Logger;
 use super::{Server, start_argument};
 use crate::{
     admin::AdminError,
-    client::{ConnectionPool, LocalGroup},
+    client::LocalGroup,
+    connection::ConnectionPool,
     env::{self, thread_role::ThreadRole},
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},

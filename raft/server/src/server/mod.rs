@@ -64,8 +64,9 @@ pub use self::{
 };
 use crate::{
     admin::{Admin, GroupStatus, LocalServer, ServerStatus},
-    client::{CallError, ConnectionPool, Group, LocalGroup},
+    client::{CallError, Group, LocalGroup},
     cluster::monitoring::Reporter,
+    connection::ConnectionPool,
     consensus::NodeId,
     env::{signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::assembly::{Components, StartingServer};
 use crate::{
-    client::expand_seeds,
     cluster::{
         bootstrap::discover,
         repair::{RemotePeers, RepairState, Repairer},
     },
+    connection::expand_seeds,
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,

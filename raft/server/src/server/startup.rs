@@ -15,11 +15,11 @@ use super::{
     start_argument,
 };
 use crate::{
-    client::{ClusterPin, ConnectionPool},
     cluster::{
         bootstrap::{Join, JoinService, Rival, find_rival},
         monitoring::EventLog,
     },
+    connection::{ClusterPin, ConnectionPool},
     data_dir::{DataDir, Stage},
     env::{net::resolve, random_u64, sync::Mutex},
     error::ServerError,

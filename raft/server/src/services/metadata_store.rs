@@ -1,5 +1,7 @@
 //! Reads and updates the cluster metadata through the local metadata replica.
 
+#![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected replies are treated alike")]
+
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{

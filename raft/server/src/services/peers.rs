@@ -10,7 +10,7 @@ use std::{
 use super::timing::PROBE_TIMEOUT;
 use crate::{
     admin::{Admin, ClusterStatus, LocalServer},
-    client::{ClusterPin, Connection, ConnectionPool},
+    connection::{ClusterPin, Connection, ConnectionPool},
     group::GroupId,
     metadata::ServerId,
     protocol::{Rpc, RpcError, rpc},

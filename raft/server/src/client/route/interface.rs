@@ -7,12 +7,9 @@ use std::{
 
 use bytes::Bytes;
 
+use super::failure::Failure;
 use crate::{
-    client::{
-        connection::{Attempt, Diagnosis, Preference},
-        failure::Failure,
-        fifo::FifoId,
-    },
+    connection::{Attempt, Diagnosis, Preference},
     consensus::LogIndex,
     env::{Instant, thread},
     protocol::{Read, ReadResult, Replies},
@@ -20,6 +17,10 @@ use crate::{
     task::InlineTask,
     util::oneshot,
 };
+
+/// Identifies a handle and its clones. The default is the plain handle.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FifoId(pub(crate) u64);
 
 /// Makes single attempts, and never retries. No method blocks, and each may run its callback before it returns.
 pub(crate) trait Route: Send + Sync {

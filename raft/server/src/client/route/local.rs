@@ -8,14 +8,14 @@ use std::{
 
 use bytes::Bytes;
 
-use super::interface::{Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
+use super::{
+    failure::Failure,
+    forwarded_batch::ForwardedBatch,
+    interface::{Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
+};
 use crate::{
-    client::{
-        connection::{Attempt, ConnectionPool, Diagnosis, Preference},
-        error::CallError,
-        failure::Failure,
-        forwarded::ForwardedBatch,
-    },
+    client::error::CallError,
+    connection::{Attempt, ConnectionPool, Diagnosis, Preference},
     env::Instant,
     node::{
         Outcome, Rejection, RejectionReason, RequestError, StopReason, Ticket, UnknownReason,

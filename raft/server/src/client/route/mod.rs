@@ -1,6 +1,8 @@
 //! Makes one attempt of a request, on the [local] replica or on a [remote] one. The layers above see only the
 //! [`Route`] trait.
 
+mod failure;
+mod forwarded_batch;
 mod interface;
 mod local;
 mod remote;
@@ -9,26 +11,27 @@ use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
-pub(super) use self::interface::{
-    Answer, Answers, Closure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route,
+pub(crate) use self::{
+    failure::{Failure, read_timeout_error},
+    forwarded_batch::ForwardedBatch,
+    interface::{
+        Answer, Answers, Closure, FifoId, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route,
+    },
 };
 use self::{
     local::{LocalRoute, failure_of_closed},
     remote::RemoteRoute,
 };
-use super::{
-    connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Preference},
-    error::CallError,
-    failure::Failure,
-};
+use super::error::CallError;
 use crate::{
+    connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Preference},
     replica::ReplicaSlot,
     task::InlineTask,
     util::{is_address, oneshot},
 };
 
 /// Chooses the route to a group anew for each attempt, because replicas start, stop and move.
-pub(super) struct GroupRoute {
+pub(crate) struct GroupRoute {
     /// `None` if the application does not run a server.
     slot: Option<Arc<ReplicaSlot>>,
     pub(super) remote: RemoteRoute,

@@ -4,13 +4,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::interface::{Answer, Answers, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route};
+use super::{
+    failure::Failure,
+    interface::{Answer, Answers, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
+};
 use crate::{
-    client::{
-        connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Preference, Router},
-        error::CallError,
-        failure::Failure,
-    },
+    client::error::CallError,
+    connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Preference, Router},
     node::RejectionReason,
     protocol::{Read, ReadReply, ReadResult, RpcError, rpc},
     replica::ReadOptions,

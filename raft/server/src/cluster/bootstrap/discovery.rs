@@ -11,7 +11,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    client::{ConnectionPool, expand_seeds},
+    connection::{ConnectionPool, expand_seeds},
     metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, ErrorResponse, RpcError, rpc},
     replica::MetadataCache,

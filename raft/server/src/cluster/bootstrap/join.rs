@@ -6,7 +6,7 @@ use slog::{Logger, warn};
 
 use super::protocol::{Bootstrap, Step};
 use crate::{
-    client::{ConnectionPool, expand_seed},
+    connection::{ConnectionPool, expand_seed},
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
     error::{JoinError, ServerError},

@@ -16,7 +16,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    client::{ConnectionPool, expand_seeds},
+    connection::{ConnectionPool, expand_seeds},
     group::GroupId,
     health::{Conditions, Kind},
     protocol::rpc,

@@ -10,7 +10,7 @@ use std::{
 
 use super::{plan::Summaries, repairer::Peers, state_copy};
 use crate::{
-    client::{Connection, ConnectionPool, expand_seeds},
+    connection::{Connection, ConnectionPool, expand_seeds},
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
     metadata::ServerId,

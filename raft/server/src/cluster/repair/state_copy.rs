@@ -7,7 +7,7 @@ use std::io::{self, Read as _, Write};
 use bytes::Bytes;
 
 use crate::{
-    client::Connection,
+    connection::Connection,
     consensus::{EntryId, wire},
     env::sync::Mutex,
     group::GroupId,

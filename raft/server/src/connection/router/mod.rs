@@ -18,6 +18,10 @@
 //! them after releasing it, because a connection may invoke a callback synchronously. Each event handler is a
 //! single call to [`update`](Router::update).
 
+pub(super) mod failover;
+pub(super) mod group_ref;
+pub(super) mod last_errors;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
@@ -25,10 +29,12 @@ use std::{
     time::Duration,
 };
 
-use super::{
+use self::{
     failover::{CurrentServer, LeaderContact, NextProbe, Observation, Preference, ServerRole, Switch},
     group_ref::GroupRef,
     last_errors::{Diagnosis, LastErrors, Outage, ServerProblem},
+};
+use super::{
     pool::{Attempt, Connection, ConnectionPool, Liveness},
     stream::{OnResponse, RpcResult},
 };

@@ -8,8 +8,10 @@ use std::{
     time::Duration,
 };
 
-use super::connection::{ClusterPin, ConnectionPool};
-use crate::tcp::{Secret, SecretError, TcpOptions};
+use crate::{
+    connection::{ClusterPin, ConnectionPool},
+    tcp::{Secret, SecretError, TcpOptions},
+};
 
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
 /// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return

@@ -2,11 +2,10 @@
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-use super::{
-    connection::ConnectionPool, error::CallError, feed::Feed, group::Group, leadership::GroupLeadership,
-    pending::Pending, route::GroupRoute,
-};
+use super::{feed::Feed, group::Group, leadership::GroupLeadership, pending::Pending};
 use crate::{
+    client::{error::CallError, route::GroupRoute},
+    connection::ConnectionPool,
     consensus::NodeId,
     env::sync::Mutex,
     node::{Consistency, NodeStatus},

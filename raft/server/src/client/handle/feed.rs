@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use super::error::CallError;
 use crate::{
+    client::error::CallError,
     consensus::LogIndex,
     replica::{CloseReason, Event, FeedEnd, ReplicaSlot, Subscriber},
     sessions::Reply,

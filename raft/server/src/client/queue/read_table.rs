@@ -12,13 +12,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    failure::Failure,
-    fifo::Ended,
-    retry::Attempts,
-    route::{Answer, Mode, ReadBatch, ReadRequest, Route},
-};
+use super::{fifo::Ended, retry::Attempts};
 use crate::{
+    client::route::{Answer, Failure, Mode, ReadBatch, ReadRequest, Route},
     consensus::LogIndex,
     env::Instant,
     node::Consistency,
@@ -48,10 +44,10 @@ const LONG_POLL_OVERHEAD: usize = 2 << 10;
 /// limit, a burst would time out in the server's queue and be retried over and over.
 const WINDOW: usize = 1_024;
 
-pub(super) type ReadReceiver = oneshot::Receiver<Result<Answer, Failure>>;
+pub(crate) type ReadReceiver = oneshot::Receiver<Result<Answer, Failure>>;
 
 #[derive(Default)]
-pub(super) struct ReadTable {
+pub(crate) struct ReadTable {
     /// All outstanding reads, keyed by number. The lists below may still contain the numbers of dropped
     /// reads.
     slots: BTreeMap<u64, QueuedRead>,
@@ -97,7 +93,7 @@ impl Lane {
 }
 
 /// A read in the queue.
-pub(super) struct QueuedRead {
+pub(crate) struct QueuedRead {
     request: Arc<ReadRequest>,
     caller: oneshot::Sender<Result<Answer, Failure>>,
     mode: Mode,
@@ -175,7 +171,7 @@ impl EndedRead {
 
 impl QueuedRead {
     /// Handles the caller's timeout. Returns the failure that explains it, if any.
-    pub(super) fn on_timeout(&mut self) -> Option<Failure> {
+    pub(crate) fn on_timeout(&mut self) -> Option<Failure> {
         // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
         // cluster was unavailable for the whole timeout.
         if mem::take(&mut self.was_unchanged) {
@@ -289,7 +285,7 @@ impl ReadTable {
         }
     }
 
-    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut QueuedRead> {
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut QueuedRead> {
         self.slots.get_mut(&number)
     }
 

@@ -2,18 +2,14 @@
 
 use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
-use super::{
-    call::Session,
-    command::Command,
-    connection::{ConnectionPool, GroupRef, Preference},
-    error::CallError,
-    fifo::Submitter,
-    pending::Pending,
-    queue::{CloseBarrier, RequestQueue},
-    read::Reader,
-    route::GroupRoute,
-};
+use super::{call::Session, pending::Pending, read::Reader};
 use crate::{
+    client::{
+        error::CallError,
+        queue::{CloseBarrier, RequestQueue, command::Command, fifo::Submitter},
+        route::GroupRoute,
+    },
+    connection::{ConnectionPool, GroupRef, Preference},
     env::{self, sync::Mutex},
     group::GroupId,
     node::Consistency,
@@ -62,7 +58,7 @@ pub struct Group<S> {
 }
 
 impl<S: State> Group<S> {
-    pub(super) fn new(route: GroupRoute, timeout: Duration, barrier: Option<Arc<CloseBarrier>>) -> Self {
+    pub(crate) fn new(route: GroupRoute, timeout: Duration, barrier: Option<Arc<CloseBarrier>>) -> Self {
         let route = Arc::new(route);
         let queue = RequestQueue::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref());
         Self {
@@ -78,7 +74,7 @@ impl<S: State> Group<S> {
     }
 
     /// Returns a handle to the named group `name`, which uses the same connections and options.
-    pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
+    pub(crate) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::of_client(GroupRef::new(name, None), Arc::clone(self.pool()));
         let group = Group {
             reads: self.reads,

@@ -2,24 +2,31 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{connection::Attempt, error::CallError, failure::Failure, fifo::Submitter, retry::Attempts};
-use crate::{env::Instant, protocol::Reply, sessions::SessionId, util::oneshot};
+use super::{fifo::Submitter, retry::Attempts};
+use crate::{
+    client::{error::CallError, route::Failure},
+    connection::Attempt,
+    env::Instant,
+    protocol::Reply,
+    sessions::SessionId,
+    util::oneshot,
+};
 
 /// What the caller needs to enqueue a command, or to enqueue it again.
-pub(super) struct Command {
+pub(crate) struct Command {
     pub(super) payload: Vec<u8>,
     /// The command's position among all requests of the queue.
     pub(super) number: u64,
-    pub(super) submitter: Arc<Submitter>,
+    pub(crate) submitter: Arc<Submitter>,
     /// Whether the caller blocks until the command ends, so that no later command can depend on its place.
     pub(super) is_blocking: bool,
     /// The session and sequence number of an attempt that may have been applied. Servers deduplicate by them, so all
     /// retries must use them.
-    pub(super) in_doubt: Option<(SessionId, u64)>,
+    pub(crate) in_doubt: Option<(SessionId, u64)>,
 }
 
 /// The result of a command that was removed from the queue.
-pub(super) enum CommandResult {
+pub(crate) enum CommandResult {
     Final(Result<Reply, CallError>),
     /// The last attempt had no effect, and the caller may enqueue the command again.
     Rejected(Failure, Command),
@@ -51,7 +58,7 @@ pub(super) enum Stage {
 }
 
 impl Command {
-    pub(super) const fn new(payload: Vec<u8>, submitter: Arc<Submitter>, is_blocking: bool) -> Self {
+    pub(crate) const fn new(payload: Vec<u8>, submitter: Arc<Submitter>, is_blocking: bool) -> Self {
         Self { payload, number: 0, submitter, is_blocking, in_doubt: None }
     }
 

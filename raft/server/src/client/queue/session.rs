@@ -24,14 +24,13 @@ use bytes::Bytes;
 use super::{
     backlog::Backlog,
     command::{Command, CommandResult, QueuedCommand, Stage},
-    connection::{Attempt, Diagnosis},
-    error::CallError,
-    failure::Failure,
     fifo::Ended,
     retry::Attempts,
     window::Window,
 };
 use crate::{
+    client::{error::CallError, route::Failure},
+    connection::{Attempt, Diagnosis},
     env::{Instant, random_u64},
     node::RejectionReason,
     protocol::{BATCH_BYTES, Replies, batch_len, is_batch_due},
@@ -42,7 +41,7 @@ use crate::{
 /// No further commands are sent while this many bytes are in flight, because each attempt holds a copy of its commands.
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
-pub(super) struct SessionState {
+pub(crate) struct SessionState {
     options: SessionOptions,
     /// The session for new commands. It may have expired without this client's knowledge.
     id: Option<SessionId>,
@@ -54,7 +53,7 @@ pub(super) struct SessionState {
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
     /// Whether the [`Session`](super::call::Session) was dropped.
-    pub(super) is_dropped: bool,
+    pub(crate) is_dropped: bool,
     /// All outstanding commands, by number.
     commands: BTreeMap<u64, QueuedCommand>,
     backlog: Backlog,
@@ -132,7 +131,7 @@ impl SessionState {
         self.is_paused || !self.parked.is_empty()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
@@ -182,7 +181,7 @@ impl SessionState {
     }
 
     /// Records that a command's caller has started waiting with the given `timeout`.
-    pub(super) fn on_wait(&mut self, number: u64, timeout: Duration) {
+    pub(crate) fn on_wait(&mut self, number: u64, timeout: Duration) {
         if let Some(queued) = self.commands.get_mut(&number) {
             queued.wait = Some((Instant::now(), timeout));
         }
@@ -213,7 +212,7 @@ impl SessionState {
 
     /// Cancels a command that its caller dropped. A command inside the window still gets its first attempt
     /// and holds its slot until that attempt completes, so that the window also limits abandoned commands.
-    pub(super) fn cancel(&mut self, number: u64) {
+    pub(crate) fn cancel(&mut self, number: u64) {
         let is_in_flight = self.is_in_flight(number);
         let Some(queued) = self.commands.get_mut(&number) else { return };
         queued.is_canceled = true;

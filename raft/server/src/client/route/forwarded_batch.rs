@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::connection::ConnectionPool;
 use crate::{
+    connection::ConnectionPool,
     consensus::NodeId,
     metadata::ServerId,
     node::{Rejection, RejectionReason, internals::HandleExt as _},

@@ -10,14 +10,19 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    command::{Command, CommandResult},
-    error::CallError,
-    fifo::FifoId,
-    pending::Waitable,
-    queue::{CommandReceiver, RequestQueue},
+use super::pending::Waitable;
+use crate::{
+    client::{
+        error::CallError,
+        queue::{
+            CommandReceiver, RequestQueue,
+            command::{Command, CommandResult},
+        },
+        route::FifoId,
+    },
+    protocol::Reply,
+    task::block_on_timeout,
 };
-use crate::{protocol::Reply, task::block_on_timeout};
 
 /// Sends commands with at-most-once semantics. The session is closed once this is dropped and all of its
 /// commands have completed.

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{failover::Preference, group_ref::GroupRef, pool::ConnectionPool, router::Router};
 use crate::{
+    connection::{ConnectionPool, GroupRef, Preference, Router},
     env::sync::Mutex,
     group::GroupId,
     node::RejectionReason,

@@ -9,14 +9,12 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// Identifies a handle and its clones. The default is the plain handle.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FifoId(pub(super) u64);
+use crate::client::route::FifoId;
 
 /// What a handle shares with its clones and its commands.
 #[derive(Default)]
-pub(super) struct Submitter {
-    pub(super) id: FifoId,
+pub(crate) struct Submitter {
+    pub(crate) id: FifoId,
     /// The number of the last request that no earlier command may follow. Accessed only while the queue is locked.
     last: AtomicU64,
 }
@@ -27,7 +25,7 @@ impl Submitter {
     }
 
     /// Returns the handle's FIFO, if it is ordered.
-    pub(super) fn fifo(&self) -> Option<FifoId> {
+    pub(crate) fn fifo(&self) -> Option<FifoId> {
         if self.id == FifoId::default() { None } else { Some(self.id) }
     }
 

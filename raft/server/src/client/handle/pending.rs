@@ -8,8 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::error::CallError;
-use crate::task::retry_spawn;
+use crate::{client::error::CallError, task::retry_spawn};
 
 /// The pending result of a command, a read or an [operation](crate::admin::Operation), returned by the
 /// `*_async` methods.

@@ -17,17 +17,18 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    connection::Preference,
-    error::CallError,
-    failure::{Failure, read_timeout_error},
-    fifo::Submitter,
-    pending::{Pending, Waitable},
-    queue::RequestQueue,
-    read_table::{QueuedRead, ReadReceiver},
-    route::{Answer, Closure, ReadRequest},
-};
+use super::pending::{Pending, Waitable};
 use crate::{
+    client::{
+        error::CallError,
+        queue::{
+            RequestQueue,
+            fifo::Submitter,
+            read_table::{QueuedRead, ReadReceiver},
+        },
+        route::{Answer, Closure, Failure, ReadRequest, read_timeout_error},
+    },
+    connection::Preference,
     consensus::LogIndex,
     protocol::{Read, ReadResult},
     replica::{ReadOptions, Subscriber},

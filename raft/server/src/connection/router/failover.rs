@@ -18,8 +18,7 @@
 //! The client switches only to the server that responded, not to the leader that this server reports. That
 //! leader may be dead or unreachable from this client.
 
-use super::pool::Liveness;
-use crate::protocol::Topology;
+use crate::{connection::pool::Liveness, protocol::Topology};
 
 /// A router's policy for choosing among the servers that can serve a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

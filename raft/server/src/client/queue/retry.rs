@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use super::{connection::Attempt, error::CallError, failure::Failure};
 use crate::{
+    client::{error::CallError, route::Failure},
+    connection::Attempt,
     env::Instant,
     node::RejectionReason,
     protocol::{LAST_FAILURE_LIFETIME, STORAGE_FULL_GRACE},
@@ -109,10 +110,10 @@ impl Attempts {
 
 /// The backoff that all paused requests of a handle share.
 #[derive(Default)]
-pub(super) struct SharedBackoff {
+pub(crate) struct SharedBackoff {
     delays: Backoff,
     /// When the backoff expires, or `None` if the handle is not backing off.
-    pub(super) end: Option<Instant>,
+    pub(crate) end: Option<Instant>,
     awaits_leader: bool,
     /// See [`EARLY_RETRIES_MAX`].
     early_retries: u8,

@@ -1,13 +1,11 @@
 //! Routes requests to other servers. A per-group [`Router`] chooses the server, and all routers share one
 //! [`ConnectionPool`].
 
+#![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of responses are treated alike")]
+
 mod ambiguity;
 mod cluster_pin;
 mod download;
-mod failover;
-mod forwarder;
-mod group_ref;
-mod last_errors;
 mod pool;
 mod router;
 mod seeds;
@@ -16,11 +14,12 @@ mod stream;
 pub(crate) use self::{
     cluster_pin::ClusterPin,
     download::Download,
-    failover::Preference,
-    forwarder::Forwarder,
-    group_ref::GroupRef,
-    last_errors::{Diagnosis, Outage},
     pool::{Attempt, Connection, ConnectionPool},
-    router::Router,
+    router::{
+        Router,
+        failover::Preference,
+        group_ref::GroupRef,
+        last_errors::{Diagnosis, Outage},
+    },
     seeds::{expand_seed, expand_seeds},
 };

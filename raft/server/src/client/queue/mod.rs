@@ -17,6 +17,15 @@
 //! because a [`Route`] may invoke a callback synchronously. Each event handler is a single call to
 //! [`update`](RequestQueue::update).
 
+mod backlog;
+pub(super) mod command;
+pub(super) mod fifo;
+pub(super) mod read_table;
+mod retry;
+mod session;
+mod watermark;
+mod window;
+
 use std::{
     mem,
     sync::{Arc, Weak},
@@ -25,19 +34,20 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
+use self::{
     command::{Command, CommandResult},
-    connection::{Attempt, Preference},
-    error::CallError,
-    failure::Failure,
-    fifo::{FifoId, FifoTable, Released, RequestKind, Submitter},
+    fifo::{FifoTable, Released, RequestKind, Submitter},
     read_table::{EndedRead, ReadOutcome, ReadReceiver, ReadTable},
     retry::SharedBackoff,
-    route::{Answers, ReadBatch, ReadRequest, Route},
     session::{CommandBatch, Content, SessionState},
     watermark::{OpenRead, ReadWatermark},
 };
+use super::{
+    error::CallError,
+    route::{Answers, Failure, FifoId, ReadBatch, ReadRequest, Route},
+};
 use crate::{
+    connection::{Attempt, Preference},
     consensus::LogIndex,
     env::{
         Instant,
@@ -439,7 +449,7 @@ impl QueueState {
 
 /// Blocks on drop until the cluster has acknowledged closing the client's sessions. Otherwise, a process that
 /// exits right after its last call would leave its sessions open.
-pub(super) struct CloseBarrier {
+pub(crate) struct CloseBarrier {
     /// Each in-flight close request holds a reference.
     token: Option<Arc<LatchGuard>>,
     ended: Latch,

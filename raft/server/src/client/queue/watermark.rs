@@ -5,7 +5,7 @@ use crate::{consensus::LogIndex, env::sync::Mutex, node::Consistency};
 
 /// The newest state observed by a handle and its clones.
 #[derive(Default)]
-pub(super) struct ReadWatermark(Mutex<Mark>);
+pub(crate) struct ReadWatermark(Mutex<Mark>);
 
 #[derive(Clone, Copy, Default)]
 struct Mark {
@@ -27,7 +27,7 @@ pub(super) struct OpenRead {
 
 impl ReadWatermark {
     /// Returns whether the entry at `index` is known to be committed, so that a linearizable read sees it.
-    pub(super) fn has_seen(&self, index: LogIndex) -> bool {
+    pub(crate) fn has_seen(&self, index: LogIndex) -> bool {
         index.0 <= self.0.lock().index
     }
 

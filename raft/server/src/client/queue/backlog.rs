@@ -6,8 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::fifo::FifoId;
-use crate::protocol::BATCH_MAX;
+use crate::{client::route::FifoId, protocol::BATCH_MAX};
 
 #[derive(Default)]
 pub(super) struct Backlog {

@@ -7,11 +7,10 @@ use bytes::Bytes;
 use super::*;
 use crate::{
     client::{
-        connection::{Attempt, Diagnosis, Preference},
-        failure::Failure,
-        fifo::Submitter,
-        route::{Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
+        queue::fifo::Submitter,
+        route::{Failure, Mode, OnAnswers, OnReplies, ReadBatch, ReadRequest, Route},
     },
+    connection::{Attempt, Diagnosis, Preference},
     env::{Instant, sync::Mutex},
     node::{Rejection, RejectionReason, SizeLimit, UnknownReason},
     protocol::{BATCH_MAX, Replies},

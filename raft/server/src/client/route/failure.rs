@@ -3,11 +3,9 @@
 //! A [route](super::route) makes a [`Failure`] where the attempt fails. The [retry policy](super::retry) decides
 //! whether the caller ever sees it.
 
-use super::{
-    connection::{Diagnosis, Outage},
-    error::CallError,
-};
 use crate::{
+    client::error::CallError,
+    connection::{Diagnosis, Outage},
     node::{Rejection, RejectionReason, UnknownReason},
     protocol::{ErrorResponse, RpcError},
     tcp::internals::ConnectError,
@@ -73,19 +71,19 @@ impl Failure {
     }
 
     /// Returns whether the attempt's commands may have been applied, or may still be.
-    pub(super) const fn may_have_taken_effect(&self) -> bool {
+    pub(crate) const fn may_have_taken_effect(&self) -> bool {
         matches!(self, Self::NoResponse(_) | Self::Undecided(_))
     }
 
     /// Returns whether any other request to the group would have failed too.
-    pub(super) const fn is_outage(&self) -> bool {
+    pub(crate) const fn is_outage(&self) -> bool {
         self.may_have_taken_effect()
             || matches!(self, Self::Unreachable(_) | Self::NoLeader(_))
             || matches!(self.rejection_reason(), Some(RejectionReason::NoLeader))
     }
 
     /// Returns the failure of a command that was not sent, because of this failure of an earlier request.
-    pub(super) fn before_sending(self) -> Self {
+    pub(crate) fn before_sending(self) -> Self {
         match self {
             Self::NoResponse(diagnosis) | Self::Undecided(diagnosis) => Self::Unreachable(diagnosis),
             failure => failure,
@@ -93,12 +91,12 @@ impl Failure {
     }
 
     /// Returns the reason if a replica rejected the request.
-    pub(super) const fn rejection_reason(&self) -> Option<RejectionReason> {
+    pub(crate) const fn rejection_reason(&self) -> Option<RejectionReason> {
         if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
     /// Returns the error for a request that ends with this failure, if no earlier attempt may have taken effect.
-    pub(super) fn into_error(self) -> CallError {
+    pub(crate) fn into_error(self) -> CallError {
         match self {
             Self::NoResponse(_) | Self::Undecided(_) => CallError::UNDECIDED,
             Self::Unreachable(diagnosis) | Self::NoLeader(diagnosis) => unavailable(diagnosis),
@@ -112,7 +110,7 @@ impl Failure {
     }
 
     /// Returns the error for a command that ends with this failure, after an attempt that may have taken effect.
-    pub(super) const fn error_in_doubt(&self) -> CallError {
+    pub(crate) const fn error_in_doubt(&self) -> CallError {
         match self.rejection_reason() {
             Some(RejectionReason::StateMachineFailed { index }) => {
                 CallError::Unknown(UnknownReason::StateMachineFailed { index })
@@ -124,7 +122,7 @@ impl Failure {
 
 /// Returns the error for a read that timed out. `last` is the failure of its last attempt, if that was recent, and
 /// `now` also covers the attempt in flight. Reads have no side effects, so the outcome is never unknown.
-pub(super) fn read_timeout_error(last: Option<Failure>, now: Diagnosis) -> CallError {
+pub(crate) fn read_timeout_error(last: Option<Failure>, now: Diagnosis) -> CallError {
     use Failure::{NoLeader, NoResponse, Rejected, Undecided, Unreachable};
     match last {
         Some(NoResponse(_) | Undecided(_) | Unreachable(_) | NoLeader(_)) if now.outage.is_some() => {
