@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    admission::{AdmissionControl, Charge},
+    admission::{AdmissionControl, memory::Charge},
     requests::{NextStep, Requests, Service},
 };
 use crate::{

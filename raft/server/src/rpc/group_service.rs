@@ -7,7 +7,7 @@ use std::{any::Any, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    admission::{Permit, RequestKind, Throttle},
+    admission::{RequestKind, Throttle, lanes::Permit},
     forwarder::Forwarder,
     requests::{HEAD_BYTES, NextStep},
 };

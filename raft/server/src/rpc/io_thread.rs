@@ -247,7 +247,7 @@ impl IoThread {
     /// Connections with the most data left to transfer are closed first. The last slow connection is spared
     /// if it is making any progress, because clients on slow links could otherwise evict each other forever.
     fn reclaim(&mut self, now: Instant) -> bool {
-        let mut shortage = self.shared.control.excess();
+        let mut shortage = self.shared.control.memory.excess();
         if shortage == 0 {
             return false;
         }

@@ -27,7 +27,6 @@ mod io_thread;
 mod requests;
 mod service;
 mod wakeups;
-mod window;
 
 use std::{
     io,

@@ -13,7 +13,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind, Turn};
+use super::admission::{
+    AdmissionControl, LaneId, RequestKind,
+    lanes::{Lanes, Permit},
+    memory::{Account, Charge, Turn},
+};
 use crate::{
     env::Instant,
     group::GroupId,
@@ -141,7 +145,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(waker: Waker, control: &Arc<AdmissionControl>, max_bytes: usize) -> Self {
-        let account = control.account();
+        let account = control.memory.account();
         Self {
             waker,
             max_bytes,
@@ -173,7 +177,7 @@ impl Requests {
 
     /// Returns the charge for a request of this size, if it may be read now.
     pub(super) fn admit(&mut self, bytes: usize, control: &AdmissionControl) -> Option<Charge> {
-        control.admit(&self.account, bytes + REQUEST_OVERHEAD, &mut self.turn)
+        control.memory.admit(&self.account, bytes + REQUEST_OVERHEAD, &mut self.turn)
     }
 
     /// Adds the request with the given ID.

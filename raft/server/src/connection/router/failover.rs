@@ -1,12 +1,12 @@
-//! I/O-free failover logic: decides how a [router](super::router) reacts to a probe response.
+//! I/O-free failover logic: decides how a [router](super) reacts to a probe response.
 //!
 //! No timeout is both short enough for fast failover and long enough for a busy server, so the client relies
 //! on the cluster's own leader election. While its current server is unresponsive, the client **probes** the
 //! others by asking them who the leader is.
 //!
-//! - If another server reports that it is the leader, new requests go there. In-flight commands are retried
-//!   there too, which is safe because they are deduplicated. In-flight reads are not moved, because they may
-//!   just be slow.
+//! - If another server reports that it is the leader, new requests go there. The router abandons the
+//!   in-flight commands, so that their queue retries them there. That is safe because they are deduplicated.
+//!   In-flight reads are not moved, because they may just be slow.
 //! - The client may be unable to reach the leader, or to recognize it behind a proxy. After a longer delay,
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
@@ -44,7 +44,7 @@ pub(super) enum LeaderContact {
     Assumed,
     /// The server knows no leader, as during any election.
     Missing,
-    /// The server has waited for a leader in vain.
+    /// The server has waited for a leader, and still knows none.
     Lost,
 }
 

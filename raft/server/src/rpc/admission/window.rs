@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_millis(500);
 const GROWTH_MAX: usize = 32;
 
 #[derive(Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     pub(super) in_flight: Arc<AtomicUsize>,
     /// The moving sum of served requests, and when it was last updated.
     served: Mutex<Option<(f64, Instant)>>,
@@ -40,7 +40,7 @@ impl Window {
 
     /// Records `count` more served requests. Rejections must not be counted, because they say nothing about
     /// cost.
-    pub(super) fn on_served(&self, count: usize) {
+    pub(crate) fn on_served(&self, count: usize) {
         let mut served = self.served.lock();
         *served = Some((served.map_or(0.0, decay) + count as f64, Instant::now()));
     }
