@@ -93,14 +93,8 @@ impl Digests {
     }
 
     /// Records that the state of a replica has changed.
-    pub(super) fn on_changed(&self, group: GroupId) {
+    fn on_changed(&self, group: GroupId) {
         self.schedule(group, 1);
-    }
-
-    /// Records that a replica loaded a new state, which invalidates its earlier digests.
-    pub(super) fn on_loaded(&self, group: GroupId) {
-        self.forget(group);
-        self.on_changed(group);
     }
 
     /// Schedules another comparison for a group, even if its state does not change.
@@ -168,13 +162,7 @@ impl Digests {
     }
 
     /// Starts computing the digest for the `Digest` entry at `index`, which `user` has just applied.
-    pub(super) fn begin(
-        self: &Arc<Self>,
-        group: GroupId,
-        index: LogIndex,
-        user: &dyn UserState,
-        state_type: StateType,
-    ) {
+    fn begin(self: &Arc<Self>, group: GroupId, index: LogIndex, user: &dyn UserState, state_type: StateType) {
         let mut state = self.state.lock();
         let own = state.computing.iter().filter(|(other, _)| *other == group).count();
         let is_busy = state.computing.len() >= COMPUTING_PER_SERVER_MAX || own >= COMPUTING_PER_REPLICA_MAX;
@@ -244,6 +232,50 @@ impl Digests {
         digest.result = Some(result.and_then(|hash| hash.ok_or_else(|| NO_DIGEST.to_owned())));
         if !fresh.contains(&group) {
             fresh.push_back(group);
+        }
+    }
+}
+
+/// One replica's link to [`Digests`], which its state machine updates as it applies entries.
+pub(crate) struct DigestTracker {
+    digests: Arc<Digests>,
+    group: GroupId,
+    /// Whether this batch may have changed the application's state since its last digest.
+    pub(super) is_changed: bool,
+    /// Whether the current entry asks for a digest.
+    pub(super) is_due: bool,
+}
+
+impl DigestTracker {
+    pub(super) fn new(digests: &Arc<Digests>, group: GroupId) -> Self {
+        Self { digests: Arc::clone(digests), group, is_changed: false, is_due: false }
+    }
+
+    /// Records that the replica loaded a new state, which invalidates its earlier digests.
+    pub(super) fn on_loaded(&self) {
+        self.digests.forget(self.group);
+        self.digests.on_changed(self.group);
+    }
+
+    /// Handles a `Digest` entry. One that is replayed after a restart gets no digest, because the peers have long
+    /// since discarded theirs.
+    pub(super) const fn on_entry(&mut self, is_replayed: bool) {
+        self.is_due = !is_replayed;
+        self.is_changed = is_replayed;
+    }
+
+    pub(super) fn begin_if_due(&mut self, index: LogIndex, user: &dyn UserState, state_type: StateType) {
+        if self.is_due {
+            self.is_due = false;
+            self.digests.begin(self.group, index, user, state_type);
+        }
+    }
+
+    /// Schedules a comparison if the batch has changed the state.
+    pub(super) fn end_batch(&mut self) {
+        if self.is_changed {
+            self.is_changed = false;
+            self.digests.on_changed(self.group);
         }
     }
 }

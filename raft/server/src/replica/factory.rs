@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{
     Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, Resources, Runtime, Versions,
     database::StoredState,
+    digests::DigestTracker,
     failure::ApplyGuard,
     feed::Recorder,
     gaps::Gaps,
@@ -13,7 +14,7 @@ use super::{
     slot::RunningReplica,
 };
 use crate::{
-    consensus::{Envelope, NodeId, Storage as _, StorageError, StorageWriter as _},
+    consensus::{EntryId, Envelope, NodeId, Storage as _, StorageError, StorageWriter as _},
     data_dir::Skips,
     env::sync::Mutex,
     error::ServerError,
@@ -175,10 +176,9 @@ impl ReplicaFactory {
             feed: Recorder::new(Arc::clone(&slot.feed)),
             conditions: conditions.clone(),
             versions: Arc::clone(&self.stores.versions),
-            digests: Arc::clone(&self.stores.digests),
-            is_changed: false,
+            digest: DigestTracker::new(&self.stores.digests, group),
             last_at_start: last,
-            is_digest_due: false,
+            applied: EntryId::ZERO,
             _alive: alive,
         });
         if let Some(limits) = self.session_limits {

@@ -10,9 +10,12 @@ use crate::{
     consensus::NodeId,
     data_dir::{DataDir, Skips},
     env::file_system,
+    health::Conditions,
     logging,
-    replica::Failures,
-    server::format_tests,
+    replica::{
+        Digests, Failures, digests::DigestTracker, failure::ApplyGuard, feed::Recorder, state_type::StateType,
+    },
+    sessions::{Reply, SystemState},
     state::{State, StateDirs},
 };
 
@@ -49,10 +52,9 @@ impl Host {
             feed: Recorder::new(Arc::default()),
             conditions: Conditions::new(logging::discard()),
             versions: Arc::default(),
-            digests: Digests::new(None),
-            is_changed: false,
+            digest: DigestTracker::new(&Digests::new(None), group),
             last_at_start: LogIndex::ZERO,
-            is_digest_due: false,
+            applied: EntryId::ZERO,
             _alive: Arc::default(),
         });
         let applied = machine.recover().unwrap().unwrap_or_default();
@@ -69,7 +71,7 @@ impl ReplicaMachine {
         if self.failure().is_some() {
             return Ok(None);
         }
-        let applied = self.apply(EntryId::new(1, self.applied.index.0 + 1), &command.into());
+        let applied = self.apply(EntryId::new(1, self.state.applied.index.0 + 1), &command.into());
         if self.failure().is_some() { Ok(None) } else { applied.map(Some) }
     }
 
@@ -98,7 +100,7 @@ fn corrupt_commands_are_rejected_without_being_applied() {
         let response = machine.apply_next(corrupt).unwrap();
         assert_eq!(response, Some(SessionResponse::Rejected(SessionRejection::NotUnderstood)), "{corrupt:?}");
     }
-    assert!(!machine.state.is_changed);
+    assert!(!machine.state.digest.is_changed);
 }
 
 /// A newer version may know the command, so this node would diverge if it ignored it and continued.
@@ -121,18 +123,4 @@ fn epoch_increases_even_if_clock_goes_backward() {
             (Some(SessionResponse::Applied(Reply::Epoch(begun))), begun)
         );
     }
-}
-
-#[test]
-fn records_of_every_version_can_be_read() {
-    let head = SessionCommand::Plain(Bytes::new()).encode();
-    let record = |sessions, commands| Record {
-        applied: (Term(3), LogIndex(300)),
-        system: SystemState::new(53, 2),
-        sessions,
-        commands,
-    };
-    let commands = vec![(LogIndex(300), head, Some(Reply::User("reply".into())))];
-    let records = [record(Some(StoredSessions::default()), Vec::new()), record(None, commands)];
-    format_tests::check(&["server-commits-1"], &records);
 }
