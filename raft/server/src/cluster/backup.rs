@@ -52,11 +52,8 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub(crate) fn new(services: &Services) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            peers: Arc::clone(&services.peers),
-        }
+        let Services { metadata, replicas, peers, .. } = services.clone();
+        Self { metadata, replicas, peers }
     }
 
     /// Copies all available groups, after giving the unavailable ones time to recover.

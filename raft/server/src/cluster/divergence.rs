@@ -20,7 +20,6 @@ use crate::{
     replica::{Digests, Replicas},
     services::{MetadataStore, PROBE_TIMEOUT, Peers, Services, Ticker},
     sessions::SystemCommand,
-    status::ReplicaDigest,
     task::{TaskSet, timeout},
 };
 
@@ -82,27 +81,14 @@ pub(crate) struct Verifier {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
-    digests: Arc<Digests>,
+    pub(super) digests: Arc<Digests>,
     results: Mutex<CheckResults>,
 }
 
 impl Verifier {
-    pub(crate) fn new(services: &Services, digests: &Arc<Digests>) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            peers: Arc::clone(&services.peers),
-            digests: Arc::clone(digests),
-            results: Mutex::default(),
-        }
-    }
-
-    pub(super) fn digests_of(&self, group: GroupId) -> Vec<ReplicaDigest> {
-        self.digests.of(group)
-    }
-
-    pub(super) fn replicas_without_digest(&self) -> u64 {
-        self.digests.without_digest()
+    pub(crate) fn new(services: &Services) -> Self {
+        let Services { metadata, replicas, peers, stores, .. } = services.clone();
+        Self { metadata, replicas, peers, digests: stores.digests, results: Mutex::default() }
     }
 
     /// Proposes a `Digest` entry through the local replica. Returns the index of that entry or a later

@@ -35,15 +35,9 @@ pub(crate) struct Skipper {
 }
 
 impl Skipper {
-    pub(crate) fn new(services: &Services, failures: &Arc<Failures>, skips: &Arc<Skips>) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            runtime: Arc::clone(&services.runtime),
-            failures: Arc::clone(failures),
-            peers: Arc::clone(&services.peers),
-            skips: Arc::clone(skips),
-        }
+    pub(crate) fn new(services: &Services) -> Self {
+        let Services { metadata, replicas, runtime, peers, stores, .. } = services.clone();
+        Self { metadata, replicas, runtime, failures: stores.failures, peers, skips: stores.skips }
     }
 
     /// Skips the command at `index` in a group's log, and waits until the local replica is past it. Fails if
@@ -154,7 +148,7 @@ impl Skipper {
     /// Collects what this server knows about its replica of the group. May block.
     fn facts(&self, group: GroupId) -> Facts {
         let replica = self.replicas.running(group);
-        let ever_applied = self.failures.applying().applied(group);
+        let ever_applied = self.failures.applying.applied(group);
         let log = self.runtime.log().and_then(|log| log.summary(group).ok()?);
         let last_index = log.filter(|log| !log.has_lost_entries).map(|log| log.last);
         let replica = match (replica, self.failures.of(group)) {
@@ -172,7 +166,7 @@ impl Skipper {
     pub(crate) async fn record_applied(&self, ticker: &Ticker) {
         loop {
             ticker.tick().await;
-            let applying = Arc::clone(self.failures.applying());
+            let applying = Arc::clone(&self.failures.applying);
             if applying.is_dirty() {
                 // Write on another thread, because a hung disk must not block the other controllers.
                 let _written = self.replicas.spawn(move |_| applying.flush()).await;

@@ -20,6 +20,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand, ServerId},
+    metrics::Encoder,
     protocol::{VersionSupport, rpc},
     replica::{Replicas, Versions},
     services::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services, Ticker},
@@ -41,14 +42,9 @@ pub(crate) struct Upgrader {
 }
 
 impl Upgrader {
-    pub(crate) fn new(services: &Services, versions: &Arc<Versions>, conditions: &Conditions) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            peers: Arc::clone(&services.peers),
-            versions: Arc::clone(versions),
-            conditions: conditions.clone(),
-        }
+    pub(crate) fn new(services: &Services, conditions: &Conditions) -> Self {
+        let Services { metadata, replicas, peers, stores, .. } = services.clone();
+        Self { metadata, replicas, peers, versions: stores.versions, conditions: conditions.clone() }
     }
 
     pub(crate) async fn run(&self, ticker: &Ticker) {
@@ -184,4 +180,17 @@ pub(super) async fn check_version(
 async fn versions_on(peers: &Peers, server: ServerId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
     let versions = peers.call(server, rpc::GetVersions(groups.to_vec()), PROBE_TIMEOUT).await.ok()?;
     (versions.len() == groups.len()).then_some(versions)
+}
+
+/// Reports the metrics that show the progress of an upgrade.
+pub(super) fn collect_versions(versions: &Versions, replicas: &Replicas, out: &mut Encoder<'_>) {
+    let help = "The main group's active state machine version";
+    out.gauge("quorate_state_version", help, u64::from(versions.active(GroupId::MAIN)));
+    let help = "The latest version of the main group's state machine that this server's build supports";
+    out.gauge("quorate_state_version_supported", help, u64::from(versions.supported(GroupId::MAIN)));
+    let mut outdated = versions.outdated();
+    outdated.retain(|group| replicas.get(*group).is_some());
+    let help = "Replicas on this server, including the main group's, whose active version is below the \
+         supported one";
+    out.gauge("quorate_groups_outdated", help, outdated.len() as u64);
 }

@@ -82,7 +82,7 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 pub(crate) struct Failures {
     /// This server's skipped commands and skip promises.
     skips: Arc<Skips>,
-    applying: Arc<ApplyingFile>,
+    pub(crate) applying: Arc<ApplyingFile>,
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` is non-empty, so that the common case needs no lock.
     is_any_halted: AtomicBool,
@@ -127,15 +127,6 @@ impl Failures {
             failed_batches: Mutex::default(),
             logger: logger.clone(),
         })
-    }
-
-    pub(crate) fn applying(&self) -> &Arc<ApplyingFile> {
-        &self.applying
-    }
-
-    /// Frees the `applying` records of removed groups.
-    pub(crate) fn forget_groups(&self, was_removed: impl Fn(GroupId) -> bool) {
-        self.applying.forget(was_removed);
     }
 
     /// Returns why the group's replica is halted, if it is.
@@ -333,7 +324,7 @@ impl Drop for ApplyGuard {
 
 fn shorten(mut text: String) -> String {
     if text.len() > TEXT_BYTES {
-        text.truncate((0..=TEXT_BYTES).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));
+        text.truncate(text.floor_char_boundary(TEXT_BYTES));
         text.push('…');
     }
     text

@@ -46,7 +46,6 @@ pub(super) struct StartingServer {
 pub(super) struct Components {
     pub(super) metadata: Arc<MetadataCache>,
     pub(super) runtime: Arc<Runtime>,
-    pub(super) stores: Stores,
     pub(super) factory: Arc<ReplicaFactory>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) peers: Arc<Peers>,
@@ -79,6 +78,7 @@ impl StartingServer {
             replicas: Arc::clone(replicas),
             runtime: Arc::clone(runtime),
             peers: Arc::clone(peers),
+            stores: components.factory.stores.clone(),
             config,
         };
 
@@ -173,11 +173,10 @@ impl StartingServer {
             _verifier: SharedVerifier::default(),
         }));
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
-        let stores = self.open_stores()?;
         let factory = Arc::new(ReplicaFactory {
             metadata: Arc::clone(&metadata),
             runtime: Arc::clone(&runtime),
-            stores: stores.clone(),
+            stores: self.open_stores()?,
             states: self.directory.states(),
             transport,
             session_limits: config.session_limits,
@@ -186,7 +185,7 @@ impl StartingServer {
         factory.register(main);
         let replicas = Arc::new(Replicas::new(Arc::clone(main), &factory));
         let threads = Threads::new(&replicas, &peers, released, &self.directory);
-        Ok((Components { metadata, runtime, stores, factory, replicas, peers, conditions }, threads))
+        Ok((Components { metadata, runtime, factory, replicas, peers, conditions }, threads))
     }
 
     fn open_stores(&self) -> Result<Stores, ServerError> {

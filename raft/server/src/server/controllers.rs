@@ -23,7 +23,6 @@ use crate::{
     },
     env::thread,
     metadata::OptionalAddress,
-    replica::Stores,
     rpc::Dispatcher,
     services::{Services, reconciler},
     util::oneshot,
@@ -51,29 +50,27 @@ impl StartingServer {
     pub(super) fn start_controllers(
         self,
         services: &Services,
-        Components { stores, factory, conditions, .. }: &Components,
+        Components { factory, conditions, .. }: &Components,
         repairer: Repairer,
         threads: &mut Threads,
     ) -> io::Result<Arc<Dispatcher>> {
         let Self { settings, directory, address, events, .. } = self;
         let Settings { config, mode, dropped_lines, .. } = settings;
-        let Stores { versions, digests, failures, skips, read_threads } = stores;
         let seeds = mode.addresses().to_vec();
         let creates_alone = mode.creates_alone(&address);
         // These conditions add this server's ID to each log line.
         let server = services.metadata.server.to_string();
         let named = &conditions.with_logger(conditions.logger().new(o!("node" => server)));
 
-        let verifier = Arc::new(Verifier::new(services, digests));
-        let watchdog = Arc::new(Watchdog::new(services, read_threads, &verifier, conditions, dropped_lines));
-        let reporter =
-            Arc::new(Reporter::new(services, versions, failures, &watchdog, &verifier, named, events));
-        let skipper = Arc::new(Skipper::new(services, failures, skips));
+        let verifier = Arc::new(Verifier::new(services));
+        let watchdog = Arc::new(Watchdog::new(services, &verifier, conditions, dropped_lines));
+        let reporter = Arc::new(Reporter::new(services, &watchdog, &verifier, named, events));
+        let skipper = Arc::new(Skipper::new(services));
         let rebuilder = Rebuilder::new(services, &verifier, conditions);
         let dispatcher = Arc::new(Dispatcher {
             metadata: Arc::clone(&services.metadata),
             replicas: Arc::clone(&services.replicas),
-            versions: Arc::clone(versions),
+            versions: Arc::clone(&services.stores.versions),
             reporter: Arc::clone(&reporter),
             verifier: Arc::clone(&verifier),
             registrar: Arc::new(Registrar::new(services, named, creates_alone)),
@@ -84,15 +81,15 @@ impl StartingServer {
         services.peers.set_local(Arc::downgrade(&dispatcher) as _);
 
         let after_check = move || reporter.refresh_status();
-        watchdog.start(&mut threads.watchdog, &directory, &services.runtime, skips, after_check)?;
+        watchdog.start(&mut threads.watchdog, &directory, services, after_check)?;
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
         Repairs::new(services, conditions, repairer, seeds.clone()).start(&mut threads.repairs, scrubber)?;
 
         let controllers = Controllers {
             dispatcher: Arc::clone(&dispatcher),
-            placement: PlacementController::new(services, factory, failures, skips, &verifier, conditions),
+            placement: PlacementController::new(services, factory, &verifier, conditions),
             membership: MembershipController::new(services, named),
-            upgrader: Upgrader::new(services, versions, named),
+            upgrader: Upgrader::new(services, named),
             priorities: PriorityController::new(services),
             discovery: Discovery::new(services),
             rivals: RivalDetector::new(services, conditions, creates_alone),

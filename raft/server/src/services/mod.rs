@@ -20,14 +20,16 @@ pub(crate) use self::{
     },
     workers::Workers,
 };
-use crate::replica::{GroupConfig, Replicas, Runtime};
+use crate::replica::{GroupConfig, Replicas, Runtime, Stores};
 
-/// The services from which controllers are built.
+/// What controllers are built from. Each one keeps only the parts that it uses.
+#[derive(Clone)]
 pub(crate) struct Services {
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) runtime: Arc<Runtime>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) stores: Stores,
     /// The settings of the main group.
     pub(crate) config: Arc<GroupConfig>,
 }

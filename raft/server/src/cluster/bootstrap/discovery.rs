@@ -31,7 +31,8 @@ pub(crate) struct Discovery {
 
 impl Discovery {
     pub(crate) fn new(services: &Services) -> Self {
-        Self { metadata: Arc::clone(&services.metadata), peers: Arc::clone(&services.peers) }
+        let Services { metadata, peers, .. } = services.clone();
+        Self { metadata, peers }
     }
 
     /// Runs until a peer reports that this server was removed. `address` is this server's own, and `seeds`

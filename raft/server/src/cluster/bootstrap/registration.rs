@@ -34,12 +34,8 @@ pub(crate) struct Registrar {
 
 impl Registrar {
     pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            peers: Arc::clone(&services.peers),
-            conditions: conditions.clone(),
-            creates_alone,
-        }
+        let Services { metadata, peers, .. } = services.clone();
+        Self { metadata, peers, conditions: conditions.clone(), creates_alone }
     }
 
     /// Updates this server's address in the metadata whenever it is out of date.

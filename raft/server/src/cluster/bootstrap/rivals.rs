@@ -47,12 +47,8 @@ pub(crate) struct RivalDetector {
 
 impl RivalDetector {
     pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            peers: Arc::clone(&services.peers),
-            conditions: conditions.clone(),
-            creates_alone,
-        }
+        let Services { metadata, peers, .. } = services.clone();
+        Self { metadata, peers, conditions: conditions.clone(), creates_alone }
     }
 
     /// Checks for rival clusters periodically. `seeds` are the addresses that were passed to `cluster` or

@@ -75,11 +75,8 @@ struct TransferBackoff {
 
 impl PriorityController {
     pub(crate) fn new(services: &Services) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            peers: Arc::clone(&services.peers),
-        }
+        let Services { metadata, replicas, peers, .. } = services.clone();
+        Self { metadata, replicas, peers }
     }
 
     /// Checks the preferred voters periodically. A voter counts as caught up if it has applied everything that

@@ -24,13 +24,8 @@ pub(crate) struct Lifecycle {
 
 impl Lifecycle {
     pub(crate) fn new(services: &Services, conditions: &Conditions, directory: DataDir) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            peers: Arc::clone(&services.peers),
-            conditions: conditions.clone(),
-            directory,
-        }
+        let Services { metadata, replicas, peers, .. } = services.clone();
+        Self { metadata, replicas, peers, conditions: conditions.clone(), directory }
     }
 
     /// Runs until the metadata shows that this server was removed, or until the `removed` future completes.

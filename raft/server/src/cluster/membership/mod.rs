@@ -43,13 +43,8 @@ pub(crate) struct MembershipController {
 
 impl MembershipController {
     pub(crate) fn new(services: &Services, conditions: &Conditions) -> Self {
-        Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            config: Arc::clone(&services.config),
-            peers: Arc::clone(&services.peers),
-            conditions: conditions.clone(),
-        }
+        let Services { metadata, replicas, config, peers, .. } = services.clone();
+        Self { metadata, replicas, config, peers, conditions: conditions.clone() }
     }
 
     /// Runs membership changes for the groups that this server leads, until they have their desired members.

@@ -10,13 +10,12 @@ use std::{
 use crate::{
     cluster::divergence::Verifier,
     consensus::StorageError,
-    data_dir::Skips,
     env::Instant,
     error::ServerError,
     group::GroupId,
     health::{Conditions, Kind, raise},
     node::StopReason,
-    replica::{Failures, ReplicaFactory, Replicas, Runtime, STOP_TIMEOUT},
+    replica::{ReplicaFactory, Replicas, Runtime, STOP_TIMEOUT},
     services::{CHECK_INTERVAL, MetadataStore, Services, Ticker},
     util::oneshot,
 };
@@ -40,8 +39,6 @@ pub(crate) struct PlacementController {
     replicas: Arc<Replicas>,
     runtime: Arc<Runtime>,
     factory: Arc<ReplicaFactory>,
-    failures: Arc<Failures>,
-    skips: Arc<Skips>,
     verifier: Arc<Verifier>,
     conditions: Conditions,
 }
@@ -50,18 +47,15 @@ impl PlacementController {
     pub(crate) fn new(
         services: &Services,
         factory: &Arc<ReplicaFactory>,
-        failures: &Arc<Failures>,
-        skips: &Arc<Skips>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
     ) -> Self {
+        let Services { metadata, replicas, runtime, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            runtime: Arc::clone(&services.runtime),
+            metadata,
+            replicas,
+            runtime,
             factory: Arc::clone(factory),
-            failures: Arc::clone(failures),
-            skips: Arc::clone(skips),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
         }
@@ -132,7 +126,7 @@ impl PlacementController {
             }
             if mem::take(&mut has_deleted) {
                 let metadata = self.metadata.snapshot();
-                self.failures.forget_groups(|group| metadata.groups.was_removed(group));
+                self.factory.stores.failures.applying.forget(|group| metadata.groups.was_removed(group));
             }
             ticker.tick().await;
         }
@@ -141,11 +135,9 @@ impl PlacementController {
     /// Starts or deletes the group's local replica as needed, on another thread. The result is whether the
     /// replica has left this server. The caller must retry on error.
     fn spawn_reconcile(&self, group: GroupId) -> oneshot::Receiver<Result<bool, ReconcileError>> {
-        let metadata = Arc::clone(&self.metadata);
         let factory = Arc::clone(&self.factory);
-        let skips = Arc::clone(&self.skips);
         self.replicas.spawn(move |replicas| {
-            metadata.persist_skips(group, &skips);
+            factory.metadata.persist_skips(group, &factory.stores.skips);
             match replicas.reconcile(group) {
                 Ok(()) => Ok(factory.delete_departed(group, replicas.slot(group).as_deref())?),
                 // The replica has failed, which the watchdog reports.

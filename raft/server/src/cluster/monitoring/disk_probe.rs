@@ -11,6 +11,7 @@ use crate::{
     log::{DiskUsage, internals::LogRepair as _},
     node::internals::HandleExt as _,
     replica::{Replicas, Runtime},
+    services::Services,
     util::resource_errors::is_exhausted,
 };
 
@@ -53,17 +54,16 @@ pub(super) struct DiskProbe {
 
 impl DiskProbe {
     pub(super) fn new(
+        services: &Services,
         directory: &DataDir,
-        replicas: &Arc<Replicas>,
-        runtime: &Arc<Runtime>,
-        skips: &Arc<Skips>,
         status: &Arc<Mutex<DiskStatus>>,
         logger: &Logger,
     ) -> Self {
+        let Services { replicas, runtime, stores, .. } = services.clone();
         Self {
-            replicas: Arc::clone(replicas),
-            runtime: Arc::clone(runtime),
-            skips: Arc::clone(skips),
+            replicas,
+            runtime,
+            skips: stores.skips,
             status: Arc::clone(status),
             logger: logger.clone(),
             files: directory.shared_files(),

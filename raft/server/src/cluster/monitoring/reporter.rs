@@ -66,20 +66,19 @@ pub(crate) struct Reporter {
 impl Reporter {
     pub(crate) fn new(
         services: &Services,
-        versions: &Arc<Versions>,
-        failures: &Arc<Failures>,
         watchdog: &Arc<Watchdog>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
         events: EventLog,
     ) -> Self {
+        let Services { metadata, replicas, config, peers, stores, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            config: Arc::clone(&services.config),
-            versions: Arc::clone(versions),
-            failures: Arc::clone(failures),
-            peers: Arc::clone(&services.peers),
+            metadata,
+            replicas,
+            config,
+            versions: stores.versions,
+            failures: stores.failures,
+            peers,
             watchdog: Arc::clone(watchdog),
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
@@ -149,7 +148,7 @@ impl Reporter {
             totals: main.node.totals(),
             conditions: self.conditions.list(),
             divergences: self.verifier.divergences(),
-            replicas_without_digest: self.verifier.replicas_without_digest(),
+            replicas_without_digest: self.verifier.digests.without_digest(),
             failures: self
                 .failures
                 .halted()
@@ -190,7 +189,7 @@ impl Reporter {
             members,
             failure: node.failure.as_deref().cloned(),
             // Read the digests after `applied`, so that every digest up to the applied index is included.
-            digests: self.verifier.digests_of(replica.group),
+            digests: self.verifier.digests.of(replica.group),
             equal_at: self.verifier.equal_at(replica.group),
         }
     }

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     cluster::divergence::{ADVICE, Verifier},
     consensus::{LogIndex, NodeId, StateRole, Term},
-    data_dir::{DataDir, Skips},
+    data_dir::DataDir,
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     health::{Conditions, Kind, event},
@@ -34,7 +34,7 @@ use crate::{
         NodeStatus,
         internals::{Call, HandleExt as _},
     },
-    replica::{GroupConfig, Replica, Replicas, Runtime},
+    replica::{GroupConfig, Replica, Replicas},
     services::{CHECK_INTERVAL, MetadataStore, Peers, Services, Workers},
     util::{blocking_pool::BlockingPool, list},
 };
@@ -142,17 +142,17 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     pub(crate) fn new(
         services: &Services,
-        read_threads: &Arc<BlockingPool>,
         verifier: &Arc<Verifier>,
         conditions: &Conditions,
         dropped_lines: Arc<AtomicU64>,
     ) -> Self {
+        let Services { metadata, replicas, config, peers, stores, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            config: Arc::clone(&services.config),
-            read_threads: Arc::clone(read_threads),
-            peers: Arc::clone(&services.peers),
+            metadata,
+            replicas,
+            config,
+            read_threads: stores.read_threads,
+            peers,
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
             dropped_lines,
@@ -166,12 +166,10 @@ impl Watchdog {
         self: Arc<Self>,
         threads: &mut Workers,
         directory: &DataDir,
-        runtime: &Arc<Runtime>,
-        skips: &Arc<Skips>,
+        services: &Services,
         after_check: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
-        let mut probe =
-            DiskProbe::new(directory, &self.replicas, runtime, skips, &self.disk, self.conditions.logger());
+        let mut probe = DiskProbe::new(services, directory, &self.disk, self.conditions.logger());
         probe.measure();
         threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
         threads.repeat("quorate-watchdog", CHECK_INTERVAL, move || {

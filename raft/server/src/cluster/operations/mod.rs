@@ -56,12 +56,13 @@ impl Operations {
         watchdog: &Arc<Watchdog>,
         conditions: &Conditions,
     ) -> Self {
+        let Services { metadata, replicas, runtime, config, peers, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            runtime: Arc::clone(&services.runtime),
-            config: Arc::clone(&services.config),
-            peers: Arc::clone(&services.peers),
+            metadata,
+            replicas,
+            runtime,
+            config,
+            peers,
             skipper: Arc::clone(skipper),
             rebuilder,
             watchdog: Arc::clone(watchdog),

@@ -77,11 +77,12 @@ impl Repairs {
         repairer: Repairer,
         seeds: Vec<String>,
     ) -> Self {
+        let Services { metadata, replicas, runtime, peers, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            runtime: Arc::clone(&services.runtime),
-            peers: Arc::clone(&services.peers),
+            metadata,
+            replicas,
+            runtime,
+            peers,
             conditions: conditions.clone(),
             repairer,
             seeds,

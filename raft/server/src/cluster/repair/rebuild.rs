@@ -83,11 +83,12 @@ pub(crate) struct Rebuilder {
 
 impl Rebuilder {
     pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>, conditions: &Conditions) -> Self {
+        let Services { metadata, replicas, runtime, peers, .. } = services.clone();
         Self {
-            metadata: Arc::clone(&services.metadata),
-            replicas: Arc::clone(&services.replicas),
-            runtime: Arc::clone(&services.runtime),
-            peers: Arc::clone(&services.peers),
+            metadata,
+            replicas,
+            runtime,
+            peers,
             verifier: Arc::clone(verifier),
             conditions: conditions.clone(),
         }

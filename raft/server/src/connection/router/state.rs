@@ -362,7 +362,7 @@ impl RouterState {
         for address in &failover.lost {
             self.errors.record(address, ServerProblem::Down(stalled[address].last_error()));
         }
-        let abandoned = self.take_in_flight(|request| {
+        let abandoned = self.in_flight.extract_if(.., |_, request| {
             let address = &request.connection.address;
             failover.lost.contains(address)
                 || (request.is_command && failover.slow.contains(address))
@@ -370,7 +370,7 @@ impl RouterState {
                     && failover.switch == Some(Switch::Majority)
                     && *address != source.address)
         });
-        self.actions.extend(abandoned.into_iter().map(Action::Abandon));
+        self.actions.extend(abandoned.map(|(_, request)| Action::Abandon(request)));
 
         let (better, attempt) = match failover.next_probe {
             Some(NextProbe::Leader(address)) => (vec![address], Attempt::First),
@@ -503,12 +503,6 @@ impl RouterState {
             None
         };
         Diagnosis { outage, servers: errors.to_string().into() }
-    }
-
-    fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
-        let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
-        let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
-        numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use super::Reporter;
 use crate::{
+    cluster::upgrade::collect_versions,
     consensus::StateRole,
-    group::GroupId,
     metrics::{Encoder, MetricSource, Metrics},
     node::internals::HandleExt as _,
 };
@@ -58,7 +58,7 @@ impl Reporter {
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups in the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);
-        self.collect_versions(out);
+        collect_versions(&self.versions, &self.replicas, out);
         self.verifier.collect_comparisons(out);
         let disk = self.watchdog.disk_usage();
         let help = "Free space on the server's data disk, updated every few seconds";
@@ -76,18 +76,5 @@ impl Reporter {
         let help = "Additional server failures that the most vulnerable group can tolerate, as last observed by \
              this server";
         out.gauge("quorate_fault_tolerance", help, tolerance.unwrap_or(0) as u64);
-    }
-
-    fn collect_versions(&self, out: &mut Encoder<'_>) {
-        let versions = &self.versions;
-        let help = "The main group's active state machine version";
-        out.gauge("quorate_state_version", help, u64::from(versions.active(GroupId::MAIN)));
-        let help = "The latest version of the main group's state machine that this server's build supports";
-        out.gauge("quorate_state_version_supported", help, u64::from(versions.supported(GroupId::MAIN)));
-        let mut outdated = versions.outdated();
-        outdated.retain(|group| self.replicas.get(*group).is_some());
-        let help = "Replicas on this server, including the main group's, whose active version is below the \
-             supported one";
-        out.gauge("quorate_groups_outdated", help, outdated.len() as u64);
     }
 }
