@@ -142,25 +142,17 @@ pub struct Overrides {
     /// After a large snapshot, the next one waits until the applied entries reach this multiple of the large
     /// snapshot's size (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
-    /// Whether clients look for the leader and retry, so that commands need not wait out an election here.
-    pub clients_retry: bool,
-    /// Whether the node raises conditions for a hung state machine and for stalled members. If disabled,
-    /// requests that are waiting for the state machine also never time out while this node is the leader. A
-    /// `Server` disables this because its watchdog reports on all groups together.
-    pub monitor_stalls: bool,
+    /// Whether a `Server` manages this node. The node then leaves these jobs to the server:
+    ///
+    /// - Waiting out an election, because the server's clients look for the leader and retry.
+    /// - Reporting a hung state machine and stalled members, because the watchdog does so for all groups together.
+    /// - Keeping a voter that lost its disk from voting again, because such a server gets a new ID.
+    /// - Recording the initial state and an imported epoch, which are part of the server's own data.
+    pub is_managed: bool,
     /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
     /// enables this only in its main group, because thousands of groups would otherwise report the same
     /// unresponsive server.
     pub monitor_members: bool,
-    /// Whether an initial voter with empty storage waits until the others have stored its incarnation. A `Server`
-    /// disables this, because it gets a new ID when it loses its disk.
-    pub await_voters: bool,
-    /// Whether the node keeps an imported epoch at the start of each snapshot. A `Server` disables this,
-    /// because its epoch is part of its state.
-    pub use_epoch_header: bool,
-    /// Whether a new node takes a snapshot before it applies a command. A `Server` disables this, because it records
-    /// each group's initial state itself.
-    pub snapshot_initial_state: bool,
 }
 
 impl Default for Overrides {
@@ -170,12 +162,8 @@ impl Default for Overrides {
             max_events_per_iteration: 1_024,
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 2,
-            clients_retry: false,
-            monitor_stalls: true,
+            is_managed: false,
             monitor_members: true,
-            await_voters: true,
-            use_epoch_header: true,
-            snapshot_initial_state: true,
         }
     }
 }
@@ -228,7 +216,7 @@ impl Options {
     pub(crate) fn leader_timeout_ticks(&self, election_ticks: u64) -> u64 {
         match self.leader_timeout {
             Some(timeout) => self.ticks_of(timeout),
-            None if self.overrides.clients_retry => {
+            None if self.overrides.is_managed => {
                 self.request_timeout.map_or(0, |timeout| self.ticks_of(timeout) / 5)
             }
             None => self.request_timeout_ticks(election_ticks),
@@ -264,7 +252,7 @@ mod tests {
             let mut options = Options { request_timeout, ..Options::default() };
             let request_ticks = options.request_timeout_ticks(election_ticks);
             assert_eq!(options.leader_timeout_ticks(election_ticks), request_ticks);
-            options.overrides.clients_retry = true;
+            options.overrides.is_managed = true;
             (options.leader_timeout_ticks(election_ticks), request_ticks)
         };
         assert_eq!(ticks(None, 10), (0, 100));

@@ -154,7 +154,7 @@ pub(crate) struct Applier<S: StateMachine> {
     epoch: u64,
     /// The epoch in the [header](epoch_header) of the last snapshot, which later snapshots carry forward.
     imported_epoch: u64,
-    /// See [`Overrides::use_epoch_header`](crate::options::Overrides::use_epoch_header).
+    /// Whether snapshots start with that header. A `Server`'s epoch is part of its state instead.
     uses_epoch_header: bool,
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
@@ -214,7 +214,7 @@ impl<S: StateMachine> Applier<S> {
             is_durable: false,
             epoch: options.epoch,
             imported_epoch: 0,
-            uses_epoch_header: options.overrides.use_epoch_header,
+            uses_epoch_header: !options.overrides.is_managed,
             activity: Arc::default(),
             is_in_batch: false,
             has_failed: false,

@@ -29,7 +29,7 @@ impl AwaitedVoters {
     pub(crate) fn new(raw: &RawNode, options: &Options) -> Self {
         let id = raw.id();
         let voters = &raw.membership().voters;
-        if !options.overrides.await_voters || raw.hard_state().term > Term::ZERO || !voters.contains(id) {
+        if options.overrides.is_managed || raw.hard_state().term > Term::ZERO || !voters.contains(id) {
             return Self::default();
         }
         Self { voters: voters.nodes().filter(|voter| *voter != id).collect(), is_campaign_deferred: false }

@@ -201,7 +201,7 @@ impl Dispatch {
         if self.is_syncing && is_in_sync {
             self.sync_ticks += 1;
         }
-        if !context.options.overrides.monitor_stalls {
+        if context.options.overrides.is_managed {
             return;
         }
         if self.stuck_ticks() >= context.request_timeout() {
@@ -225,7 +225,7 @@ impl Dispatch {
 /// on a `Server` replica that is the leader: its clients have their own timeouts and would only retry on this
 /// same node.
 fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
-    let is_leading_server = role == StateRole::Leader && !context.options.overrides.monitor_stalls;
+    let is_leading_server = role == StateRole::Leader && context.options.overrides.is_managed;
     !is_leading_server && is_interval_boundary(ticks, context.request_timeout())
 }
 

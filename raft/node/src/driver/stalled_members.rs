@@ -51,7 +51,7 @@ impl StalledMembers {
         if raw.role() == StateRole::Leader {
             self.update(raw, contacts, context);
         }
-        if context.options.overrides.monitor_stalls {
+        if !context.options.overrides.is_managed {
             let mut found = Vec::new();
             for lag in self.stalled(context) {
                 let message = lag.describe(raw, contacts, context);

@@ -116,8 +116,11 @@ impl Bench {
     ) -> Self {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
         let mut options = options.clone();
-        // Another thread would write that snapshot, and report it at an unpredictable time.
-        options.overrides.snapshot_initial_state = false;
+        // Another thread would write the initial snapshot, and report it at an unpredictable time. Take none, unless
+        // the test asks for snapshots.
+        if options.compact_after_bytes == Options::default().compact_after_bytes {
+            options.compact_after_bytes = usize::MAX;
+        }
         let (driver, applier) =
             Driver::open(config, options.clone(), Journal::default(), &storage, conditions, seed).unwrap();
         let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);

@@ -227,13 +227,9 @@ impl ReplicaFactory {
         raft.forward_proposals = true;
         // The initial state of a database is not recorded, so a new replica cannot replay the log from its start.
         raft.overrides.learners_need_snapshot = matches!(spec.initial_state, Some(InitialState::OnDisk(_)));
-        options.overrides.monitor_stalls = false;
+        options.overrides.is_managed = true;
         // The main group's status doubles as the server's.
         options.overrides.monitor_members = slot.group == GroupId::MAIN;
-        options.overrides.clients_retry = true;
-        options.overrides.await_voters = false;
-        options.overrides.use_epoch_header = false;
-        options.overrides.snapshot_initial_state = false;
         GroupConfig { raft, node: options }
     }
 }

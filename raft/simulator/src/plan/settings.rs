@@ -95,12 +95,8 @@ macro_rules! settings {
             #[must_use]
             pub fn options(&self) -> Options {
                 let overrides = Overrides {
-                    clients_retry: false,
-                    monitor_stalls: true,
+                    is_managed: false,
                     monitor_members: true,
-                    await_voters: true,
-                    use_epoch_header: true,
-                    snapshot_initial_state: true,
                     $($runtime: self.$runtime.into(),)*
                 };
                 Options {

@@ -20,7 +20,7 @@ const CHUNK_BYTES: usize = 4 << 10;
 
 /// Returns whether snapshots record the initial state. An on-disk state machine keeps its own state.
 pub(crate) const fn is_enabled(options: &Options, is_durable: bool) -> bool {
-    options.overrides.snapshot_initial_state && options.compact_after_bytes < usize::MAX && !is_durable
+    !options.overrides.is_managed && options.compact_after_bytes < usize::MAX && !is_durable
 }
 
 /// Returns whether a starting node is an initial member that has neither a snapshot nor a command.

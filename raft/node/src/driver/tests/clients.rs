@@ -130,7 +130,7 @@ fn stopping_node_resolves_pending_commands_and_queries() {
 /// becomes the next leader.
 #[test]
 fn command_being_applied_is_answered_after_the_leader_steps_down() {
-    let mut cluster = Cluster::new(1, &options());
+    let mut cluster = Cluster::new(1, &managed(options()));
     let mut command = cluster.propose(1, "a");
     cluster.nodes[0].write(&mut Outgoing::default());
     cluster.node(1).raw.step_down();

@@ -45,7 +45,7 @@ fn export_from_a_follower_contains_all_acknowledged_commands() {
 
 #[test]
 fn export_waits_for_a_leader_until_the_request_timeout() {
-    let mut cluster = Cluster::new(3, &with_request_timeout(50));
+    let mut cluster = Cluster::new(3, &managed(with_request_timeout(50)));
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
     let (mut early, mut late) = (cluster.export(2), cluster.export(3));

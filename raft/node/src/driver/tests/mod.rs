@@ -59,13 +59,20 @@ struct Cluster {
 
 /// Returns options with a request timeout of 100 ticks, where commands do not wait for a leader.
 fn options() -> Options {
-    let mut options = Options::default();
-    options.overrides.clients_retry = true;
+    Options { leader_timeout: Some(Duration::ZERO), ..Options::default() }
+}
+
+/// Returns the options of a server's node, where queries wait for a leader although commands do not.
+fn managed(mut options: Options) -> Options {
+    options.leader_timeout = None;
+    options.overrides.is_managed = true;
     options
 }
 
+/// Commands wait for a leader for a fifth of the timeout.
 fn with_request_timeout(ticks: u32) -> Options {
-    Options { request_timeout: Some(options().tick * ticks), ..options() }
+    let timeout = options().tick * ticks;
+    Options { request_timeout: Some(timeout), leader_timeout: Some(timeout / 5), ..options() }
 }
 
 /// The main loop's operations on a driver, as individual steps.
@@ -307,7 +314,7 @@ fn end_batch_runs_once_before_responses() {
 
 #[test]
 fn leaderless_node_rejects_proposals_and_queues_queries() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &managed(options()));
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
     let (mut proposal, mut query) = (cluster.propose(2, "a"), cluster.query(2));
@@ -321,7 +328,7 @@ fn leaderless_node_rejects_proposals_and_queues_queries() {
 
 #[test]
 fn query_without_a_quorum_times_out() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &managed(options()));
     cluster.cut_off.insert(1);
     let mut query = cluster.query(1);
     cluster.tick(100);
@@ -370,7 +377,7 @@ fn lost_read_index_request_is_retried_with_the_same_leader() {
 
 #[test]
 fn lost_read_is_retried_with_next_leader() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &managed(options()));
     cluster.cut_off.insert(1);
     let mut query = cluster.query(1);
     // The other nodes elect a leader and continue without the first one.

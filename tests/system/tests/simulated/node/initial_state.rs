@@ -70,7 +70,7 @@ fn count(node: &CounterNode) -> u64 {
 /// Leaves node 1 with the log of a release that took no initial snapshot. The count is 105.
 fn old_log() -> Nodes {
     let mut nodes = Nodes::new(1);
-    nodes.options.overrides.snapshot_initial_state = false;
+    nodes.options.compact_after_bytes = usize::MAX;
     assert_eq!(add(&launch(&nodes, N1, 100), 5), 105);
     nodes.options = Options::default();
     nodes
@@ -270,7 +270,7 @@ fn learner_gets_an_old_snapshot_that_left_the_first_entry_in_the_log() {
 fn log_without_commands_is_new() {
     simulate(|| {
         let mut nodes = Nodes::new(1);
-        nodes.options.overrides.snapshot_initial_state = false;
+        nodes.options.compact_after_bytes = usize::MAX;
         assert_eq!(count(&launch(&nodes, N1, 100)), 100);
         nodes.options = Options::default();
         assert_eq!(add(&launch(&nodes, N1, 100), 5), 105);

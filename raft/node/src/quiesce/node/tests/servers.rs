@@ -83,7 +83,7 @@ impl Servers {
         let mut config = Config::new(NodeId(server as u64 + 1));
         (self.config)(&mut config);
         let mut options = Options { tick: TICK, ..Options::default() };
-        options.overrides.clients_retry = true;
+        options.overrides.is_managed = true;
         let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now, self.lives);
         let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
         let to_loop = bench.handle.shared.to_loop.clone();
