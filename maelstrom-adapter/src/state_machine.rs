@@ -9,9 +9,9 @@ use std::{
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use quorate_node::{
-    BoxError, Options, StartError, StateMachine, UnknownCommand,
+    BoxError, Extension, Options, StartError, StateMachine, UnknownCommand,
     consensus::{Entry, EntryId, WriteSnapshotFn},
-    internals::{Extension, Report, Setup},
+    internals::{Report, Setup},
 };
 use quorate_typed::{Replicated, Typed, decode};
 use slog::Logger;

@@ -4,7 +4,7 @@
 //!
 //! | part | why it must live in the loop |
 //! |---|---|
-//! | [`Extension`], [`LogClock`] and [`Checks`] | A leader stamps and checks each command as it enters the log, also when a follower has forwarded it. Only the loop sees that moment |
+//! | The methods of [`Extension`](crate::Extension), [`LogClock`] and [`Checks`] | A leader stamps and checks each command as it enters the log, also when a follower has forwarded it. Only the loop sees that moment |
 //! | [`Failure`] | A replica whose state machine has halted keeps voting and replicating, so the applier must skip entries for it |
 //! | [`HostExt`] and the server heartbeats | A quiesced node gets no ticks, and only its loop can tell whether it has work left |
 //! | [`HandleExt`] | Pauses, urgent queries and stops must be ordered with the node's other requests. The rest reads what the loop and the applier publish |
@@ -19,7 +19,7 @@ pub use crate::{
     node::{host::HostExt, stop_without_waiting, validate::check_settings},
     options::Overrides,
     request::{batch::Outcomes, ticket::Completion},
-    state_machine::extension::{Checks, Extension, Report, Setup},
+    state_machine::extension::{Checks, Report, Setup},
     status::failure::{Failure, FailureCause, Method},
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, QuiesceNotice, ServerHeartbeat},
 };

@@ -93,6 +93,6 @@ pub use self::{
         },
         ticket::{StillPending, Ticket},
     },
-    state_machine::{StateMachine, SyncFn},
+    state_machine::{StateMachine, SyncFn, extension::Extension},
     status::{Counters, MemberStatus, NodeStatus, ReplicaRole},
 };

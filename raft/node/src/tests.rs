@@ -12,10 +12,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    BoxError, Options, StartError, StopReason, Ticket, UnknownCommand,
+    BoxError, Extension, Options, StartError, StopReason, Ticket, UnknownCommand,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
     consensus::{Entry, EntryId, StorageWriter, WriteSnapshotFn},
-    internals::{Completion, Extension, Report, Setup},
+    internals::{Completion, Report, Setup},
     job_queue::JobQueue,
     request::batch::Waiter,
     state_machine::StateMachine,

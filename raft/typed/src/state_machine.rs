@@ -6,8 +6,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use quorate_consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn};
 use quorate_env::{logging::Logger, util::panics::call};
 use quorate_node::{
-    BoxError, Options, StartError, StateMachine, UnknownCommand,
-    internals::{Extension, LogClock, Report, Setup, Timestamp},
+    BoxError, Extension, Options, StartError, StateMachine, UnknownCommand,
+    internals::{LogClock, Report, Setup, Timestamp},
 };
 
 use crate::{

@@ -56,6 +56,7 @@ kinds! {
     DirectoryUnwritable: "directory_unwritable", Warning, 0 s, "this server can write to its directory again";
     SegmentAllocationFailed: "segment_allocation_failed", Warning, 0 s, "the next log segment was created";
     SnapshotFailed: "snapshot_failed", Warning, 0 s, "snapshots can be created again";
+    InitialSnapshotPending: "initial_snapshot_pending", Warning, 2 s, "commands no longer wait for the first snapshot";
     // Replicas. `Stopped` and `StateMachineFailed` are logged in detail where they occur, so the registry
     // only logs reminders.
     Stopped: "stopped", Critical, 60 s, "the replica is running again";

@@ -30,12 +30,16 @@ pub struct Checks {
 /// Returns a number that is the same for all commands of one client.
 pub(crate) type ClientOf = fn(&Bytes) -> u64;
 
-/// The [extension](super::StateMachine::extension) of a state machine.
+/// The hooks through which `Typed` and `Server` measure log time. A wrapper around `Typed` names this trait to forward
+/// [`StateMachine::extension`](super::StateMachine::extension).
+///
+/// Do not implement it or call its methods, which are hidden and may change in any release.
 pub trait Extension {
     /// Called once, when the node starts.
     ///
     /// # Errors
     /// An error prevents the node from starting.
+    #[doc(hidden)]
     fn setup(&mut self, options: &Options, logger: &Logger) -> Result<Setup, StartError>;
 
     /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
@@ -44,19 +48,23 @@ pub trait Extension {
     ///
     /// # Errors
     /// Errors are handled as for [`StateMachine::apply`](super::StateMachine::apply).
+    #[doc(hidden)]
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError>;
 
     /// Called at startup and after each batch.
+    #[doc(hidden)]
     fn report(&self) -> Report;
 
     /// Returns the failure that halted the state machine, if any. Halting does not stop the node, and
     /// restoring a snapshot clears it.
+    #[doc(hidden)]
     fn failure(&self) -> Option<&Arc<Failure>> {
         None
     }
 
     /// Starts an export, for state machines that verify exports more thoroughly than snapshots. With `None`
     /// (the default), the export is written like a snapshot.
+    #[doc(hidden)]
     fn export(&self) -> Option<WriteSnapshotFn> {
         None
     }

@@ -186,7 +186,7 @@ pub trait StateMachine: Send + 'static {
     /// state uses log time. Otherwise the node stops, and names this method:
     ///
     /// ```text
-    /// fn extension(&mut self) -> Option<&mut dyn quorate_node::internals::Extension> {
+    /// fn extension(&mut self) -> Option<&mut dyn quorate_node::Extension> {
     ///     self.typed.extension()
     /// }
     /// ```

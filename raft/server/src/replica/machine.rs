@@ -31,8 +31,8 @@ use crate::{
     env::sync::Mutex,
     group::GroupId,
     node::{
-        Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
-        internals::{Extension, LogClock, Report, Setup, Timestamp},
+        Extension, Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
+        internals::{LogClock, Report, Setup, Timestamp},
     },
     sessions::{
         FormatError, SessionCommand, SessionRejection, SessionResponse, SessionTable, SessionUsage,

@@ -170,7 +170,7 @@ fn snapshot_and_restore_propagate_io_errors() {
 
 #[test]
 fn sessions_keep_replies_and_report_unknown_commands() {
-    use crate::node::{Options, internals::Extension as _};
+    use crate::node::{Extension as _, Options};
 
     let host = Host::new();
     let mut machine = host.start(1, Names::default()).0;

@@ -78,18 +78,37 @@ impl Snapshots {
         Ok(self.compaction.awaits_initial)
     }
 
+    /// Returns whether committed entries are waiting for the initial snapshot.
+    pub(super) fn holds_entries(&self, raw: &RawNode) -> bool {
+        self.compaction.awaits_initial && raw.hard_state().commit > FIRST_ENTRY
+    }
+
+    pub(super) fn on_tick(&mut self, raw: &RawNode, context: &Context) {
+        self.compaction.on_tick(context.options.tick);
+        self.copies.on_tick();
+        if self.holds_entries(raw) {
+            raise!(
+                context.conditions,
+                Kind::InitialSnapshotPending,
+                "commands are waiting for the snapshot of the initial state; unless that state is large, check \
+                 the state machine's `snapshot` and the storage for a hang"
+            );
+        }
+    }
+
     /// Releases the entries that were held back for the initial snapshot, if any.
-    fn end_initial(&mut self, raw: &mut RawNode) {
+    fn end_initial(&mut self, raw: &mut RawNode, context: &Context) {
         if self.compaction.awaits_initial {
             self.compaction.awaits_initial = false;
             raw.limit_apply(None);
+            context.conditions.clear(Kind::InitialSnapshotPending);
         }
     }
 
     /// Handles a snapshot from the leader that is about to be written.
     pub(crate) fn on_received(&mut self, snapshot: &Snapshot, raw: &mut RawNode, context: &Context) {
         // The core dispatches no entry until this snapshot is durable and restored.
-        self.end_initial(raw);
+        self.end_initial(raw, context);
         self.compaction.on_snapshot_from_leader(snapshot.last.index);
         self.compaction.snapshot_bytes = snapshot.data.size();
         context.conditions.clear(Kind::SnapshotFailed);
@@ -229,7 +248,7 @@ impl Snapshots {
         match installed {
             Ok(last) => {
                 self.compaction.on_installed(last);
-                self.end_initial(raw);
+                self.end_initial(raw, context);
                 self.complete_requests();
                 context.counters.snapshots_created += 1;
                 context.conditions.clear(Kind::SnapshotFailed);
@@ -255,7 +274,7 @@ impl Snapshots {
         dispatch: &Dispatch,
         context: &mut Context,
     ) {
-        self.end_initial(raw);
+        self.end_initial(raw, context);
         self.reject_requests();
         self.compaction.on_failed(context.election_ticks);
         context.counters.snapshots_failed += 1;

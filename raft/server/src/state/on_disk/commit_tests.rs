@@ -11,10 +11,7 @@ use serde::Deserialize;
 use super::*;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Term},
-    node::{
-        StateMachine as _,
-        internals::{Extension as _, Timestamp},
-    },
+    node::{Extension as _, StateMachine as _, internals::Timestamp},
     replica::test_support::{Host, ReplicaMachine},
     sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},
     state,

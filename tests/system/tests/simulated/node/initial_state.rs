@@ -10,7 +10,7 @@ use quorate::{
         WriteSnapshotFn,
     },
     log::{DiskLog, DiskOptions},
-    node::{BoxError, Handle, StateMachine, internals::Extension},
+    node::{BoxError, ConditionKind, Extension, Handle, StateMachine},
     state::{Typed, encode},
 };
 use serde::{Deserialize, Serialize};
@@ -295,6 +295,51 @@ fn failed_initial_snapshot_is_retried_and_does_not_block_commands() {
             assert_eq!(count(&launch(&nodes, N1, 0)), 105);
         });
     }
+}
+
+#[test]
+fn slow_initial_snapshot_is_reported_and_fails_no_request() {
+    simulate(|| {
+        let nodes = Nodes::new(1);
+        let journal = Journal::default();
+        journal.snapshot_gate.close();
+        let node = nodes.launch(N1, journal.clone());
+        let conditions = || Vec::from_iter(node.handle().status().conditions().iter().map(|it| it.kind));
+        journal.snapshot_gate.wait_until_it_blocks();
+        sleep(10 * SECOND);
+        assert_eq!(conditions(), [], "nothing waits yet");
+
+        let command = node.handle().propose("first");
+        sleep(SECOND);
+        assert_eq!(conditions(), [], "a brief wait is normal");
+        sleep(2 * SECOND);
+        assert_eq!(conditions(), [ConditionKind::InitialSnapshotPending]);
+
+        let query = node.handle().query(());
+        sleep(60 * SECOND);
+        journal.snapshot_gate.open();
+        assert_eq!(takes(AT_ONCE, || outcome(command)).into_result(), Ok(1));
+        assert_eq!(outcome(query).into_result().unwrap(), ["first"]);
+        assert_eq!(conditions(), []);
+    });
+}
+
+#[test]
+fn command_without_a_quorum_times_out_during_the_initial_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        nodes.start_all();
+        let leader = nodes.journal(N1);
+        leader.snapshot_gate.close();
+        nodes.handle(N1).campaign();
+        sleep(SECOND);
+        let _held = nodes.handle(N1).propose("first");
+        sleep(SECOND);
+        nodes.network.isolate(N1);
+        let command = nodes.handle(N1).propose("second");
+        assert!(matches!(command.wait(10 * SECOND), Ok(Outcome::Unknown(_))));
+        leader.snapshot_gate.open();
+    });
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate::{
     Replicated,
     consensus::{EntryId, MemStorage, WriteSnapshotFn},
-    node::{BoxError, Node, StateMachine, internals::Extension},
+    node::{BoxError, Extension, Node, StateMachine},
     state::{Typed, encode},
     transport::MemNetwork,
 };
