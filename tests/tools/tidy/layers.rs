@@ -11,6 +11,15 @@ use super::{
 const SERVER_LAYERS: &str = "task sessions state metadata status protocol connection error data_dir backup recovery replica client admin services \
     cluster rpc dashboard server group_api internals";
 
+/// The floors inside a module of the server, from the bottom up. Modules on one floor may not import each other.
+const SERVER_FLOORS: [(&str, &[&str]); 2] = [
+    ("client", &["error", "route", "queue", "handle"]),
+    (
+        "cluster",
+        &["upgrade", "bootstrap divergence skip backup", "membership repair", "monitoring", "operations"],
+    ),
+];
+
 /// The modules in `raft/node/src`, from lowest to highest. Each line is a layer in `docs/ARCHITECTURE.md`.
 const NODE_LAYERS: &str = "\
     clock log_time options error request metrics leadership status state_machine epoch_header export transport \
@@ -25,23 +34,53 @@ fn code(file: &Source) -> String {
     lines.map(|line| line.split("//").next().unwrap()).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the first segment of each path at the start of `text`: `{a::b, c::{d, e}}; ...` yields `a` and
-/// `c`.
-fn roots(text: &str) -> Vec<&str> {
-    let word = |at: usize| text[at..].trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
-    if !text.starts_with('{') {
-        return word(0).into_iter().collect();
+/// Expands the path or `use` tree at the start of `text`: `a::{b, c::d}; ...` yields `a::b` and `a::c::d`.
+fn expand(text: &str) -> Vec<Vec<&str>> {
+    let mut paths = Vec::new();
+    let mut path = Vec::new();
+    // The length of the path at each open brace.
+    let mut prefixes = Vec::new();
+    let mut rest = text;
+    loop {
+        rest = rest.trim_start();
+        if let Some(inner) = rest.strip_prefix('{') {
+            prefixes.push(path.len());
+            rest = inner;
+            continue;
+        }
+        let length = rest.find(|c: char| !c.is_alphanumeric() && !"_*".contains(c));
+        let (name, after) = rest.split_at(length.unwrap_or(rest.len()));
+        path.push(name);
+        if let Some(next) = after.strip_prefix("::") {
+            rest = next;
+            continue;
+        }
+        if !name.is_empty() {
+            paths.push(path.clone());
+        }
+        let Some(prefix) = prefixes.last() else { return paths };
+        path.truncate(*prefix);
+        let end = after.find([',', '}']).unwrap();
+        if after[end..].starts_with('}') {
+            prefixes.pop();
+        }
+        rest = &after[end + 1..];
     }
-    let (mut depth, mut roots) = (0, Vec::new());
-    for (at, c) in text.char_indices() {
-        depth += i32::from(c == '{') - i32::from(c == '}');
-        match depth {
-            0 => break,
-            1 if c == '{' || c == ',' => roots.extend(word(at + 1)),
-            _ => {}
+}
+
+/// Returns the paths in a file that start with `crate` or `super`, relative to the crate root. `module` is its own path.
+fn imports<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let mut imports = Vec::new();
+    for (start, _) in code.match_indices("crate::") {
+        imports.extend(expand(&code[start..]).into_iter().map(|path| path[1..].to_vec()));
+    }
+    for (start, _) in code.match_indices("super::").filter(|(start, _)| !code[..*start].ends_with("::")) {
+        for path in expand(&code[start..]) {
+            let steps = path.iter().take_while(|name| **name == "super").count();
+            imports.push([&module[..module.len().saturating_sub(steps)], &path[steps..]].concat());
         }
     }
-    roots
+    imports
 }
 
 /// Maps each name that the crate root re-exports from one of its `layers` to the defining module.
@@ -54,7 +93,7 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     for line in exports.lines() {
         // Each module's re-exports start on a line that is indented one level.
         if let Some(path) = line.strip_prefix("    ").filter(|path| path.starts_with(char::is_alphabetic)) {
-            module = roots(path)[0];
+            module = path.split([':', ',']).next().unwrap();
         }
         let names = line.split(|c: char| !c.is_alphanumeric() && c != '_');
         for name in names.filter(|name| !name.is_empty() && !layers.contains(name)) {
@@ -64,8 +103,16 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     homes
 }
 
-/// Returns the paths in the crate at `directory` that refer to a higher layer.
-fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
+/// Returns whether a file in the module `from` may not import `to`, given the `floors` of the directory that has both.
+/// A name on no floor belongs to the directory's own file, which is above all floors.
+fn breaks_floors(floors: &[&str], from: &str, to: &str) -> bool {
+    let floor = |name| floors.iter().position(|floor| floor.split(' ').any(|module| module == name));
+    let own = floor(from).unwrap_or_else(|| panic!("module {from} is not assigned to a floor"));
+    from != to && floor(to).is_none_or(|other| other >= own)
+}
+
+/// Returns the paths in the crate at `directory` that refer to a higher layer or floor.
+fn upward_paths(directory: &str, layers: &str, inner: &[(&str, &[&str])]) -> Vec<String> {
     let layers: Vec<_> = layers.split_whitespace().collect();
     let files = sources();
     let root = format!("{directory}lib.rs");
@@ -77,11 +124,19 @@ fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
     let mut violations = Vec::new();
     for file in files.iter().filter(|file| !file.path.contains("tests") && file.path != root) {
         let Some(path) = file.path.strip_prefix(directory) else { continue };
-        let module = path.split(['/', '.']).next().unwrap();
-        let own = layer(module).unwrap_or_else(|| panic!("module {module} is not assigned to a layer"));
-        for name in code(file).split("crate::").skip(1).flat_map(roots) {
-            if layer(name) > Some(own) {
-                violations.push(format!("{}: {name}", file.path));
+        let module: Vec<_> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        let own =
+            layer(module[0]).unwrap_or_else(|| panic!("module {} is not assigned to a layer", module[0]));
+        let floors = inner.iter().find(|(name, _)| *name == module[0]).map(|(_, floors)| *floors);
+        for import in imports(&code(file), &module) {
+            let is_upward = match (floors, &module[..], &import[..]) {
+                (Some(floors), [outer, from, ..], [same, to, ..]) if outer == same => {
+                    breaks_floors(floors, from, to)
+                }
+                _ => layer(import[0]) > Some(own),
+            };
+            if is_upward {
+                violations.push(format!("{}: {}", file.path, import.join("::")));
             }
         }
     }
@@ -89,10 +144,16 @@ fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
 }
 
 #[test]
+fn imports_are_expanded_and_resolved() {
+    let code = "use super::super::a; use super::b::{c as _, d::*}; use crate::{\n e::{f, g},\n h,\n}; crate::i::j(k, l)";
+    let paths: Vec<_> = imports(code, &["x", "y", "z"]).iter().map(|path| path.join("::")).collect();
+    assert_eq!(paths, ["e::f", "e::g", "h", "i::j", "x::a", "x::y::b::c", "x::y::b::d::*"]);
+}
+
+#[test]
 fn modules_import_only_lower_layers() {
-    assert_eq!(roots("{a::b,\n c::{d, e}}; f, g"), ["a", "c"]);
-    let mut violations = upward_paths("raft/server/src/", SERVER_LAYERS);
-    violations.extend(upward_paths("raft/node/src/", NODE_LAYERS));
+    let mut violations = upward_paths("raft/server/src/", SERVER_LAYERS, &SERVER_FLOORS);
+    violations.extend(upward_paths("raft/node/src/", NODE_LAYERS, &[]));
     expect_none(
         &violations,
         "these paths refer to a higher layer (see tests/tools/tidy/layers.rs); move the shared code to a \

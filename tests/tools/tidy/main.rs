@@ -64,3 +64,25 @@ fn every_module_is_listed_in_architecture_md() {
     let violations: Vec<_> = missing.map(str::to_owned).collect();
     expect_none(&violations, "these modules are not described in docs/ARCHITECTURE.md");
 }
+
+#[test]
+fn features_and_request_stages_list_their_files() {
+    let directories =
+        ["client/handle", "client/queue", "client/route", "cluster", "connection", "rpc", "services"];
+    let mut violations = Vec::new();
+    for file in sources().iter().filter(|file| file.path.ends_with("/mod.rs") && !file.path.contains("tests"))
+    {
+        let Some(path) = file.path.strip_prefix("raft/server/src/") else { continue };
+        if !directories.iter().any(|directory| path.starts_with(directory)) {
+            continue;
+        }
+        let header: String = file.lines.iter().map_while(|line| line.strip_prefix("//!")).collect();
+        let modules = file.lines.iter().filter_map(|line| line.strip_suffix(';')?.split_once("mod "));
+        for (_, module) in modules.filter(|(_, module)| *module != "tests") {
+            if !header.contains(&format!("[`{module}`]")) && !header.contains(&format!("]({module})")) {
+                violations.push(format!("{}: {module}", file.path));
+            }
+        }
+    }
+    expect_none(&violations, "link these modules in the `//!` comment of their directory's top file");
+}

@@ -1,5 +1,5 @@
 //! Compares the states of a group's replicas. An [`Admin`] does this on demand, and each server does it
-//! periodically.
+//! [periodically](crate::cluster::divergence).
 //!
 //! When a replica applies a `Digest` log entry, it hashes its state. Its status includes the last few
 //! digests, so the comparison is a pure function of the statuses.

@@ -12,7 +12,7 @@ use crate::{
     NodeId,
     admin::RejectionCause,
     backup::{self, CopyError, Manifest, Output},
-    connection::{ConnectionPool, Diagnosis, GroupRef, Outage, Preference, Router, expand_seeds},
+    connection::{Attempt, ConnectionPool, Diagnosis, GroupRef, Outage, Preference, Router, expand_seeds},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
@@ -171,7 +171,11 @@ impl Admin {
                 Link::Remote(router) => {
                     let (sender, response) = oneshot::channel();
                     let rest = limit.saturating_sub(begin.elapsed());
-                    router.send(request.clone().into(), Box::new(|result| sender.send(result)));
+                    router.send(
+                        request.clone().into(),
+                        Attempt::First,
+                        Box::new(|result| sender.send(result)),
+                    );
                     let response = block_on_timeout(response, rest).flatten();
                     response.unwrap_or(Err(RpcError::NoResponse)).and_then(R::decode)
                 }

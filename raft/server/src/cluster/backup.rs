@@ -2,7 +2,8 @@
 //!
 //! One server coordinates the backup. It finds an up-to-date replica of each group, has all their states
 //! copied as of one instant, and then writes the copies sequentially. Groups that no server can copy are
-//! listed as missing.
+//! listed as missing. [`Backups::write_backup`] is the entry point, [`crate::backup`] writes the file, and
+//! [`crate::recovery`] restores it.
 //!
 //! # The cut
 //! The states of all groups are copied as they were at one instant: a consistent cut.

@@ -1,8 +1,16 @@
-//! Periodic replica [comparisons](Comparison), and the divergences they find.
+//! Finds replicas whose states differ although they applied the same log, usually because `apply` is not deterministic.
 //!
-//! Some time after its state changes, a replica proposes a `Digest` entry. Each server computes its digest at
-//! that entry, fetches the other replicas' digests, and keeps the result in memory. After a restart, its
-//! replicas are compared again.
+//! 1. A batch that changes a replica's state makes its group due for a comparison (`replica/digests.rs`).
+//! 2. [`Verifier::run`] proposes a `Digest` entry for a due group, usually on its leader. `quorate verify` does so at once.
+//! 3. Each replica that applies the entry hashes its state on another thread (`replica/digests.rs`). It keeps its last few
+//!    digests, and shows them in its status.
+//! 4. [`Verifier::compare_new_digests`] fetches the statuses of the group's replicas, and groups them by their digest at that
+//!    entry (`admin/comparison.rs`). Unequal digests count only if both come from the same state machine version, and from
+//!    the same binary or the same layout of types.
+//! 5. [`CheckResults`] keeps a divergence in memory until the replicas match again, and [`monitoring`](super::monitoring)
+//!    reports it as `replicas_diverged`. After a restart, a server's replicas are compared anew.
+//!
+//! Nothing is corrected automatically. The operator chooses the correct replica, and [rebuilds](super::repair) the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,12 +111,12 @@ impl Verifier {
 
     /// Compares new local digests with the other servers' digests. A hung digest computation delays only its
     /// own group.
-    pub(crate) async fn compare_fresh(&self, ticker: &Ticker) {
-        let mut fresh = BTreeSet::new();
+    pub(crate) async fn compare_new_digests(&self, ticker: &Ticker) {
+        let mut uncompared = BTreeSet::new();
         let mut running = TaskSet::new();
         loop {
-            fresh.extend(self.digests.take_fresh());
-            fresh.retain(|group| {
+            uncompared.extend(self.digests.take_uncompared());
+            uncompared.retain(|group| {
                 let must_wait = running.len() >= RUNNING_MAX || running.contains(*group);
                 if !must_wait {
                     running.spawn(*group, Box::pin(self.compare(*group)));

@@ -1,8 +1,45 @@
-//! Skips a command on which a group's replicas failed. [`failure`](crate::replica::failure) explains the
-//! protocol and why it is safe.
+//! Skips a committed command on which the state machine fails. All replicas must skip it, or none.
 //!
-//! A halted replica is restarted once it may proceed past the command. A halted leader transfers leadership
-//! to a replica that is further ahead.
+//! 1. Each replica **halts** at the command, but keeps storing the log and voting (`replica/failure.rs`).
+//! 2. An operator runs `quorate skip`. [`Skipper::skip`] asks every replica in the group's placement for a **promise**: "I
+//!    have not applied this command, and will not until I know that the group's current skip **round** has ended."
+//! 3. A replica [promises](Facts::decide) only if it failed on that command, or if its log does not reach that far. It
+//!    persists the promise first (`data_dir/skips.rs`).
+//! 4. The server commits the [`Skip`] to the metadata, which accepts it only if the round and the replicas are unchanged.
+//!    That adds the index to the placement's skipped commands, and ends the round (`metadata/placement/group.rs`).
+//! 5. Each server that sees the round end persists the skipped indexes and drops its promise, in a single write.
+//!    [`Skipper::restart_unblocked`] then restarts its halted replica.
+//! 6. The replica replays its log, and answers that command with `Reply::Skipped` (`replica/machine/group_state.rs`).
+//!
+//! If a replica halts because of its promise, for example after restarting with a fixed application, it ends the round
+//! without a skip, so an interrupted skip blocks nothing. A halted leader transfers leadership to a replica that is past
+//! the command. [`Skipper::unblock_halted`] does both.
+//!
+//! # Why no replica applies a skipped command
+//! The metadata log orders the skip, the end of the round, and all placement changes. Consider a skip that
+//! was accepted.
+//!
+//! - A replica that was in the placement at that time gave its promise. It had not applied the command
+//!   earlier, and it checks again after persisting the promise, so it did not apply it in between. It keeps
+//!   the promise until it sees a later round, and by then its metadata contains the skip.
+//! - A replica added later starts only after its server has seen the entry that adds it, which follows the
+//!   skip. The main group's replica starts earlier, so a server receives that group's skipped indexes when it
+//!   joins.
+//! - A snapshot comes from another replica, for which the same holds.
+//! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can
+//!   neither lead nor confirm a read, and the skip permanently removes it from the placement.
+//!
+//! # What is not covered
+//! A new build of the application may fail on a command that an earlier build applied and acknowledged. A
+//! replica that knows it applied the command withholds its promise. It knows this from the `applying` file, which
+//! lags by a tick of the reconciler and is not fsynced. The command can therefore be skipped if each replica that
+//! applied it was removed, was killed within that tick, or lost power before the file reached the disk. A removed
+//! replica may also expose the command to local reads until its server learns of the removal.
+//!
+//! A database must fully roll back a commit that returns an error. Otherwise, its replica promises even
+//! though it has applied the command, and only a digest comparison detects the divergence. A replica also
+//! diverges if its directory is replaced by a copy from before a skip and started with a fixed application:
+//! the main replica in that copy has neither the promise nor the skipped indexes.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -196,6 +233,7 @@ impl Skipper {
         }
     }
 
+    /// Does what halted replicas need from other servers, for as long as any is halted.
     pub(crate) async fn unblock_halted(&self, ticker: &Ticker) {
         loop {
             let mut backoff = BACKOFF.start();

@@ -1,5 +1,14 @@
-//! Routes requests to other servers. A per-group [`Router`] chooses the server, and all routers share one
-//! [`ConnectionPool`].
+//! Carries requests to other servers, for clients and controllers alike.
+//!
+//! 1. A group's [`router`] chooses the server. A controller that knows the server skips this step.
+//! 2. The [`pool`] has one [`Connection`] for each server, which redials as needed. [`seeds`] expands DNS names.
+//!    [`cluster_pin`] and [`ambiguity`] keep it from dialing into another cluster.
+//! 3. A [`stream`] is one TCP connection. It frames the requests, and notices when the server goes silent.
+//!
+//! A [`download`] has a TCP connection of its own.
+//!
+//! Locks nest only in this order: a `Router`, its `ConnectionPool`, a `Connection`, its `Stream`. No callback and no
+//! application code runs under any of them.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of responses are treated alike")]
 

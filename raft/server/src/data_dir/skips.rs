@@ -1,5 +1,5 @@
 //! The `skips` file, which records skipped commands and this server's promises to wait for a skip decision.
-//! [`failure`](crate::replica::failure) explains both.
+//! [`skip`](crate::cluster::skip) explains both.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

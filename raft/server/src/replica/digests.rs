@@ -1,5 +1,5 @@
 //! Computes the digests of the replicas on a server, and decides when their groups are due for a
-//! [comparison](crate::admin::Comparison).
+//! [comparison](crate::cluster::divergence).
 //!
 //! The state machine thread only takes a view of the state, as it does for a snapshot. Another thread hashes
 //! it.
@@ -67,7 +67,7 @@ struct State {
     /// The group and start time of each digest computation in progress.
     computing: Vec<(GroupId, u64)>,
     /// The groups with a digest that this server has not compared yet.
-    fresh: VecDeque<GroupId>,
+    uncompared: VecDeque<GroupId>,
     /// Groups whose state changed since their last digest, and when their next comparison is due.
     due: BTreeMap<GroupId, u64>,
     /// The earliest time at which the server may start another comparison.
@@ -139,9 +139,9 @@ impl Digests {
     }
 
     /// Takes up to 64 groups with digests that this server has not compared yet.
-    pub(crate) fn take_fresh(&self) -> Vec<GroupId> {
-        let fresh = &mut self.state.lock().fresh;
-        fresh.drain(..fresh.len().min(64)).collect()
+    pub(crate) fn take_uncompared(&self) -> Vec<GroupId> {
+        let uncompared = &mut self.state.lock().uncompared;
+        uncompared.drain(..uncompared.len().min(64)).collect()
     }
 
     pub(crate) fn of(&self, group: GroupId) -> Vec<ReplicaDigest> {
@@ -213,7 +213,7 @@ impl Digests {
         result: Result<Option<StateHash>, String>,
         took: Duration,
     ) {
-        let State { digests, computing, fresh, pause_end, without_digest, .. } = &mut *self.state.lock();
+        let State { digests, computing, uncompared, pause_end, without_digest, .. } = &mut *self.state.lock();
         *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)).max(*pause_end);
         if let Some(position) = computing.iter().position(|(other, _)| *other == group) {
             computing.remove(position);
@@ -230,8 +230,8 @@ impl Digests {
             without_digest.remove(&group);
         }
         digest.result = Some(result.and_then(|hash| hash.ok_or_else(|| NO_DIGEST.to_owned())));
-        if !fresh.contains(&group) {
-            fresh.push_back(group);
+        if !uncompared.contains(&group) {
+            uncompared.push_back(group);
         }
     }
 }

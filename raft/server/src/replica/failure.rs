@@ -1,7 +1,5 @@
-//! How a replica handles a failure of the application's state machine, and why it is safe to skip the failing
-//! command.
+//! Halts a replica whose state machine fails. An operator can then [skip](crate::cluster::skip) the command.
 //!
-//! # Halting
 //! If a state machine [method](Method) panics or returns an error, the state may be partially updated. The
 //! replica then **halts**: it no longer applies commands, serves reads, commits its state or takes snapshots.
 //! It still stores the log and votes.
@@ -12,46 +10,6 @@
 //! If a transaction with several entries fails, in a call or in its commit, none of them is committed, and it is
 //! unknown whether the earlier ones can be. The replica halts at the first one and acknowledges none. It is
 //! then restarted, and commits these entries one at a time.
-//!
-//! # Skipping a command
-//! Each group's [placement](crate::metadata::Placement) has a list of skipped indexes and a **round** number.
-//!
-//! 1. A server asks every replica in the placement for a **promise**: "I have not applied the command at this
-//!    index, and will not apply it until I know that this round has ended." The promise is durable. A replica
-//!    gives it only if it failed on that command, or if its log does not reach that far.
-//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. The skip is accepted only if the
-//!    round and the replicas are unchanged, and it ends the round.
-//! 3. Each server that sees the round end persists the skipped indexes and drops its promise in a single
-//!    write. It restarts its replica if it is halted at a command that no longer blocks it.
-//!
-//! If a replica halts because of its promise, for example after restarting with a fixed application, it ends
-//! the round without a skip. An interrupted skip therefore blocks nothing.
-//!
-//! # Why no replica applies a skipped command
-//! The metadata log orders the skip, the end of the round, and all placement changes. Consider a skip that
-//! was accepted.
-//!
-//! - A replica that was in the placement at that time gave its promise. It had not applied the command
-//!   earlier, and it checks again after persisting the promise, so it did not apply it in between. It keeps
-//!   the promise until it sees a later round, and by then its metadata contains the skip.
-//! - A replica added later starts only after its server has seen the entry that adds it, which follows the
-//!   skip. The main group's replica starts earlier, so a server receives that group's skipped indexes when it
-//!   joins.
-//! - A snapshot comes from another replica, for which the same holds.
-//! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can
-//!   neither lead nor confirm a read, and the skip permanently removes it from the placement.
-//!
-//! # What is not covered
-//! A new build of the application may fail on a command that an earlier build applied and acknowledged. A
-//! replica that knows it applied the command withholds its promise. It knows this from the `applying` file, which
-//! lags by a tick of the reconciler and is not fsynced. The command can therefore be skipped if each replica that
-//! applied it was removed, was killed within that tick, or lost power before the file reached the disk. A removed
-//! replica may also expose the command to local reads until its server learns of the removal.
-//!
-//! A database must fully roll back a commit that returns an error. Otherwise, its replica promises even
-//! though it has applied the command, and only a digest comparison detects the divergence. A replica also
-//! diverges if its directory is replaced by a copy from before a skip and started with a fixed application:
-//! the main replica in that copy has neither the promise nor the skipped indexes.
 
 use std::{
     any::Any,
@@ -242,11 +200,11 @@ impl ApplyGuard {
         // Mark the last call as returned, so that the next startup does not blame that call if this process
         // later dies.
         self.end_batch();
-        let Some((method, rejection)) = self.current.take() else { return false };
+        let Some((method, known_cause)) = self.current.take() else { return false };
         let (cause, message) = match failed {
             Ok(error) => match error.downcast_ref::<UnknownCommand>() {
                 Some(unknown) => (FailureCause::UnknownCommand, unknown.reason().to_string()),
-                None => (rejection.unwrap_or(FailureCause::Error), error.to_string()),
+                None => (known_cause.unwrap_or(FailureCause::Error), error.to_string()),
             },
             Err(payload) => (FailureCause::Panic, panic_message(&**payload).to_owned()),
         };

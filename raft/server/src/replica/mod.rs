@@ -5,7 +5,7 @@ mod config;
 mod database;
 mod digests;
 mod factory;
-pub(crate) mod failure;
+mod failure;
 mod feed;
 mod gaps;
 mod machine;

@@ -295,7 +295,7 @@ impl Connection {
         if taken > 0 {
             self.reading
                 .data
-                .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.amount()) + 2 * KEPT_BYTES);
+                .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.amount) + 2 * KEPT_BYTES);
         }
         Ok(taken > 0)
     }

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    connection::{ConnectionPool, GroupRef, Preference, Router},
+    connection::{Attempt, ConnectionPool, GroupRef, Preference, Router},
     env::sync::Mutex,
     group::GroupId,
     node::RejectionReason,
@@ -65,6 +65,6 @@ impl Forwarder {
                 }
             });
         };
-        router.send(PeerRequest::Forwarded { group, request }.into(), Box::new(on_response));
+        router.send(PeerRequest::Forwarded { group, request }.into(), Attempt::First, Box::new(on_response));
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         membership::{Lifecycle, MembershipController, PlacementController, PriorityController},
         monitoring::{Reporter, Watchdog},
         operations::Operations,
-        repair::{Rebuilder, Repairer, Repairs, Scrubber},
+        repair::{Rebuilder, RepairController, Repairer, Scrubber},
         skip::Skipper,
         upgrade::Upgrader,
     },
@@ -83,7 +83,8 @@ impl StartingServer {
         let after_check = move || reporter.refresh_status();
         watchdog.start(&mut threads.watchdog, &directory, services, after_check)?;
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
-        Repairs::new(services, conditions, repairer, seeds.clone()).start(&mut threads.repairs, scrubber)?;
+        RepairController::new(services, conditions, repairer, seeds.clone())
+            .start(&mut threads.repairs, scrubber)?;
 
         let controllers = Controllers {
             dispatcher: Arc::clone(&dispatcher),
@@ -127,7 +128,7 @@ impl Controllers {
         let loops: Vec<reconciler::Loop<'_>> = vec![
             Box::pin(self.placement.run(ticker)),
             Box::pin(registrar.run(ticker, &self.address, self.dir_id)),
-            Box::pin(reconciler::once(reporter.log_readiness(ticker))),
+            Box::pin(reporter.log_readiness(ticker)),
             Box::pin(skipper.record_applied(ticker)),
             Box::pin(skipper.restart_unblocked(ticker)),
             Box::pin(skipper.unblock_halted(ticker)),
@@ -136,7 +137,7 @@ impl Controllers {
             Box::pin(self.upgrader.report_program(ticker)),
             Box::pin(self.priorities.run(ticker)),
             Box::pin(self.upgrader.run(ticker)),
-            Box::pin(verifier.compare_fresh(ticker)),
+            Box::pin(verifier.compare_new_digests(ticker)),
             Box::pin(verifier.run(ticker)),
             Box::pin(self.rivals.run(&self.seeds)),
             Box::pin(self.lifecycle.run(ticker, removed)),

@@ -1,4 +1,17 @@
-//! The services, which own what the [controllers](crate::cluster) share.
+//! The four **services**, which own what the [controllers](crate::cluster) share, and the threads that run controllers.
+//!
+//! | service | file | job |
+//! |---|---|---|
+//! | [`MetadataStore`] | [`metadata_store`] | reads and changes the cluster's metadata |
+//! | [`Peers`] | [`peers`] | sends requests to the cluster's servers |
+//! | [`Replicas`] | `replica/replicas.rs` | starts, finds and stops this server's replicas |
+//! | [`Runtime`] | `replica/runtime.rs` | lends the log and the node threads to replicas and controllers until shutdown |
+//!
+//! No service imports a controller. A request that a server sends to itself still reaches one, as a peer's request
+//! would: `Peers` passes it to the dispatcher, which it knows only as a trait object.
+//!
+//! Controllers run as async loops on the [`reconciler`] thread, or on [`workers`] of their own if they block. They share
+//! the timeouts in [`timing`], and blocking operations share the loop in [`retry`](mod@retry).
 
 mod metadata_store;
 mod peers;

@@ -30,12 +30,6 @@ pub(crate) fn run(ticker: &Ticker, loops: Vec<Loop<'_>>) {
     }
 }
 
-/// Returns a loop that runs `task` once and then stays pending forever.
-pub(crate) async fn once(task: impl Future<Output = ()>) {
-    task.await;
-    std::future::pending::<()>().await;
-}
-
 /// The periodic timer that all loops share.
 ///
 /// The reconciler thread fires the ticker itself, so a tick costs one thread wakeup for all loops. With a

@@ -13,8 +13,8 @@ use crate::{
     tcp::{Secret, SecretError, TcpOptions},
 };
 
-/// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
-/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return
+/// Configures how a [`Client`](crate::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
+/// [`Client::builder`](crate::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return
 /// one.
 #[must_use = "call `build` to use it"]
 pub struct ClientBuilder<T> {
@@ -76,13 +76,13 @@ impl<T> ClientBuilder<T> {
 
     /// Sets the expected cluster ID. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
     /// `quorate status` shows it in hexadecimal. By default, the client adopts the cluster ID of the first
-    /// server that responds. A [`Client`](super::Client) rejects a single-server cluster if another of its addresses
+    /// server that responds. A [`Client`](crate::Client) rejects a single-server cluster if another of its addresses
     /// responds as a different cluster within three seconds. An [`Admin`](crate::admin::Admin) does not check this.
     ///
     /// Servers of other clusters are skipped. If all servers belong to other clusters, a call fails immediately with
-    /// [`OtherCluster`](super::CallError::OtherCluster). If some are down, it times out with
-    /// [`Unreachable`](super::CallError::Unreachable). Both errors contain the IDs. A command that may already have
-    /// been sent fails with [`Unknown`](super::CallError::Unknown).
+    /// [`OtherCluster`](crate::CallError::OtherCluster). If some are down, it times out with
+    /// [`Unreachable`](crate::CallError::Unreachable). Both errors contain the IDs. A command that may already have
+    /// been sent fails with [`Unknown`](crate::CallError::Unknown).
     ///
     /// Requests are sent only to this cluster. Set the ID in production, so that clients cannot end up in
     /// different clusters: see the guide (`docs/guide/clients.md`).
@@ -91,7 +91,7 @@ impl<T> ClientBuilder<T> {
         self
     }
 
-    /// Sets the request timeout. Default: 10 seconds for a [`Client`](super::Client), and 5 seconds for an
+    /// Sets the request timeout. Default: 10 seconds for a [`Client`](crate::Client), and 5 seconds for an
     /// [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) fails if no leader is found to
     /// start it within this time. Once started, it has no time limit. [`Duration::MAX`] disables the timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {

@@ -1,5 +1,5 @@
-//! The caller's side of a command. The [queue](super::queue) sends and retries the command in a
-//! [session](super::session), and the caller's thread decodes the reply.
+//! The caller's side of a command. The [queue](crate::client::queue) sends and retries the command in a
+//! session, and the caller's thread decodes the reply.
 
 use std::{
     future::poll_fn,

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The changes that the local replica makes to a group's state, returned by
-/// [`LocalGroup::subscribe`](super::LocalGroup::subscribe).
+/// [`LocalGroup::subscribe`](crate::LocalGroup::subscribe).
 ///
 /// Changes arrive in the order in which the replica called the state machine's methods, each at most once, and only
 /// after reads on this server can see them. None is missing unless a [`Change::Gap`] says so.
@@ -84,7 +84,7 @@ pub enum Change<S: State> {
         epoch: u64,
     },
     /// Changes may be missing here. The feed continues with later changes, but anything that the subscriber has
-    /// derived from earlier ones may be wrong. To catch up, [subscribe](super::LocalGroup::subscribe) again.
+    /// derived from earlier ones may be wrong. To catch up, [subscribe](crate::LocalGroup::subscribe) again.
     ///
     /// A gap has one of these causes:
     ///

@@ -21,10 +21,10 @@ use crate::{
 
 /// A handle to the replicated state machine of the main group or a [named group](crate::Server::group).
 ///
-/// [`Server`](crate::Server) and [`Client`](super::Client) dereference to the main group's handle, and their
+/// [`Server`](crate::Server) and [`Client`](crate::Client) dereference to the main group's handle, and their
 /// `group` method provides the others. All handles have the same methods and guarantees. Requests are served
 /// by the local replica if there is one, and by other servers otherwise. A server's handles are
-/// [`LocalGroup`](super::LocalGroup)s, which add the methods that need a replica.
+/// [`LocalGroup`](crate::LocalGroup)s, which add the methods that need a replica.
 ///
 /// | you want to | blocking | returns a [`Pending`] |
 /// |---|---|---|
@@ -47,7 +47,7 @@ use crate::{
 pub struct Group<S> {
     route: Arc<GroupRoute>,
     session: Arc<Session>,
-    /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
+    /// Shared by all handles of a [`Client`](crate::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
     pub(crate) timeout: Duration,
     reads: ReadOptions,
@@ -115,7 +115,7 @@ impl<S: State> Group<S> {
     /// Returns a handle that reads at the given consistency level. Default: [`Consistency::Linearizable`].
     ///
     /// Stale reads are cheaper and do not need a leader. Without a local replica, they go to the first server
-    /// in the client's [address list](super::Client::builder) for as long as that server keeps up, so list
+    /// in the client's [address list](crate::Client::builder) for as long as that server keeps up, so list
     /// the nearest server first.
     ///
     /// ```no_run
@@ -301,7 +301,7 @@ impl<S: State> Group<S> {
     ///
     /// Unless the consistency level is [`Local`](Consistency::Local), the answer is never older than one that
     /// this handle returned earlier, even if it comes from another server. Rapid changes are coalesced. If
-    /// you must see every change, [`subscribe`](super::LocalGroup::subscribe) on a server, or keep a history in the
+    /// you must see every change, [`subscribe`](crate::LocalGroup::subscribe) on a server, or keep a history in the
     /// state, as the `watch` example does.
     ///
     /// Answers are compared as this client decodes them. Neither a field that only the server's version has nor
@@ -339,7 +339,7 @@ impl<S: State> Group<S> {
     ///
     /// `read` must not make a blocking call to the group that it is reading, which fails with
     /// [`WouldDeadlock`](CallError::WouldDeadlock). Nor can it start a group, or wait for an operation such as a
-    /// backup. Through a [`Client`](super::Client), the deadlock is not detected, and the request times out.
+    /// backup. Through a [`Client`](crate::Client), the deadlock is not detected, and the request times out.
     ///
     /// # Errors
     /// [`CallError`] if no leader confirms within the timeout that the state is current.
@@ -401,7 +401,7 @@ impl<S: State> Group<S> {
         &self.route.remote.target.name
     }
 
-    /// Returns the group ID, or `None` if a [`Client`](super::Client) has not yet resolved it with its first
+    /// Returns the group ID, or `None` if a [`Client`](crate::Client) has not yet resolved it with its first
     /// request. A group that is removed and recreated under the same name gets a new ID.
     #[must_use]
     pub fn group_id(&self) -> Option<GroupId> {
@@ -409,7 +409,7 @@ impl<S: State> Group<S> {
     }
 }
 
-/// Lets a function accept a group, a [`Server`](crate::Server) or a [`Client`](super::Client).
+/// Lets a function accept a group, a [`Server`](crate::Server) or a [`Client`](crate::Client).
 impl<S> AsRef<Self> for Group<S> {
     fn as_ref(&self) -> &Self {
         self

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// An iterator over this server's leadership changes in a group, returned by
-/// [`LocalGroup::leadership`](super::LocalGroup::leadership). Unlike [`LeadershipChanges`], it continues if
+/// [`LocalGroup::leadership`](crate::LocalGroup::leadership). Unlike [`LeadershipChanges`], it continues if
 /// the replica restarts, or moves off this server and back.
 ///
 /// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.

@@ -22,7 +22,7 @@ use crate::{client::error::CallError, task::retry_spawn};
 ///
 /// | request | while the `Pending` is alive | after it is dropped |
 /// |---|---|---|
-/// | [`call_async`](super::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it or an [ordered](super::Group::ordered) handle still holds it, so it takes effect at most once |
+/// | [`call_async`](crate::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it or an [ordered](crate::Group::ordered) handle still holds it, so it takes effect at most once |
 /// | a read or a watch | Sent and retried; the answer is stored here | Canceled |
 /// | an operation | Continues | Continues |
 #[must_use = "dropping a `Pending` may cancel the request; wait for its result"]

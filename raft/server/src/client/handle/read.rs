@@ -1,4 +1,4 @@
-//! The caller's side of a read. The [queue](super::queue) sends and retries the read, and the caller's thread
+//! The caller's side of a read. The [queue](crate::client::queue) sends and retries the read, and the caller's thread
 //! decodes the answer. A watch is decoded by the thread that receives its answer, so that it can continue at once.
 //!
 //! A read closure runs on the local replica. Without a local replica, a server responds with a copy of the

@@ -1,4 +1,4 @@
-//! Keeps the reads and commands of each [ordered handle](super::Group::ordered) in order.
+//! Keeps the reads and commands of each [ordered handle](crate::Group::ordered) in order.
 //!
 //! The [session](super::session) orders commands among themselves, but reads bypass the log. A FIFO therefore
 //! **holds** a read until all earlier requests of its handle have ended, and a command until all earlier reads

@@ -1,21 +1,28 @@
-//! The queue that owns all requests of a handle and its clones: commands, reads and watches.
+//! The queue that owns all requests of a handle and its clones: commands, reads and watches. It sends and retries a request
+//! until it completes or its caller drops it, so progress never depends on how the caller waits.
 //!
-//! The queue sends and retries a request until it completes or its caller drops it, so progress never depends
-//! on how the caller waits. Each request goes through these states:
+//! 1. On an ordered handle, a [`fifo`] **holds** the request until the handle's earlier requests allow it.
+//! 2. A [`command`] waits in the [`backlog`] until its [`session`] gives it a sequence number in the [`window`]. A read
+//!    waits in the [`read_table`], and the [`watermark`] keeps it from seeing an older state than the handle has seen.
+//! 3. Once a [batch is due](crate::protocol::is_batch_due), a [`Route`] makes one attempt.
+//! 4. The request completes, or is **paused** until the backoff ends if the [`retry`] policy allows another attempt.
 //!
-//! 1. **Held**, if its handle is [ordered](super::fifo): waiting for earlier requests of that handle.
-//! 2. **Ready**: waiting for space in a window, or until a [batch is due](crate::protocol::is_batch_due).
-//! 3. **In flight**: sent individually or in a batch.
-//! 4. Completed, or **paused** until the backoff ends if the [policy](super::retry) is to retry it.
+//! # After a leader change
+//! This queue resends the command. No node proposes a command twice, and a router tries another server only if the last one
+//! did not execute the request.
 //!
-//! Two tables decide what to send and how to interpret responses: the [session](super::session) for commands,
-//! which need exactly-once semantics, and the [read table](super::read_table). This module provides the lock
-//! and the timer for both. The queue has no thread of its own: whichever thread modifies it sends the
-//! requests that are due.
+//! 1. The attempt ends with a [`Failure`]: the replica rejects the command or loses track of it, the connection breaks, or
+//!    the router abandons the old leader.
+//! 2. The session marks the command for resending, and pauses the window (`SessionState::on_failure`).
+//! 3. [`await_leader`](RequestQueue::await_leader) ends the backoff as soon as there is a new leader, and
+//!    [`do_due_work`](RequestQueue::do_due_work) resends the window from that command on.
+//! 4. A command that may have taken effect keeps its session and sequence number, so the [servers](crate::sessions)
+//!    deduplicate it.
 //!
-//! [`QueueState`] makes all decisions under the lock. [`RequestQueue`] executes them after releasing it,
-//! because a [`Route`] may invoke a callback synchronously. Each event handler is a single call to
-//! [`update`](RequestQueue::update).
+//! # Locking
+//! The queue has no thread of its own: whichever thread modifies it sends the requests that are due. [`QueueState`] makes
+//! all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a route may invoke a callback
+//! synchronously. Each event handler is a single call to [`update`](RequestQueue::update).
 
 mod backlog;
 pub(super) mod command;
@@ -383,7 +390,7 @@ impl QueueState {
         }
     }
 
-    /// Returns the reads that are held until a new session [decides](super::session#commands-in-doubt) a command.
+    /// Returns the reads that are held until a new session [decides](session#commands-in-doubt) a command.
     fn reads_awaiting_decision(&self) -> impl Iterator<Item = u64> {
         let count = if self.session.is_decision_stalled() { usize::MAX } else { 0 };
         let blocked = self.fifos.blocked_reads().take(count);

@@ -1,4 +1,4 @@
-//! Tracks the reads and watches in a [queue](super::queue).
+//! Tracks the reads and watches in a [queue](super).
 //!
 //! Reads have no side effects, so they are retried until a replica serves them. A watch is also repeated for as long
 //! as its attempts find no change.

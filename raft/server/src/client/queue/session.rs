@@ -1,4 +1,4 @@
-//! The client side of a [session](crate::sessions), which tracks the commands in a [queue](super::queue).
+//! The client side of a [session](crate::sessions), which tracks the commands in a [queue](super).
 //!
 //! A command waits in the [backlog](super::backlog) until it gets a sequence number in the [window](super::window). The
 //! first command opens the session. If the cluster expires the session, the next command opens a new one.
@@ -52,7 +52,7 @@ pub(crate) struct SessionState {
     is_opening: bool,
     /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
-    /// Whether the [`Session`](super::call::Session) was dropped.
+    /// Whether the handle's `Session` was dropped.
     pub(crate) is_dropped: bool,
     /// All outstanding commands, by number.
     commands: BTreeMap<u64, QueuedCommand>,
@@ -470,7 +470,7 @@ impl SessionState {
         }
         if failure.may_concern_one() && sent.sequences.end - sent.sequences.start > 1 {
             queued.is_alone = true;
-            return self.window.resend(sequence);
+            return self.window.mark_for_resend(sequence);
         }
         if failure.rejection_reason() == Some(RejectionReason::Busy) {
             self.window.on_overload(sent.in_flight);
@@ -482,7 +482,7 @@ impl SessionState {
             self.parked.insert(number);
             self.set_aside(number);
         } else {
-            self.window.resend(sequence);
+            self.window.mark_for_resend(sequence);
             self.pause(failure);
         }
     }
@@ -508,7 +508,7 @@ impl SessionState {
                     self.id = None;
                 }
                 self.is_paused |= rejection != OutOfOrder;
-                return self.window.resend(sequence);
+                return self.window.mark_for_resend(sequence);
             }
             _ => Err(CallError::TypeMismatch),
         };

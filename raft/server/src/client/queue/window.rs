@@ -9,7 +9,7 @@ use std::{collections::VecDeque, ops::Range};
 /// After an overload, the window allows one more command in flight each time this many have been applied.
 const APPLIED_PER_INCREASE: usize = 4;
 
-/// The state of a sequence number. Commands are identified by their number in the [queue](super::queue).
+/// The state of a sequence number. Commands are identified by their number in the [queue](super).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slot {
     Ready(u64),
@@ -130,7 +130,7 @@ impl Window {
     }
 
     /// Makes a command ready to be sent again.
-    pub(super) fn resend(&mut self, sequence: u64) {
+    pub(super) fn mark_for_resend(&mut self, sequence: u64) {
         if let Some(number) = self.in_flight_at(sequence) {
             self.set(sequence, Slot::Ready(number));
         }

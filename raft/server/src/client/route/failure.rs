@@ -1,6 +1,6 @@
 //! Why an attempt failed, and which [`CallError`] that becomes.
 //!
-//! A [route](super::route) makes a [`Failure`] where the attempt fails. The [retry policy](super::retry) decides
+//! A [route](super) makes a [`Failure`] where the attempt fails. The [queue](crate::client::queue) decides
 //! whether the caller ever sees it.
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Finds out why the leader has rejected commands that a follower forwarded.
 //!
-//! Raft's response does not say, but a [session](super::session) must know whether to wait for the group or to give up
+//! Raft's response does not say, but a session must know whether to wait for the group or to give up
 //! on one command. The follower therefore sends a [dry run](crate::sessions#dry-runs) directly to the leader, which
 //! names its reason. The commands themselves always go through the follower, which applies them before it replies.
 

@@ -1,4 +1,16 @@
-//! Reconciles the Raft membership of each group that this server leads with the metadata.
+//! Makes the replicas, the Raft memberships and the leaders match the [metadata](crate::metadata).
+//!
+//! An operation or a join only commits the desired members. From there, every server acts on its own, so that a change
+//! survives the server that began it:
+//!
+//! 1. [`placement`] starts the replicas that are now placed on this server.
+//! 2. For each group that this server leads, the [`MembershipController`] in this file runs a [`task`]. The task asks
+//!    [`plan`] for one safe step at a time, promotes a learner once it has caught up ([`catch_up`]), and records the result
+//!    in the metadata.
+//! 3. On the metadata leader, [`joins`] completes the join of a read replica, and cancels that of a silent server.
+//! 4. [`placement`] deletes the replicas that have left, and [`lifecycle`] stops a server that was removed.
+//!
+//! Independently, [`leader_priority`] transfers leadership to the servers that the application prefers.
 
 mod catch_up;
 mod joins;

@@ -106,6 +106,8 @@ impl Reporter {
         let others = list(others);
         let together = if others.is_empty() { others } else { format!(", together with {others}") };
         info!(self.conditions.logger(), "ready for commands and reads{together}");
+        // The reconciler stops when one of its loops ends.
+        std::future::pending().await
     }
 
     /// Returns the main replica's status. It is reported as stopped only if the server has stopped, not

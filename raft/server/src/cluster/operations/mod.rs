@@ -1,11 +1,13 @@
 //! Executes admin operations. Any server in the cluster can run them.
 //!
-//! An operation writes the desired state to the [metadata](crate::metadata) and waits until the group leaders
-//! have [reconciled](super::membership) their memberships with it. It is therefore safe to interrupt an
-//! operation and retry it on another server. Before changing a server's role or transferring leadership, an
-//! operation [checks](preflight) that the servers it relies on are healthy.
+//! 1. [`Operations::follow`] starts the operation on a thread of its own, where it may block. The caller polls it.
+//! 2. Before a server's role changes or leadership moves, [`preflight`] checks that the servers involved are healthy.
+//! 3. [`servers`] and [`groups`] commit the desired state to the [metadata](crate::metadata), and wait until the group
+//!    leaders have [reconciled](super::membership) their memberships with it. An interrupted operation can therefore be
+//!    retried on another server.
 //!
-//! The functions in this module block. Each operation runs on its own thread.
+//! [`balance`] plans leadership transfers, and [`compact`] frees disk space. A [skip](super::skip) and a
+//! [rebuild](super::repair) are passed on to their features.
 
 mod balance;
 mod compact;

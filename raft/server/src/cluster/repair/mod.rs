@@ -1,7 +1,20 @@
-//! Runs the [repair](crate::repair) of a server's log.
+//! Replaces corrupt entries and snapshots with the copies on other servers.
 //!
-//! The metadata and main groups are repaired on the thread that starts the server, because startup needs
-//! them. Afterward, a dedicated thread scrubs the log and repairs any corruption.
+//! 1. The [log](crate::log) records the index and term of each entry that a read finds corrupt. The [`scrubber`] reads
+//!    everything periodically, to find corruption while other copies are intact.
+//! 2. The [`RepairController`] in this file runs both on the repair thread. It gives the corrupt groups to the
+//!    [`repairer`], which fetches a summary of each peer's log ([`peers`] asks, [`source`] answers).
+//! 3. [`plan`] chooses a step from the summaries. It prefers a peer's entry with the same index and term, which is identical
+//!    (§5.3), and then a snapshot that covers the entry. A stopped replica discards the entry if a later leader or a majority
+//!    of the [`voters`] lacks it, or if it is torn wherever it exists. Otherwise the repair waits, and raises `data_corrupt`.
+//! 4. The repairer writes the copy to the log, and counts it in the [`metrics`]. A snapshot travels as a [`state_copy`].
+//!
+//! A running replica continues meanwhile, because its log's indexes and terms are in memory. One with a corrupt log does
+//! not start, so it neither votes nor acknowledges anything. `server/repair.rs` therefore runs the repairer for the
+//! metadata and main groups during startup.
+//!
+//! A lost database counts as a corrupt snapshot. [`rebuild`] replaces a [diverged](super::divergence) state in the same way,
+//! when an operator asks for it.
 
 mod metrics;
 mod peers;
@@ -54,7 +67,7 @@ const GROUPS_PER_ROUND: usize = 256;
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Scrubs and repairs the log of a running server.
-pub(crate) struct Repairs {
+pub(crate) struct RepairController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     runtime: Arc<Runtime>,
@@ -70,7 +83,7 @@ pub(crate) struct Repairs {
     next_round: Instant,
 }
 
-impl Repairs {
+impl RepairController {
     pub(crate) fn new(
         services: &Services,
         conditions: &Conditions,
@@ -166,7 +179,9 @@ impl Repairs {
         }
         // This replica cannot apply the corrupt entry, and the leader will not send a snapshot, because the
         // two logs match. Stop the replica, so that the repair can fetch a peer's state.
-        if let Some((from, _)) = in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least) {
+        if let Some((from, _)) =
+            in_other_state.filter(|(_, min_index)| replica.node.last_applied().0 < *min_index)
+        {
             self.stop_for_repair(&replica, index);
             return format!("fetching a snapshot from {from} to replace it");
         }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{plan::Summaries, repairer::Peers, state_copy};
+use super::{plan::Summaries, repairer::PeerLogs, state_copy};
 use crate::{
     connection::{Connection, ConnectionPool, expand_seeds},
     consensus::{Entry, Membership, NodeId, wire},
@@ -59,7 +59,7 @@ impl<'a> RemotePeers<'a> {
     }
 }
 
-impl Peers for RemotePeers<'_> {
+impl PeerLogs for RemotePeers<'_> {
     fn initial_members(&self, group: GroupId) -> Option<Membership> {
         self.metadata.spec(group).map(|spec| spec.initial_members)
     }
@@ -105,8 +105,8 @@ impl Peers for RemotePeers<'_> {
         }
     }
 
-    fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export> {
-        state_copy::fetch(&*self.connection(server)?, group, least, false)
+    fn snapshot(&self, server: NodeId, group: GroupId, min_index: u64) -> io::Result<Export> {
+        state_copy::fetch(&*self.connection(server)?, group, min_index, false)
     }
 }
 

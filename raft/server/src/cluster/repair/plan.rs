@@ -63,7 +63,7 @@ pub(super) enum Step {
     MakeSnapshot(u64),
     FetchSnapshot {
         from: NodeId,
-        least: u64,
+        min_index: u64,
     },
     /// Removes the entry with this index and term, and all later ones.
     Discard(u64, u64, DiscardReason),
@@ -125,10 +125,10 @@ pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> Optio
     own.corrupt.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
 }
 
-/// Returns a step that fetches a snapshot covering the log up to `least`.
-fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
-    let from = others.iter().find(|(_, other)| other.state >= least);
-    from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
+/// Returns a step that fetches a snapshot covering the log up to `min_index`.
+fn fetch_state(min_index: u64, others: &Summaries) -> Option<Step> {
+    let from = others.iter().find(|(_, other)| other.state >= min_index);
+    from.map(|(from, _)| Step::FetchSnapshot { from: *from, min_index })
 }
 
 /// Plans the replacement of a stopped replica's corrupt snapshot. A peer's state is usable if it covers the
@@ -144,7 +144,7 @@ fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     if let Some(fetch) = fetch_state(own.base.max(1), others) {
         fetch
     } else if let Some((from, other)) = older {
-        Step::FetchSnapshot { from: *from, least: other.state }
+        Step::FetchSnapshot { from: *from, min_index: other.state }
     } else {
         let nobody = nobody("a usable copy", others);
         Step::Wait(format!(

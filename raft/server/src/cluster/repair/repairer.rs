@@ -1,21 +1,7 @@
-//! Repairs corrupt entries and snapshots using the copies on other servers. [`plan`] and `docs/design.md`
-//! explain why this is safe.
+//! Executes the steps that [`plan`] chooses, and reaches other servers only through [`PeerLogs`].
 //!
 //! The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018),
-//! but needs no leader. The [log](crate::log) knows the index and term of each corrupt entry, and any entry
-//! with the same index and term on another server is identical (§5.3).
-//!
-//! An on-disk state machine that has lost its database counts as a corrupt snapshot.
-//!
-//! A replica with a corrupt log does not start, so it neither votes nor acknowledges anything. A replica that
-//! is already running continues, because its log's indexes and terms are in memory.
-//!
-//! | module | purpose |
-//! |---|---|
-//! | [`plan`] | chooses the next step from the summaries of all logs, without I/O |
-//! | [`voters`] | determines which servers may have committed a corrupt entry |
-//! | [`scrubber`] | reads the whole log periodically, to find corruption while other copies are intact |
-//! | this module | executes the steps, reaching other servers only through [`Peers`] |
+//! but needs no leader. [`plan`] and `docs/design.md` explain why it is safe.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,8 +28,8 @@ use crate::{
     node::Export,
 };
 
-/// The other servers of the cluster.
-pub(crate) trait Peers {
+/// The logs and states on the other servers of the cluster.
+pub(crate) trait PeerLogs {
     /// Returns a group's initial members, if known.
     fn initial_members(&self, group: GroupId) -> Option<Membership>;
 
@@ -56,8 +42,8 @@ pub(crate) trait Peers {
     /// Fetches entries starting at `first` and ending no later than `last`.
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>>;
 
-    /// Fetches a snapshot that covers the log at least up to `least`.
-    fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export>;
+    /// Fetches a snapshot that covers the log at least up to `min_index`.
+    fn snapshot(&self, server: NodeId, group: GroupId, min_index: u64) -> io::Result<Export>;
 }
 
 /// A group's status after a repair round.
@@ -113,7 +99,7 @@ impl Repairer {
         &mut self,
         log: &DiskLog,
         groups: &[GroupId],
-        peers: &dyn Peers,
+        peers: &dyn PeerLogs,
     ) -> Vec<(GroupId, RepairState)> {
         let mut summaries = peers.summaries(groups);
         let mut repair = |group| {
@@ -147,7 +133,7 @@ impl Repairer {
         log: &DiskLog,
         group: GroupId,
         mut others: Summaries,
-        peers: &dyn Peers,
+        peers: &dyn PeerLogs,
     ) -> Result<RepairState, StorageError> {
         let discardable = self.discardable.remove(&group);
         let Some(reader) = log.reader(group)? else { return Ok(RepairState::Repaired) };
@@ -197,10 +183,10 @@ impl Repairer {
                     let entries = peers.entries(from, group, first, last);
                     (from, entries.and_then(|entries| self.store_entries(log, &reader, &own, first, entries)))
                 }
-                Step::FetchSnapshot { from, least } => {
-                    let copy = peers.snapshot(from, group, least);
+                Step::FetchSnapshot { from, min_index } => {
+                    let copy = peers.snapshot(from, group, min_index);
                     let fetch = |first| peers.entries(from, group, first, own.base);
-                    (from, copy.and_then(|copy| self.store_snapshot(log, &reader, least, copy, fetch)))
+                    (from, copy.and_then(|copy| self.store_snapshot(log, &reader, min_index, copy, fetch)))
                 }
             };
             match fetched {
@@ -253,12 +239,12 @@ impl Repairer {
         &self,
         log: &DiskLog,
         reader: &DiskReader,
-        least: u64,
+        min_index: u64,
         copy: Export,
         fetch: impl Fn(u64) -> io::Result<Vec<Entry>>,
     ) -> io::Result<String> {
         let Export { last, membership, write, .. } = copy;
-        if last.index.0 < least {
+        if last.index.0 < min_index {
             return Err(io::Error::other("the peer's state is too old"));
         }
         let mut entries = Vec::new();
@@ -285,7 +271,7 @@ impl Repairer {
         group: GroupId,
         reader: &DiskReader,
         others: &Summaries,
-        peers: &dyn Peers,
+        peers: &dyn PeerLogs,
     ) -> bool {
         let own = reader.summary();
         if !own.is_snapshot_corrupt {

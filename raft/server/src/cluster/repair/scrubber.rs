@@ -16,7 +16,7 @@ use crate::{
 const READ_BYTES_MIN: u64 = 16 << 10;
 
 /// Chunk size for reads, in bytes.
-const PORTION_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
 /// Scans the log incrementally.
 pub(crate) struct Scrubber {
@@ -82,8 +82,8 @@ impl Pass {
     fn read_segment(&mut self, log: &DiskLog) -> Option<u64> {
         let mut check = self.segment.take().or_else(|| log.begin_check_in(self.segments.clone()).ok()?)?;
         self.segments = check.sequence() + 1..=*self.segments.end();
-        let Ok(bytes) = check.read(PORTION_BYTES) else { return Some(0) };
-        if bytes < PORTION_BYTES {
+        let Ok(bytes) = check.read(CHUNK_BYTES) else { return Some(0) };
+        if bytes < CHUNK_BYTES {
             let _failed = log.finish_check(check);
         } else {
             self.segment = Some(check);
@@ -100,8 +100,8 @@ impl Pass {
         let read = self
             .snapshot
             .as_mut()
-            .and_then(|data| io::copy(&mut data.take(PORTION_BYTES), &mut io::sink()).ok());
-        if read != Some(PORTION_BYTES) {
+            .and_then(|data| io::copy(&mut data.take(CHUNK_BYTES), &mut io::sink()).ok());
+        if read != Some(CHUNK_BYTES) {
             // The read reached the end of the snapshot, or failed.
             self.snapshot = None;
         }

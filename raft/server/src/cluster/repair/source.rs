@@ -86,13 +86,13 @@ impl RepairSource {
         Ok(entries.iter().map(wire::encode_entry).collect())
     }
 
-    /// Writes a state that covers the log up to `least`: the stored snapshot if possible, or else the running
+    /// Writes a state that covers the log up to `min_index`: the stored snapshot if possible, or else the running
     /// replica's state. If `is_chosen` is set, the replica is the source of a rebuild, so its running state
     /// is always used, and is persisted first.
     pub(crate) fn write_state(
         &self,
         group: GroupId,
-        least: u64,
+        min_index: u64,
         is_chosen: bool,
         output: &mut dyn Write,
     ) -> io::Result<()> {
@@ -101,12 +101,13 @@ impl RepairSource {
                 .replicas
                 .running(group)
                 .ok_or_else(|| io::Error::other("the source replica is not running"))?;
-            store_state(&replica, LogIndex(least))?;
+            store_state(&replica, LogIndex(min_index))?;
         }
         let stored = self.stored_snapshot(group);
         let replica = self.replicas.running(group);
 
-        let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
+        let export = if let Some(stored) =
+            stored.filter(|stored| stored.last.index.0 >= min_index && !is_chosen)
         {
             export_of(stored)
         } else {

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Batch size for reading entries, in bytes.
-const PORTION_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The voters in effect just before an entry.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl VoterSet {
         let mut nodes: BTreeSet<_> = membership.voters.nodes().collect();
         let mut next = LogIndex(own.snapshot).next();
         while next.0 < index {
-            for entry in &reader.entries(next, LogIndex(index - 1), PORTION_BYTES)? {
+            for entry in &reader.entries(next, LogIndex(index - 1), CHUNK_BYTES)? {
                 next = entry.id.index.next();
                 if let Some(changed) = changed_membership(&membership, entry) {
                     membership = changed;

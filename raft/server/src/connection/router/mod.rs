@@ -55,8 +55,9 @@ impl Router {
     }
 
     /// Sends an arbitrary request to one of the group's servers. Does not block.
-    pub(crate) fn send(self: &Arc<Self>, request: Request, on_response: OnResponse) {
-        self.start(request, Attempt::First, on_response);
+    pub(crate) fn send(self: &Arc<Self>, request: Request, attempt: Attempt, on_response: OnResponse) {
+        let routed = RoutedRequest { request, attempt, on_response, tried: Vec::new() };
+        self.update(|state| state.send(routed));
     }
 
     /// Sends a request to the group, resolving the group ID first if necessary. Does not block.
@@ -75,7 +76,7 @@ impl Router {
         };
         let target = Arc::clone(&self.target);
         let on_response = move |result: RpcResult| on_reply(target.check(group, result.and_then(R::decode)));
-        self.start(request(group).into(), attempt, Box::new(on_response));
+        self.send(request(group).into(), attempt, Box::new(on_response));
     }
 
     /// Resolves the group's name.
@@ -95,7 +96,7 @@ impl Router {
             Err(RpcError::NoResponse | RpcError::Abandoned) => on_done(Err(RpcError::Unavailable)),
             Err(error) => on_done(Err(error)),
         };
-        self.start(rpc::FindGroup(self.target.name.clone(), false).into(), attempt, Box::new(on_response));
+        self.send(rpc::FindGroup(self.target.name.clone(), false).into(), attempt, Box::new(on_response));
     }
 
     /// Signals `on_leader` once a server responds as the leader and the router has switched to
@@ -115,11 +116,6 @@ impl Router {
     pub(crate) fn diagnose_timeout(&self) -> Diagnosis {
         let state = self.state.lock();
         state.diagnose(&state.current_errors())
-    }
-
-    fn start(self: &Arc<Self>, request: Request, attempt: Attempt, on_response: OnResponse) {
-        let routed = RoutedRequest { request, attempt, on_response, tried: Vec::new() };
-        self.update(|state| state.send(routed));
     }
 
     /// Applies `event` to the state, and then executes the resulting actions in order.

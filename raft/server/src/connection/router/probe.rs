@@ -31,9 +31,9 @@ pub(super) struct Probe {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProbeKind {
-    /// The server responds immediately: [`GroupRequest::Topology`].
+    /// The server responds immediately: `GroupRequest::Topology`.
     Immediate,
-    /// The server responds once it knows a leader: [`GroupRequest::AwaitLeader`].
+    /// The server responds once it knows a leader: `GroupRequest::AwaitLeader`.
     LongPoll,
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct Placement {
     pub(crate) skip_round: u64,
 }
 
-/// The decision to skip a command: see [`failure`](crate::replica::failure).
+/// The decision to skip a command: see [`skip`](crate::cluster::skip).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Skip {
     pub(crate) group: GroupId,

@@ -183,7 +183,7 @@ impl Permit {
             return false;
         }
         let account = &self.request.account;
-        let others = account.held() - self.request.amount();
+        let others = account.held() - self.request.amount;
         if self.has_room() {
             account.has_lost_reply.store(false, Ordering::Relaxed);
             return others <= 2 * CONNECTION_BYTES_MAX;
@@ -206,7 +206,7 @@ impl Permit {
         let fits = self.has_room() || self.request.account.held() + bytes <= GUARANTEED_BYTES;
         if fits {
             let mut replies = self.replies.lock();
-            let before = replies.amount();
+            let before = replies.amount;
             replies.set(before + bytes);
         } else {
             self.request.account.has_lost_reply.store(true, Ordering::Relaxed);
@@ -217,7 +217,7 @@ impl Permit {
     /// Returns whether memory use is within the limit. This request's own size is excluded, because a request
     /// larger than the limit could otherwise never be served.
     fn has_room(&self) -> bool {
-        self.control.memory.used().saturating_sub(self.request.amount()) <= self.control.memory.max_bytes
+        self.control.memory.used().saturating_sub(self.request.amount) <= self.control.memory.max_bytes
     }
 }
 

@@ -51,7 +51,8 @@ pub(crate) struct Account {
 /// An amount charged to an account, released on drop.
 pub(crate) struct Charge {
     pub(super) account: Arc<Account>,
-    amount: usize,
+    /// Changed only through [`set`](Self::set).
+    pub(crate) amount: usize,
     /// Set if the request was admitted above the limit. The next connection's turn starts when it completes.
     turn: Option<Turn>,
 }
@@ -146,10 +147,6 @@ impl Account {
 }
 
 impl Charge {
-    pub(crate) const fn amount(&self) -> usize {
-        self.amount
-    }
-
     pub(crate) fn set(&mut self, amount: usize) {
         if amount == self.amount {
             return;

@@ -12,7 +12,7 @@ use observed_files::Observed;
 
 use super::{
     plan::Summaries,
-    repairer::{Peers, RepairState, Repairer},
+    repairer::{PeerLogs, RepairState, Repairer},
 };
 use crate::{
     consensus::{
@@ -191,7 +191,7 @@ impl Others<'_> {
     }
 }
 
-impl Peers for Others<'_> {
+impl PeerLogs for Others<'_> {
     fn initial_members(&self, _group: GroupId) -> Option<Membership> {
         Some(members())
     }
