@@ -44,9 +44,9 @@ pub(crate) struct Upgrader {
 }
 
 impl Upgrader {
-    pub(crate) fn new(services: &Services, conditions: &Conditions) -> Self {
-        let Services { metadata, replicas, peers, stores, .. } = services.clone();
-        Self { metadata, replicas, peers, versions: stores.versions, conditions: conditions.clone() }
+    pub(crate) fn new(services: &Services) -> Self {
+        let Services { metadata, replicas, peers, stores, conditions, .. } = services.clone();
+        Self { metadata, replicas, peers, versions: stores.versions, conditions }
     }
 
     pub(crate) async fn run(&self, ticker: &Ticker) {

@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use slog::{Logger, error};
+use slog::error;
 
 use super::{
     CloseReason, MetadataCache, Replica, ReplicaFactory, ReplicaSlot, Runtime, named_group_config, slot::HUNG,
@@ -31,7 +31,7 @@ pub(crate) struct Replicas {
     /// Determines which replicas must run.
     metadata: Arc<MetadataCache>,
     runtime: Arc<Runtime>,
-    factory: Arc<ReplicaFactory>,
+    pub(crate) factory: ReplicaFactory,
     /// The groups that the application has started, plus the main and metadata groups.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
@@ -41,7 +41,6 @@ pub(crate) struct Replicas {
     failure: OnceLock<StopReason>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
-    logger: Logger,
 }
 
 /// A replica that is stopped, and so does not vote, while its data is replaced. Dropping this guard restarts
@@ -54,19 +53,18 @@ pub(crate) struct Suspended<'a> {
 
 impl Replicas {
     /// Creates the service with empty slots for the metadata and main groups.
-    pub(crate) fn new(main: Arc<ReplicaSlot>, factory: &Arc<ReplicaFactory>) -> Self {
+    pub(crate) fn new(main: Arc<ReplicaSlot>, factory: ReplicaFactory) -> Self {
         let metadata = Arc::clone(&factory.metadata);
         let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(&metadata), named_group_config(&main.config)));
         Self {
             metadata,
             runtime: Arc::clone(&factory.runtime),
-            factory: Arc::clone(factory),
+            factory,
             slots: RwLock::new([own, Arc::clone(&main)].map(|slot| (slot.group, slot)).into()),
             main,
             is_closed: AtomicBool::new(false),
             failure: OnceLock::new(),
             threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
-            logger: factory.conditions.logger().clone(),
         }
     }
 
@@ -218,7 +216,7 @@ impl Replicas {
     /// Logs why a replica failed to start. If it is the main replica, the server stops.
     pub(crate) fn on_start_failed(&self, group: GroupId, reason: &StopReason) {
         let what = self.metadata.describe(group);
-        error!(self.logger, "the replica of {what} cannot be started; it {reason}");
+        error!(self.factory.conditions.logger(), "the replica of {what} cannot be started; it {reason}");
         let is_exhausted =
             matches!(reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
         if group == GroupId::MAIN && !is_exhausted {

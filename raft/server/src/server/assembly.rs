@@ -46,7 +46,6 @@ pub(super) struct StartingServer {
 pub(super) struct Components {
     pub(super) metadata: Arc<MetadataCache>,
     pub(super) runtime: Arc<Runtime>,
-    pub(super) factory: Arc<ReplicaFactory>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) peers: Arc<Peers>,
     pub(super) conditions: Conditions,
@@ -78,14 +77,14 @@ impl StartingServer {
             replicas: Arc::clone(replicas),
             runtime: Arc::clone(runtime),
             peers: Arc::clone(peers),
-            stores: components.factory.stores.clone(),
+            stores: replicas.factory.stores.clone(),
+            conditions: conditions.clone(),
             config,
         };
 
         let repair_metrics = Arc::clone(&repairer.metrics);
-        let dispatcher = self
-            .start_controllers(&services, &components, repairer, &mut threads)
-            .map_err(ServerError::Thread)?;
+        let dispatcher =
+            self.start_controllers(&services, repairer, &mut threads).map_err(ServerError::Thread)?;
         service.dispatcher.get_or_init(|| Arc::clone(&dispatcher));
         let metrics = dispatcher.reporter.new_metrics();
         metrics.add(repair_metrics);
@@ -98,7 +97,6 @@ impl StartingServer {
             metadata: services.metadata,
             pool: Arc::clone(&peers.pool),
             replicas: services.replicas,
-            factory: Arc::clone(&components.factory),
             config: services.config,
             reporter: Arc::clone(&dispatcher.reporter),
             dispatcher,
@@ -173,7 +171,7 @@ impl StartingServer {
             _verifier: SharedVerifier::default(),
         }));
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
-        let factory = Arc::new(ReplicaFactory {
+        let factory = ReplicaFactory {
             metadata: Arc::clone(&metadata),
             runtime: Arc::clone(&runtime),
             stores: self.open_stores()?,
@@ -181,11 +179,11 @@ impl StartingServer {
             transport,
             session_limits: config.session_limits,
             conditions: conditions.clone(),
-        });
+        };
         factory.register(main);
-        let replicas = Arc::new(Replicas::new(Arc::clone(main), &factory));
+        let replicas = Arc::new(Replicas::new(Arc::clone(main), factory));
         let threads = Threads::new(&replicas, &peers, released, &self.directory);
-        Ok((Components { metadata, runtime, factory, replicas, peers, conditions }, threads))
+        Ok((Components { metadata, runtime, replicas, peers, conditions }, threads))
     }
 
     fn open_stores(&self) -> Result<Stores, ServerError> {

@@ -4,11 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use slog::o;
 
-use super::{
-    assembly::{Components, StartingServer},
-    builder::Settings,
-    shutdown::Threads,
-};
+use super::{assembly::StartingServer, builder::Settings, shutdown::Threads};
 use crate::{
     cluster::{
         backup::Backups,
@@ -50,7 +46,6 @@ impl StartingServer {
     pub(super) fn start_controllers(
         self,
         services: &Services,
-        Components { factory, conditions, .. }: &Components,
         repairer: Repairer,
         threads: &mut Threads,
     ) -> io::Result<Arc<Dispatcher>> {
@@ -58,23 +53,24 @@ impl StartingServer {
         let Settings { config, mode, dropped_lines, .. } = settings;
         let seeds = mode.addresses().to_vec();
         let creates_alone = mode.creates_alone(&address);
-        // These conditions add this server's ID to each log line.
+        // Controllers that are built from `named` add this server's ID to each log line.
         let server = services.metadata.server.to_string();
-        let named = &conditions.with_logger(conditions.logger().new(o!("node" => server)));
+        let logger = services.conditions.logger().new(o!("node" => server));
+        let named = &Services { conditions: services.conditions.with_logger(logger), ..services.clone() };
 
         let verifier = Arc::new(Verifier::new(services));
-        let watchdog = Arc::new(Watchdog::new(services, &verifier, conditions, dropped_lines));
-        let reporter = Arc::new(Reporter::new(services, &watchdog, &verifier, named, events));
+        let watchdog = Arc::new(Watchdog::new(services, &verifier, dropped_lines));
+        let reporter = Arc::new(Reporter::new(named, &watchdog, &verifier, events));
         let skipper = Arc::new(Skipper::new(services));
-        let rebuilder = Rebuilder::new(services, &verifier, conditions);
+        let rebuilder = Rebuilder::new(services, &verifier);
         let dispatcher = Arc::new(Dispatcher {
             metadata: Arc::clone(&services.metadata),
             replicas: Arc::clone(&services.replicas),
             versions: Arc::clone(&services.stores.versions),
             reporter: Arc::clone(&reporter),
             verifier: Arc::clone(&verifier),
-            registrar: Arc::new(Registrar::new(services, named, creates_alone)),
-            operations: Arc::new(Operations::new(services, &skipper, rebuilder, &watchdog, named)),
+            registrar: Arc::new(Registrar::new(named, creates_alone)),
+            operations: Arc::new(Operations::new(named, &skipper, rebuilder, &watchdog)),
             skipper,
             backups: Backups::new(services),
         });
@@ -83,20 +79,19 @@ impl StartingServer {
         let after_check = move || reporter.refresh_status();
         watchdog.start(&mut threads.watchdog, &directory, services, after_check)?;
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
-        RepairController::new(services, conditions, repairer, seeds.clone())
-            .start(&mut threads.repairs, scrubber)?;
+        RepairController::new(services, repairer, seeds.clone()).start(&mut threads.repairs, scrubber)?;
 
         let controllers = Controllers {
             dispatcher: Arc::clone(&dispatcher),
-            placement: PlacementController::new(services, factory, &verifier, conditions),
-            membership: MembershipController::new(services, named),
-            upgrader: Upgrader::new(services, named),
+            placement: PlacementController::new(services, &verifier),
+            membership: MembershipController::new(named),
+            upgrader: Upgrader::new(named),
             priorities: PriorityController::new(services),
             discovery: Discovery::new(services),
-            rivals: RivalDetector::new(services, conditions, creates_alone),
+            rivals: RivalDetector::new(services, creates_alone),
             address,
             dir_id: directory.identity().dir_id,
-            lifecycle: Lifecycle::new(services, conditions, directory),
+            lifecycle: Lifecycle::new(services, directory),
             seeds,
             join_timeout: config.join_timeout,
         };

@@ -14,7 +14,7 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{GroupChange, MetadataCommand},
     node::StopReason,
-    replica::{CloseReason, GroupConfig, ReplicaFactory, ReplicaSlot, Replicas, named_group_config},
+    replica::{CloseReason, GroupConfig, ReplicaSlot, Replicas, named_group_config},
     services::MetadataStore,
     state::{InitialState, StartArgument, State},
 };
@@ -33,7 +33,6 @@ const CREATE_BYTES: usize = 1 << 10;
 pub struct GroupBuilder {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
-    factory: Arc<ReplicaFactory>,
     /// The size limit for the metadata commands that create the groups.
     max_entry_bytes: usize,
     pool: Arc<ConnectionPool>,
@@ -55,7 +54,6 @@ impl GroupBuilder {
         Self {
             metadata: Arc::clone(&server.metadata),
             replicas: Arc::clone(&server.replicas),
-            factory: Arc::clone(&server.factory),
             max_entry_bytes: server.config.raft.max_entry_bytes,
             pool: Arc::clone(&server.pool),
             names: vec![name],
@@ -150,7 +148,7 @@ impl GroupBuilder {
         }
         // Validate the configuration first. Otherwise, the group would be created and would then wait for a
         // replica that cannot start.
-        self.factory.check_config(&self.config)?;
+        self.replicas.factory.check_config(&self.config)?;
         let states: Vec<R> = self.names.iter().map(|name| state(name)).collect();
         let arguments: Vec<&dyn StartArgument> = states.iter().map(|state| state as _).collect();
         let groups = self.find_or_create(type_name::<R>(), &arguments)?;
@@ -182,8 +180,10 @@ impl GroupBuilder {
         let mut missing = Vec::new();
         for (name, argument) in self.names.iter().zip(arguments) {
             if self.metadata.group_named(name).is_none() {
-                missing
-                    .push((name, start_argument::record(*argument, &self.factory.states, max_entry_bytes)?));
+                missing.push((
+                    name,
+                    start_argument::record(*argument, &self.replicas.factory.states, max_entry_bytes)?,
+                ));
             }
         }
         // A follower must be able to forward a batch in one message.

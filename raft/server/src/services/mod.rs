@@ -33,7 +33,10 @@ pub(crate) use self::{
     },
     workers::Workers,
 };
-use crate::replica::{GroupConfig, Replicas, Runtime, Stores};
+use crate::{
+    health::Conditions,
+    replica::{GroupConfig, Replicas, Runtime, Stores},
+};
 
 /// What controllers are built from. Each one keeps only the parts that it uses.
 #[derive(Clone)]
@@ -43,6 +46,7 @@ pub(crate) struct Services {
     pub(crate) runtime: Arc<Runtime>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) stores: Stores,
+    pub(crate) conditions: Conditions,
     /// The settings of the main group.
     pub(crate) config: Arc<GroupConfig>,
 }

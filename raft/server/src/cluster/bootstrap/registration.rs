@@ -33,9 +33,9 @@ pub(crate) struct Registrar {
 }
 
 impl Registrar {
-    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
-        let Services { metadata, peers, .. } = services.clone();
-        Self { metadata, peers, conditions: conditions.clone(), creates_alone }
+    pub(crate) fn new(services: &Services, creates_alone: bool) -> Self {
+        let Services { metadata, peers, conditions, .. } = services.clone();
+        Self { metadata, peers, conditions, creates_alone }
     }
 
     /// Updates this server's address in the metadata whenever it is out of date.

@@ -46,9 +46,9 @@ pub(crate) struct RivalDetector {
 }
 
 impl RivalDetector {
-    pub(crate) fn new(services: &Services, conditions: &Conditions, creates_alone: bool) -> Self {
-        let Services { metadata, peers, .. } = services.clone();
-        Self { metadata, peers, conditions: conditions.clone(), creates_alone }
+    pub(crate) fn new(services: &Services, creates_alone: bool) -> Self {
+        let Services { metadata, peers, conditions, .. } = services.clone();
+        Self { metadata, peers, conditions, creates_alone }
     }
 
     /// Checks for rival clusters periodically. `seeds` are the addresses that were passed to `cluster` or

@@ -23,9 +23,9 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(crate) fn new(services: &Services, conditions: &Conditions, directory: DataDir) -> Self {
-        let Services { metadata, replicas, peers, .. } = services.clone();
-        Self { metadata, replicas, peers, conditions: conditions.clone(), directory }
+    pub(crate) fn new(services: &Services, directory: DataDir) -> Self {
+        let Services { metadata, replicas, peers, conditions, .. } = services.clone();
+        Self { metadata, replicas, peers, conditions, directory }
     }
 
     /// Runs until the metadata shows that this server was removed, or until the `removed` future completes.

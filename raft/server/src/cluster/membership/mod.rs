@@ -54,9 +54,9 @@ pub(crate) struct MembershipController {
 }
 
 impl MembershipController {
-    pub(crate) fn new(services: &Services, conditions: &Conditions) -> Self {
-        let Services { metadata, replicas, config, peers, .. } = services.clone();
-        Self { metadata, replicas, config, peers, conditions: conditions.clone() }
+    pub(crate) fn new(services: &Services) -> Self {
+        let Services { metadata, replicas, config, peers, conditions, .. } = services.clone();
+        Self { metadata, replicas, config, peers, conditions }
     }
 
     /// Runs membership changes for the groups that this server leads, until they have their desired members.

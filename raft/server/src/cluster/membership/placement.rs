@@ -15,7 +15,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind, raise},
     node::StopReason,
-    replica::{ReplicaFactory, Replicas, Runtime, STOP_TIMEOUT},
+    replica::{Failures, Replicas, Runtime, STOP_TIMEOUT},
     services::{CHECK_INTERVAL, MetadataStore, Services, Ticker},
     util::oneshot,
 };
@@ -38,26 +38,21 @@ pub(crate) struct PlacementController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     runtime: Arc<Runtime>,
-    factory: Arc<ReplicaFactory>,
+    failures: Arc<Failures>,
     verifier: Arc<Verifier>,
     conditions: Conditions,
 }
 
 impl PlacementController {
-    pub(crate) fn new(
-        services: &Services,
-        factory: &Arc<ReplicaFactory>,
-        verifier: &Arc<Verifier>,
-        conditions: &Conditions,
-    ) -> Self {
-        let Services { metadata, replicas, runtime, .. } = services.clone();
+    pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>) -> Self {
+        let Services { metadata, replicas, runtime, stores, conditions, .. } = services.clone();
         Self {
             metadata,
             replicas,
             runtime,
-            factory: Arc::clone(factory),
+            failures: stores.failures,
             verifier: Arc::clone(verifier),
-            conditions: conditions.clone(),
+            conditions,
         }
     }
 
@@ -126,7 +121,7 @@ impl PlacementController {
             }
             if mem::take(&mut has_deleted) {
                 let metadata = self.metadata.snapshot();
-                self.factory.stores.failures.applying.forget(|group| metadata.groups.was_removed(group));
+                self.failures.applying.forget(|group| metadata.groups.was_removed(group));
             }
             ticker.tick().await;
         }
@@ -135,8 +130,8 @@ impl PlacementController {
     /// Starts or deletes the group's local replica as needed, on another thread. The result is whether the
     /// replica has left this server. The caller must retry on error.
     fn spawn_reconcile(&self, group: GroupId) -> oneshot::Receiver<Result<bool, ReconcileError>> {
-        let factory = Arc::clone(&self.factory);
         self.replicas.spawn(move |replicas| {
+            let factory = &replicas.factory;
             factory.metadata.persist_skips(group, &factory.stores.skips);
             match replicas.reconcile(group) {
                 Ok(()) => Ok(factory.delete_departed(group, replicas.slot(group).as_deref())?),

@@ -53,19 +53,14 @@ pub(super) struct DiskProbe {
 }
 
 impl DiskProbe {
-    pub(super) fn new(
-        services: &Services,
-        directory: &DataDir,
-        status: &Arc<Mutex<DiskStatus>>,
-        logger: &Logger,
-    ) -> Self {
-        let Services { replicas, runtime, stores, .. } = services.clone();
+    pub(super) fn new(services: &Services, directory: &DataDir, status: &Arc<Mutex<DiskStatus>>) -> Self {
+        let Services { replicas, runtime, stores, conditions, .. } = services.clone();
         Self {
             replicas,
             runtime,
             skips: stores.skips,
             status: Arc::clone(status),
-            logger: logger.clone(),
+            logger: conditions.logger().clone(),
             files: directory.shared_files(),
             identity: Arc::clone(&directory.identity_file),
             directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),

@@ -68,10 +68,9 @@ impl Reporter {
         services: &Services,
         watchdog: &Arc<Watchdog>,
         verifier: &Arc<Verifier>,
-        conditions: &Conditions,
         events: EventLog,
     ) -> Self {
-        let Services { metadata, replicas, config, peers, stores, .. } = services.clone();
+        let Services { metadata, replicas, config, peers, stores, conditions, .. } = services.clone();
         Self {
             metadata,
             replicas,
@@ -81,7 +80,7 @@ impl Reporter {
             peers,
             watchdog: Arc::clone(watchdog),
             verifier: Arc::clone(verifier),
-            conditions: conditions.clone(),
+            conditions,
             events,
             started: Instant::now(),
             is_observed: AtomicBool::new(false),
@@ -107,7 +106,7 @@ impl Reporter {
         let together = if others.is_empty() { others } else { format!(", together with {others}") };
         info!(self.conditions.logger(), "ready for commands and reads{together}");
         // The reconciler stops when one of its loops ends.
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Returns the main replica's status. It is reported as stopped only if the server has stopped, not

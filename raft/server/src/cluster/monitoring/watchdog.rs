@@ -140,13 +140,8 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(crate) fn new(
-        services: &Services,
-        verifier: &Arc<Verifier>,
-        conditions: &Conditions,
-        dropped_lines: Arc<AtomicU64>,
-    ) -> Self {
-        let Services { metadata, replicas, config, peers, stores, .. } = services.clone();
+    pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>, dropped_lines: Arc<AtomicU64>) -> Self {
+        let Services { metadata, replicas, config, peers, stores, conditions, .. } = services.clone();
         Self {
             metadata,
             replicas,
@@ -154,7 +149,7 @@ impl Watchdog {
             read_threads: stores.read_threads,
             peers,
             verifier: Arc::clone(verifier),
-            conditions: conditions.clone(),
+            conditions,
             dropped_lines,
             disk: Arc::default(),
             timers: Mutex::new(Timers::new(&services.config)),
@@ -169,7 +164,7 @@ impl Watchdog {
         services: &Services,
         after_check: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
-        let mut probe = DiskProbe::new(services, directory, &self.disk, self.conditions.logger());
+        let mut probe = DiskProbe::new(services, directory, &self.disk);
         probe.measure();
         threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
         threads.repeat("quorate-watchdog", CHECK_INTERVAL, move || {

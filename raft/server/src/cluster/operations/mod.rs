@@ -56,9 +56,8 @@ impl Operations {
         skipper: &Arc<Skipper>,
         rebuilder: Rebuilder,
         watchdog: &Arc<Watchdog>,
-        conditions: &Conditions,
     ) -> Self {
-        let Services { metadata, replicas, runtime, config, peers, .. } = services.clone();
+        let Services { metadata, replicas, runtime, config, peers, conditions, .. } = services.clone();
         Self {
             metadata,
             replicas,
@@ -68,7 +67,7 @@ impl Operations {
             skipper: Arc::clone(skipper),
             rebuilder,
             watchdog: Arc::clone(watchdog),
-            conditions: conditions.clone(),
+            conditions,
             begun: Mutex::default(),
         }
     }

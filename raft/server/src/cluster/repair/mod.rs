@@ -84,19 +84,14 @@ pub(crate) struct RepairController {
 }
 
 impl RepairController {
-    pub(crate) fn new(
-        services: &Services,
-        conditions: &Conditions,
-        repairer: Repairer,
-        seeds: Vec<String>,
-    ) -> Self {
-        let Services { metadata, replicas, runtime, peers, .. } = services.clone();
+    pub(crate) fn new(services: &Services, repairer: Repairer, seeds: Vec<String>) -> Self {
+        let Services { metadata, replicas, runtime, peers, conditions, .. } = services.clone();
         Self {
             metadata,
             replicas,
             runtime,
             peers,
-            conditions: conditions.clone(),
+            conditions,
             repairer,
             seeds,
             corrupt: BTreeMap::new(),

@@ -82,16 +82,9 @@ pub(crate) struct Rebuilder {
 }
 
 impl Rebuilder {
-    pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>, conditions: &Conditions) -> Self {
-        let Services { metadata, replicas, runtime, peers, .. } = services.clone();
-        Self {
-            metadata,
-            replicas,
-            runtime,
-            peers,
-            verifier: Arc::clone(verifier),
-            conditions: conditions.clone(),
-        }
+    pub(crate) fn new(services: &Services, verifier: &Arc<Verifier>) -> Self {
+        let Services { metadata, replicas, runtime, peers, conditions, .. } = services.clone();
+        Self { metadata, replicas, runtime, peers, verifier: Arc::clone(verifier), conditions }
     }
 
     /// Asks `server` to rebuild its replica of `group` from the replica on server `from`.
