@@ -11,8 +11,8 @@ use super::{
 const SERVER_LAYERS: &str = "task sessions state metadata status protocol connection error data_dir backup recovery replica client admin services \
     cluster rpc dashboard server group_api internals";
 
-/// The floors inside a module of the server, from the bottom up. Modules on one floor may not import each other.
-const SERVER_FLOORS: [(&str, &[&str]); 2] = [
+/// The layers inside a module of the server, from the bottom up. Modules in one layer may not import each other.
+const SERVER_SUBLAYERS: [(&str, &[&str]); 2] = [
     ("client", &["error", "route", "queue", "handle"]),
     (
         "cluster",
@@ -68,7 +68,8 @@ fn expand(text: &str) -> Vec<Vec<&str>> {
     }
 }
 
-/// Returns the paths in a file that start with `crate` or `super`, relative to the crate root. `module` is its own path.
+/// Returns the paths in a file that start with `crate` or `super`, relative to the crate root. `module` is its own
+/// path.
 fn imports<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
     let mut imports = Vec::new();
     for (start, _) in code.match_indices("crate::") {
@@ -103,15 +104,15 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
     homes
 }
 
-/// Returns whether a file in the module `from` may not import `to`, given the `floors` of the directory that has both.
-/// A name on no floor belongs to the directory's own file, which is above all floors.
-fn breaks_floors(floors: &[&str], from: &str, to: &str) -> bool {
-    let floor = |name| floors.iter().position(|floor| floor.split(' ').any(|module| module == name));
-    let own = floor(from).unwrap_or_else(|| panic!("module {from} is not assigned to a floor"));
-    from != to && floor(to).is_none_or(|other| other >= own)
+/// Returns whether a file in the module `from` may not import `to`, given the `sublayers` of the directory that has
+/// both. A name in no layer belongs to the directory's own file, which is above them all.
+fn breaks_sublayers(sublayers: &[&str], from: &str, to: &str) -> bool {
+    let layer = |name| sublayers.iter().position(|layer| layer.split(' ').any(|module| module == name));
+    let own = layer(from).unwrap_or_else(|| panic!("module {from} is not assigned to a layer"));
+    from != to && layer(to).is_none_or(|other| other >= own)
 }
 
-/// Returns the paths in the crate at `directory` that refer to a higher layer or floor.
+/// Returns the paths in the crate at `directory` that refer to a higher layer.
 fn upward_paths(directory: &str, layers: &str, inner: &[(&str, &[&str])]) -> Vec<String> {
     let layers: Vec<_> = layers.split_whitespace().collect();
     let files = sources();
@@ -127,11 +128,11 @@ fn upward_paths(directory: &str, layers: &str, inner: &[(&str, &[&str])]) -> Vec
         let module: Vec<_> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
         let own =
             layer(module[0]).unwrap_or_else(|| panic!("module {} is not assigned to a layer", module[0]));
-        let floors = inner.iter().find(|(name, _)| *name == module[0]).map(|(_, floors)| *floors);
+        let sublayers = inner.iter().find(|(name, _)| *name == module[0]).map(|(_, sublayers)| *sublayers);
         for import in imports(&code(file), &module) {
-            let is_upward = match (floors, &module[..], &import[..]) {
-                (Some(floors), [outer, from, ..], [same, to, ..]) if outer == same => {
-                    breaks_floors(floors, from, to)
+            let is_upward = match (sublayers, &module[..], &import[..]) {
+                (Some(sublayers), [outer, from, ..], [same, to, ..]) if outer == same => {
+                    breaks_sublayers(sublayers, from, to)
                 }
                 _ => layer(import[0]) > Some(own),
             };
@@ -152,7 +153,7 @@ fn imports_are_expanded_and_resolved() {
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let mut violations = upward_paths("raft/server/src/", SERVER_LAYERS, &SERVER_FLOORS);
+    let mut violations = upward_paths("raft/server/src/", SERVER_LAYERS, &SERVER_SUBLAYERS);
     violations.extend(upward_paths("raft/node/src/", NODE_LAYERS, &[]));
     expect_none(
         &violations,

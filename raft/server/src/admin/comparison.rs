@@ -18,17 +18,17 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// A replica is skipped if it has not started computing its digest within this time.
+/// A replica stays unchecked if it has not started computing its digest within this time.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A replica is skipped if it has not finished computing its digest within this time.
+/// A replica stays unchecked if it has not finished computing its digest within this time.
 const COMPUTE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const OTHER_PROGRAM: &str = "it runs a different binary, which may represent the same state differently";
 const ALONE: &str = "there is no other replica to compare it with";
 
 /// Each replica's status, or the error from requesting it.
-type Replicas = BTreeMap<NodeId, Result<ReplicaStatus, RpcError>>;
+type ReplicaStatuses = BTreeMap<NodeId, Result<ReplicaStatus, RpcError>>;
 
 impl StateHash {
     /// Returns whether the hashes prove that the states differ. Unequal values are not enough, because a
@@ -63,8 +63,8 @@ impl Admin {
         &self,
         servers: BTreeMap<NodeId, Option<String>>,
         group: GroupId,
-    ) -> Replicas {
-        let mut replicas: Replicas = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
+    ) -> ReplicaStatuses {
+        let mut replicas: ReplicaStatuses = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
         // Discard a response from the wrong server, which may have taken over the address.
         for (server, answer) in &mut replicas {
             if answer.as_ref().is_ok_and(|replica| replica.server != *server) {
@@ -96,7 +96,7 @@ impl Admin {
                 return Comparison::of(name, u64::MAX, &answers);
             };
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
-            let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
+            let replicas: ReplicaStatuses = best.members.iter().map(|member| member.id).map(answer).collect();
             // If the state machine is slow, an `AddDigest` request times out but its entry is still applied.
             // Use any digest that was started since the first request.
             let before = *before.get_or_insert(best.last);
@@ -129,7 +129,7 @@ impl Admin {
         group: GroupId,
         name: &str,
         index: u64,
-        mut replicas: Replicas,
+        mut replicas: ReplicaStatuses,
         addresses: &BTreeMap<NodeId, Option<String>>,
     ) -> Comparison {
         let begin = Instant::now();
@@ -151,7 +151,7 @@ impl Admin {
 
 impl Comparison {
     /// Classifies the replicas as equal, diverged or unchecked at `index`.
-    fn of(group: &str, index: u64, replicas: &Replicas) -> Self {
+    fn of(group: &str, index: u64, replicas: &ReplicaStatuses) -> Self {
         let mut hashes = Vec::new();
         let mut unchecked = BTreeMap::new();
         let working: Vec<_> =

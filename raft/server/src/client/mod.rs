@@ -1,8 +1,8 @@
 //! Handles for using a cluster: [`Group`] for a replicated state machine, and [`Client`] for applications
 //! that do not run a server. See the guide (`docs/guide/clients.md`).
 
-// A request goes from a `handle` to its `queue`, which retries it, and from there to a `route`, which makes one attempt.
-// A remote route uses `crate::connection`. Any stage may end the request with a `CallError` from `error.rs`.
+// A request goes from a `handle` to its `queue`, which retries it, and from there to a `route`, which makes one
+// attempt. A remote route uses `crate::connection`. Any stage may end the request with a `CallError` from `error.rs`.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of errors are treated alike")]
 

@@ -1,16 +1,19 @@
 //! Finds replicas whose states differ although they applied the same log, usually because `apply` is not deterministic.
 //!
 //! 1. A batch that changes a replica's state makes its group due for a comparison (`replica/digests.rs`).
-//! 2. [`Verifier::run`] proposes a `Digest` entry for a due group, usually on its leader. `quorate verify` does so at once.
-//! 3. Each replica that applies the entry hashes its state on another thread (`replica/digests.rs`). It keeps its last few
-//!    digests, and shows them in its status.
-//! 4. [`Verifier::compare_new_digests`] fetches the statuses of the group's replicas, and groups them by their digest at that
-//!    entry (`admin/comparison.rs`). Unequal digests count only if both come from the same state machine version, and from
-//!    the same binary or the same layout of types.
-//! 5. [`CheckResults`] keeps a divergence in memory until the replicas match again, and [`monitoring`](super::monitoring)
-//!    reports it as `replicas_diverged`. After a restart, a server's replicas are compared anew.
+//! 2. [`Verifier::run`] proposes a `Digest` entry for a due group, usually on its leader. `quorate verify` does so at
+//!    once.
+//! 3. Each replica that applies the entry hashes its state on another thread, unless it is busy with other digests or
+//!    is replaying its log (`replica/digests.rs`). It shows its last few digests in its status.
+//! 4. [`Verifier::compare_new_digests`] fetches the statuses of the group's replicas, and groups them by their digest
+//!    at that entry (`admin/comparison.rs`). Unequal digests count only if both come from the same state machine
+//!    version, and from the same binary or the same layout of types.
+//! 5. [`CheckResults`] keeps a divergence in memory until the replicas match again, and
+//!    [`monitoring`](super::monitoring) reports it as `replicas_diverged`. After a restart, a server's replicas are
+//!    compared anew.
 //!
-//! Nothing is corrected automatically. The operator chooses the correct replica, and [rebuilds](super::repair) the others.
+//! The metadata group is not compared. Nothing is corrected automatically: the operator chooses the correct replica,
+//! and [rebuilds](super::repair) the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,9 @@
 //! A server's duties as a cluster member, one module for each feature. Each feature's top file tells how it works.
 //!
 //! A feature is carried out by **controllers**, which are built from the [services](crate::services) and from the
-//! controllers of lower floors. Features on one floor do not know each other.
+//! controllers of lower layers. Features in one layer do not know each other.
 //!
-//! | floor | feature | what it does |
+//! | layer | feature | what it does |
 //! |---|---|---|
 //! | 1 | [`upgrade`] | activates new state machine versions |
 //! | 2 | [`bootstrap`] | creates or joins a cluster, and finds its servers after they move |

@@ -1,19 +1,21 @@
 //! Skips a committed command on which the state machine fails. All replicas must skip it, or none.
 //!
-//! 1. Each replica **halts** at the command, but keeps storing the log and voting (`replica/failure.rs`).
-//! 2. An operator runs `quorate skip`. [`Skipper::skip`] asks every replica in the group's placement for a **promise**: "I
-//!    have not applied this command, and will not until I know that the group's current skip **round** has ended."
+//! 1. `ReplicaMachine::guarded` catches the error or panic, and **halts** the replica at that command
+//!    (`replica/failure.rs`). A halted replica keeps storing the log and voting.
+//! 2. An operator runs `quorate skip`. [`Skipper::skip`] asks every replica in the group's placement for a **promise**:
+//!    "I have not applied this command, and will not until I know that the group's current skip **round** has ended."
 //! 3. A replica [promises](Facts::decide) only if it failed on that command, or if its log does not reach that far. It
 //!    persists the promise first (`data_dir/skips.rs`).
-//! 4. The server commits the [`Skip`] to the metadata, which accepts it only if the round and the replicas are unchanged.
-//!    That adds the index to the placement's skipped commands, and ends the round (`metadata/placement/group.rs`).
+//! 4. The server commits the [`Skip`] to the metadata, which accepts it only if the round and the replicas are
+//!    unchanged. That adds the index to the placement's skipped commands, and ends the round
+//!    (`metadata/placement/group.rs`).
 //! 5. Each server that sees the round end persists the skipped indexes and drops its promise, in a single write.
 //!    [`Skipper::restart_unblocked`] then restarts its halted replica.
 //! 6. The replica replays its log, and answers that command with `Reply::Skipped` (`replica/machine/group_state.rs`).
 //!
 //! If a replica halts because of its promise, for example after restarting with a fixed application, it ends the round
-//! without a skip, so an interrupted skip blocks nothing. A halted leader transfers leadership to a replica that is past
-//! the command. [`Skipper::unblock_halted`] does both.
+//! without a skip, so an interrupted skip blocks nothing. A halted leader transfers leadership to a replica that is
+//! past the command. [`Skipper::unblock_halted`] does both.
 //!
 //! # Why no replica applies a skipped command
 //! The metadata log orders the skip, the end of the round, and all placement changes. Consider a skip that

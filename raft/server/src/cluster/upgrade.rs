@@ -13,7 +13,8 @@
 //! A server may still be running an older build at that point, for example if it was rolled back after
 //! responding. It stops at the entry, or at a later snapshot, before applying anything from the new version.
 //!
-//! `replica/versions.rs` tracks the supported and active versions, and `replica/machine/group_state.rs` applies the entry.
+//! `replica/versions.rs` tracks the supported and active versions, and `replica/machine/group_state.rs` applies the
+//! entry.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Opens a replica's state machine, and notices if an on-disk one has lost its database.
 //!
-//! A lost database is [repaired](crate::cluster::repair) like a corrupt snapshot. Its files stay untouched until a peer's
-//! snapshot is durable in the log, because they may only be misplaced, or be the last copy.
+//! A lost database is [repaired](crate::cluster::repair) like a corrupt snapshot. Its files stay untouched until a
+//! peer's snapshot is durable in the log, because they may only be misplaced, or be the last copy.
 
 use std::sync::atomic::Ordering;
 

@@ -49,7 +49,8 @@ pub(crate) struct Failures {
     logger: Logger,
 }
 
-/// Wraps a replica's calls to the application's state machine, and halts the replica if one fails.
+/// Tracks a replica's calls to the application's state machine, so that it can attribute a failure to one of them.
+/// `ReplicaMachine::guarded` catches the failure, and calls [`halt`](Self::halt).
 pub(super) struct ApplyGuard {
     failures: Arc<Failures>,
     group: GroupId,

@@ -4,9 +4,10 @@
 //! many clients, so that they reach the node as a batch, and sends all responses that are ready. A
 //! thread-per-connection design would need one wakeup per request and another per response.
 //!
-//! A [`connection`] reads a request and checks the caller's role, and [`requests`] tracks it until its response is sent.
-//! [`service`] dispatches it to a controller, or to [`group_service`] for a command or read. Without a local replica,
-//! the [`forwarder`] passes it on to another server. [`wakeups`] tells the I/O thread when a response is ready.
+//! A [`connection`] reads a request and checks the caller's role, and [`requests`] tracks it until its response is
+//! sent. [`service`] dispatches it to a controller, or to [`group_service`] for a command or read. Without a local
+//! replica, the [`forwarder`] passes it on to another server. [`wakeups`] tells the I/O thread when a response is
+//! ready.
 //!
 //! While a large request is arriving or a response is pending, the thread sends a **pong** four times per
 //! second to show the client that the server is alive. This involves neither the state machine nor the main

@@ -10,8 +10,8 @@
 //! No service imports a controller. A request that a server sends to itself still reaches one, as a peer's request
 //! would: `Peers` passes it to the dispatcher, which it knows only as a trait object.
 //!
-//! Controllers run as async loops on the [`reconciler`] thread, or on [`workers`] of their own if they block. They share
-//! the timeouts in [`timing`], and blocking operations share the loop in [`retry`](mod@retry).
+//! Controllers run as async loops on the [`reconciler`] thread, or on [`workers`] of their own if they block. They
+//! share the timeouts in [`timing`], and blocking operations share the loop in [`retry`](mod@retry).
 
 mod metadata_store;
 mod peers;

@@ -1,5 +1,5 @@
-//! The queue that owns all requests of a handle and its clones: commands, reads and watches. It sends and retries a request
-//! until it completes or its caller drops it, so progress never depends on how the caller waits.
+//! The queue that owns all requests of a handle and its clones: commands, reads and watches. It sends and retries a
+//! request until it completes or its caller drops it, so progress never depends on how the caller waits.
 //!
 //! 1. On an ordered handle, a [`fifo`] **holds** the request until the handle's earlier requests allow it.
 //! 2. A [`command`] waits in the [`backlog`] until its [`session`] gives it a sequence number in the [`window`]. A read
@@ -8,21 +8,21 @@
 //! 4. The request completes, or is **paused** until the backoff ends if the [`retry`] policy allows another attempt.
 //!
 //! # After a leader change
-//! This queue resends the command. No node proposes a command twice, and a router tries another server only if the last one
-//! did not execute the request.
+//! This queue resends the command. No node proposes a command twice, and a router tries another server only if the last
+//! one did not execute the request.
 //!
-//! 1. The attempt ends with a [`Failure`]: the replica rejects the command or loses track of it, the connection breaks, or
-//!    the router abandons the old leader.
+//! 1. The attempt ends with a [`Failure`]: the replica rejects the command or loses track of it, the connection breaks,
+//!    or the router abandons the old leader.
 //! 2. The session marks the command for resending, and pauses the window (`SessionState::on_failure`).
-//! 3. [`await_leader`](RequestQueue::await_leader) ends the backoff as soon as there is a new leader, and
-//!    [`do_due_work`](RequestQueue::do_due_work) resends the window from that command on.
+//! 3. When the backoff ends, [`do_due_work`](RequestQueue::do_due_work) resends the window from that command on. If the
+//!    failure shows that the leader is gone, [`await_leader`](RequestQueue::await_leader) ends it at the next election.
 //! 4. A command that may have taken effect keeps its session and sequence number, so the [servers](crate::sessions)
 //!    deduplicate it.
 //!
 //! # Locking
-//! The queue has no thread of its own: whichever thread modifies it sends the requests that are due. [`QueueState`] makes
-//! all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a route may invoke a callback
-//! synchronously. Each event handler is a single call to [`update`](RequestQueue::update).
+//! The queue has no thread of its own: whichever thread modifies it sends the requests that are due. [`QueueState`]
+//! makes all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a route may invoke a
+//! callback synchronously. Each event handler is a single call to [`update`](RequestQueue::update).
 
 mod backlog;
 pub(super) mod command;

@@ -1,7 +1,7 @@
 //! Makes one attempt of a request, on the [`local`] replica or on a [`remote`] one, and never retries it.
 //!
-//! The queue sees only the [`Route`] trait in [`interface`]. An attempt ends with the answer or a [`failure`]. If a leader
-//! rejects what the local follower forwarded, [`forwarded_batch`] asks it why.
+//! The queue sees only the [`Route`] trait in [`interface`]. An attempt ends with the answer or a [`failure`]. If a
+//! leader rejects what the local follower forwarded, [`forwarded_batch`] asks it why.
 
 mod failure;
 mod forwarded_batch;

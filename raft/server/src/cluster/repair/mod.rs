@@ -2,19 +2,21 @@
 //!
 //! 1. The [log](crate::log) records the index and term of each entry that a read finds corrupt. The [`scrubber`] reads
 //!    everything periodically, to find corruption while other copies are intact.
-//! 2. The [`RepairController`] in this file runs both on the repair thread. It gives the corrupt groups to the
-//!    [`repairer`], which fetches a summary of each peer's log ([`peers`] asks, [`source`] answers).
-//! 3. [`plan`] chooses a step from the summaries. It prefers a peer's entry with the same index and term, which is identical
-//!    (§5.3), and then a snapshot that covers the entry. A stopped replica discards the entry if a later leader or a majority
-//!    of the [`voters`] lacks it, or if it is torn wherever it exists. Otherwise the repair waits, and raises `data_corrupt`.
-//! 4. The repairer writes the copy to the log, and counts it in the [`metrics`]. A snapshot travels as a [`state_copy`].
+//! 2. The [`RepairController`] in this file runs the scrubber on the repair thread, and gives the corrupt groups to
+//!    the [`repairer`], which fetches a summary of each peer's log ([`peers`] asks, [`source`] answers).
+//! 3. [`plan`] chooses a step from the summaries. It prefers a peer's entry with the same index and term, which is
+//!    identical (§5.3). Without one, a snapshot can replace the entry. A stopped replica can also discard it, if a
+//!    later leader or a majority of the [`voters`] lacks it, or if every copy is torn. Failing all that, the repair
+//!    waits and raises `data_corrupt`.
+//! 4. The repairer writes the copy to the log, and counts it in the [`metrics`]. A snapshot travels as a
+//!    [`state_copy`].
 //!
-//! A running replica continues meanwhile, because its log's indexes and terms are in memory. One with a corrupt log does
-//! not start, so it neither votes nor acknowledges anything. `server/repair.rs` therefore runs the repairer for the
-//! metadata and main groups during startup.
+//! A running replica continues meanwhile, because its log's indexes and terms are in memory. It is stopped only if it
+//! needs a peer's snapshot, or must discard the entry. A replica with a corrupt log does not start, so it neither votes
+//! nor acknowledges anything. `server/repair.rs` therefore repairs the metadata and main groups during startup.
 //!
-//! A lost database counts as a corrupt snapshot. [`rebuild`] replaces a [diverged](super::divergence) state in the same way,
-//! when an operator asks for it.
+//! A lost database counts as a corrupt snapshot. [`rebuild`] replaces a [diverged](super::divergence) state in the same
+//! way, when an operator asks for it.
 
 mod metrics;
 mod peers;
@@ -199,12 +201,13 @@ impl RepairController {
                 format!("entry {index} of the metadata log is corrupt and can only be repaired at startup");
             replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
         } else {
+            // The replica does not start again while its log is corrupt.
             self.replicas.restart(replica.group);
         }
     }
 
-    /// Asks the leader to append a no-op entry. A replacement snapshot needs a newer entry, and an idle
-    /// group's log does not grow otherwise.
+    /// Asks the leader to append an entry that only advances the log time. A replacement snapshot needs a newer
+    /// entry, and an idle group's log does not grow otherwise.
     fn propose_noop(&self, replica: &Replica) {
         let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {

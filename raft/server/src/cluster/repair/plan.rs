@@ -75,7 +75,7 @@ pub(super) enum Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiscardReason {
     /// The given server has a later leader's log, which lacks the entry.
-    Replaced(NodeId),
+    Overwritten(NodeId),
     /// A majority of the voters does not have the entry.
     Minority,
     /// The entry is corrupt and unconfirmed on every server that has it. This is not proof: it may have been
@@ -85,7 +85,7 @@ pub(super) enum DiscardReason {
 
 /// Returns a step that needs at most one peer. Returns `None` if the replica is not running and the decision
 /// requires responses from all voters.
-pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
+pub(super) fn step_without_quorum(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
     if let Some(fetch) = fetch_entries(own, others) {
         return Some(fetch);
     }
@@ -115,14 +115,14 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     };
     let replaced = others.iter().find(|(_, other)| has_replaced(&other.log) && index > own.commit);
     replaced
-        .map(|(server, _)| Step::Discard(index, term, DiscardReason::Replaced(*server)))
+        .map(|(server, _)| Step::Discard(index, term, DiscardReason::Overwritten(*server)))
         .or_else(|| fetch_state(index, others))
 }
 
 /// Returns the peer with the newest state, and the last corrupt entry that this state covers.
 pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> Option<(NodeId, u64)> {
     let (from, ReplicaSummary { state, .. }) = others.iter().max_by_key(|(_, other)| other.state)?;
-    own.corrupt.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
+    own.corrupt.iter().rfind(|range| range.first <= *state).map(|range| (*from, range.last.min(*state)))
 }
 
 /// Returns a step that fetches a snapshot covering the log up to `min_index`.
@@ -135,7 +135,7 @@ fn fetch_state(min_index: u64, others: &Summaries) -> Option<Step> {
 /// log up to the start of the local log, either alone or together with that peer's subsequent entries.
 fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
-        let is_intact = log.corrupt.iter().all(|run| run.last <= *state || run.first > own.base);
+        let is_intact = log.corrupt.iter().all(|range| range.last <= *state || range.first > own.base);
         *state >= log.base.max(1)
             && is_intact
             && own.term(own.base).is_some_and(|term| log.contains(own.base, term))
@@ -157,7 +157,7 @@ fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
 /// Returns a step that fetches the first corrupt entries for which a peer has an intact copy.
 fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
     let mut corrupt =
-        own.corrupt.iter().flat_map(|run| (run.first..=run.last).map(|index| (index, run.last)));
+        own.corrupt.iter().flat_map(|range| (range.first..=range.last).map(|index| (index, range.last)));
     corrupt.find_map(|(first, last)| {
         let term = own.term(first)?;
         let (from, _) = others.iter().find(|(_, other)| other.log.has_intact(first, term))?;
@@ -217,7 +217,7 @@ pub(super) fn quorum_step(
     // Only an unconfirmed write can have been torn by a power failure. A server that completed its write may
     // have acknowledged the entry.
     let is_torn = |log: &LogSummary| {
-        log.corrupt.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
+        log.corrupt.iter().any(|range| range.is_unconfirmed && (range.first..=range.last).contains(&index))
     };
     let mut holders = others.values().map(|other| &other.log).filter(|log| log.contains(index, term));
     if voter_set.voters.is_quorum(never_had) {

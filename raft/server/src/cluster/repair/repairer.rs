@@ -141,7 +141,7 @@ impl Repairer {
         loop {
             log.check_suspect_segments()?;
             let own = reader.summary();
-            let step = match plan::copy_step(&own, &others, reader.is_open()) {
+            let step = match plan::step_without_quorum(&own, &others, reader.is_open()) {
                 Some(step) => step,
                 None => {
                     let voter_set = self.voter_set(group, &reader, &own)?;
@@ -325,7 +325,7 @@ impl Repairer {
 
     fn record_discard(&self, group: GroupId, first: u64, last: u64, reason: DiscardReason) {
         let reason = match reason {
-            DiscardReason::Replaced(server) => {
+            DiscardReason::Overwritten(server) => {
                 format!("the log of {server} shows that it was never committed")
             }
             DiscardReason::Minority => "a majority does not have it, so it was never committed".to_owned(),

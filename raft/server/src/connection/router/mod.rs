@@ -2,10 +2,11 @@
 //!
 //! Any replica can forward commands, but the leader responds fastest, so the client switches to the leader as
 //! soon as it hears from it directly. A server without a replica forwards requests too, and is used only until a
-//! server with a replica responds. All routers share one connection [pool](super::pool) and the addresses they discover.
+//! server with a replica responds. All routers share one connection [pool](super::pool) and the addresses they
+//! discover.
 //!
-//! A router passes a request on to the next server only if the last one definitely did not execute it. Otherwise it fails
-//! the attempt, and its caller decides whether to retry.
+//! A router passes a request on to the next server only if the last one definitely did not execute it. Otherwise it
+//! fails the attempt, and its caller decides whether to retry.
 //!
 //! | file | job |
 //! |---|---|
