@@ -43,7 +43,7 @@ pub struct Options {
     /// Default: `None`, which means ten election timeouts.
     ///
     /// If a state machine call does not return within this timeout, all requests queued behind it fail too,
-    /// except on a `Server` that is the leader. Time spent writing a new node's first snapshot does not count.
+    /// except on a `Server` that is the leader.
     ///
     /// To allow for slow links, the timeout for commands in the log grows by one tick per 8 KiB of the
     /// largest pending command.

@@ -314,15 +314,10 @@ impl Driver {
     fn check_timeouts(&mut self) {
         let raw = &mut self.raw;
         let context = &mut self.context;
-        // A large initial snapshot takes long to write, so that counts as progress for the requests that wait for it.
-        let awaits_snapshot = self.snapshots.holds_entries(raw) && self.dispatch.stuck_ticks() == 0;
-        if awaits_snapshot {
-            self.proposals.pending.committed_at = context.now();
-        }
         self.proposals.on_tick(context);
         self.dispatch.on_tick(context);
         self.writes.on_tick(context);
-        self.reads.on_tick(raw, &self.dispatch, awaits_snapshot, context);
+        self.reads.on_tick(raw, &self.dispatch, context);
         self.membership.on_tick(context.now());
         self.transfers.on_tick(context.now());
         self.snapshots.on_tick(raw, context);

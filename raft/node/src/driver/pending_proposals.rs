@@ -26,7 +26,7 @@ pub(crate) struct PendingProposals {
     forwarded: BTreeMap<ForwardId, Waiter>,
     /// The last entry known to be committed, either directly or as part of a snapshot.
     committed: EntryId,
-    /// The tick in which `committed` was last updated, or was last held back by the initial snapshot.
+    /// The tick in which `committed` was last updated.
     pub(super) committed_at: u64,
 }
 

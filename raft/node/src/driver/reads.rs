@@ -174,15 +174,9 @@ impl Reads {
     }
 
     /// Rejects the reads whose deadline has passed, or that nobody waits for. Unless the applier is stuck, a
-    /// read's deadline is extended while the committed entries that it needs are being applied or wait for
-    /// the initial snapshot, because a retry would have to wait just as long.
-    pub(super) fn on_tick(
-        &mut self,
-        raw: &RawNode,
-        dispatch: &Dispatch,
-        awaits_snapshot: bool,
-        context: &Context,
-    ) {
+    /// read's deadline is extended while the committed entries that it needs are being applied, because a retry
+    /// would have to wait for just as many entries.
+    pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);
         let leader = raw.leader();
@@ -191,7 +185,7 @@ impl Reads {
             // A read that awaits its index may also be waiting for the applier, because the core releases a
             // read index only together with the entries up to that index.
             let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
-            if awaits_entries && (dispatch.applied < dispatch.last.index || awaits_snapshot) {
+            if awaits_entries && dispatch.applied < dispatch.last.index {
                 for waiting in reads.iter_mut() {
                     waiting.deadline = waiting.deadline.saturating_add(1);
                 }

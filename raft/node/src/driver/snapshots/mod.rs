@@ -78,20 +78,16 @@ impl Snapshots {
         Ok(self.compaction.awaits_initial)
     }
 
-    /// Returns whether committed entries are waiting for the initial snapshot.
-    pub(super) fn holds_entries(&self, raw: &RawNode) -> bool {
-        self.compaction.awaits_initial && raw.hard_state().commit > FIRST_ENTRY
-    }
-
     pub(super) fn on_tick(&mut self, raw: &RawNode, context: &Context) {
         self.compaction.on_tick(context.options.tick);
         self.copies.on_tick();
-        if self.holds_entries(raw) {
+        // Only warn, because a large state takes long to write. Requests keep their usual timeouts.
+        if self.compaction.awaits_initial && raw.hard_state().commit > FIRST_ENTRY {
             raise!(
                 context.conditions,
                 Kind::InitialSnapshotPending,
-                "commands are waiting for the snapshot of the initial state; unless that state is large, check \
-                 the state machine's `snapshot` and the storage for a hang"
+                "any commands on this node are waiting for the snapshot of its initial state; unless that state is \
+                 large, check the state machine's `snapshot` and the storage for a hang"
             );
         }
     }

@@ -300,7 +300,8 @@ fn failed_initial_snapshot_is_retried_and_does_not_block_commands() {
 #[test]
 fn slow_initial_snapshot_is_reported_and_fails_no_request() {
     simulate(|| {
-        let nodes = Nodes::new(1);
+        let mut nodes = Nodes::new(1);
+        nodes.options.request_timeout = Some(100 * SECOND);
         let journal = Journal::default();
         journal.snapshot_gate.close();
         let node = nodes.launch(N1, journal.clone());
@@ -324,21 +325,17 @@ fn slow_initial_snapshot_is_reported_and_fails_no_request() {
     });
 }
 
+/// An application that awaits a ticket has no timeout of its own.
 #[test]
-fn command_without_a_quorum_times_out_during_the_initial_snapshot() {
+fn request_timeout_still_applies_during_the_initial_snapshot() {
     simulate(|| {
-        let mut nodes = Nodes::new(3);
-        nodes.start_all();
-        let leader = nodes.journal(N1);
-        leader.snapshot_gate.close();
-        nodes.handle(N1).campaign();
-        sleep(SECOND);
-        let _held = nodes.handle(N1).propose("first");
-        sleep(SECOND);
-        nodes.network.isolate(N1);
-        let command = nodes.handle(N1).propose("second");
-        assert!(matches!(command.wait(10 * SECOND), Ok(Outcome::Unknown(_))));
-        leader.snapshot_gate.open();
+        let nodes = Nodes::new(1);
+        let journal = Journal::default();
+        journal.snapshot_gate.close();
+        let node = nodes.launch(N1, journal.clone());
+        assert!(matches!(node.handle().propose("first").wait(10 * SECOND), Ok(Outcome::Unknown(_))));
+        journal.snapshot_gate.open();
+        becomes_true(AT_ONCE, "the command is applied", || journal.lines() == ["first"]);
     });
 }
 
