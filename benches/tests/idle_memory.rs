@@ -25,7 +25,7 @@ const MORE: usize = 170;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 13,450 bytes,
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 13,500 bytes,
 /// and runs differ by a few hundred. Most of the bytes are for these parts:
 ///
 /// - 3,500: the `RunningNode`, which contains the core, the driver and the main loop;

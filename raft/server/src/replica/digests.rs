@@ -162,7 +162,13 @@ impl Digests {
     }
 
     /// Starts computing the digest for the `Digest` entry at `index`, which `user` has just applied.
-    fn begin(self: &Arc<Self>, group: GroupId, index: LogIndex, user: &dyn UserState, state_type: StateType) {
+    fn begin(
+        self: &Arc<Self>,
+        group: GroupId,
+        index: LogIndex,
+        user: &dyn UserState,
+        state_type: &'static StateType,
+    ) {
         let mut state = self.state.lock();
         let own = state.computing.iter().filter(|(other, _)| *other == group).count();
         let is_busy = state.computing.len() >= COMPUTING_PER_SERVER_MAX || own >= COMPUTING_PER_REPLICA_MAX;
@@ -192,7 +198,7 @@ impl Digests {
             let result = match digest.unwrap_or_else(|_| Err("the state machine panicked".into())) {
                 Ok(digest) => Ok(digest.map(|digest| StateHash {
                     value: digest.value(),
-                    program: digests.executable ^ u64::from(checksum(0, state_type.name.as_bytes())),
+                    program: digests.executable ^ u64::from(checksum(0, (state_type.name)().as_bytes())),
                     version: state_type.version,
                     layout: digest.layout(),
                 })),
@@ -264,7 +270,12 @@ impl DigestTracker {
         self.is_changed = is_replayed;
     }
 
-    pub(super) fn begin_if_due(&mut self, index: LogIndex, user: &dyn UserState, state_type: StateType) {
+    pub(super) fn begin_if_due(
+        &mut self,
+        index: LogIndex,
+        user: &dyn UserState,
+        state_type: &'static StateType,
+    ) {
         if self.is_due {
             self.is_due = false;
             self.digests.begin(self.group, index, user, state_type);

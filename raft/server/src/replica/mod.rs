@@ -65,7 +65,7 @@ pub(crate) struct Replica {
     pub(crate) node: Handle<ReplicaMachine>,
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) gaps: Gaps,
-    state_type: StateType,
+    state_type: &'static StateType,
     versions: Arc<Versions>,
     failures: Arc<Failures>,
     read_threads: Arc<BlockingPool>,

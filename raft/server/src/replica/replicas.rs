@@ -142,8 +142,8 @@ impl Replicas {
         if slot.state_type.id != state_type.id {
             return Err(ServerError::TypeMismatch {
                 group: name.clone(),
-                running: slot.state_type.name,
-                requested: state_type.name,
+                running: (slot.state_type.name)(),
+                requested: (state_type.name)(),
             });
         }
         if self.is_stopping() {

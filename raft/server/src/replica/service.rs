@@ -80,7 +80,7 @@ impl Replica {
     /// Returns a function that evaluates a read against a state. The read fails if the application panics, or if
     /// the result exceeds `max_bytes`.
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
-        let StateType { query, encode, .. } = self.state_type;
+        let StateType { query, encode, .. } = *self.state_type;
         let conditions = self.conditions.clone();
         let answer = move |state: &dyn Any, bytes: &[u8]| {
             query(state, bytes, max_bytes).unwrap_or_else(|error| {

@@ -51,7 +51,7 @@ pub(super) const HUNG: StopReason = StopReason::Hung(Component::StateMachine);
 pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
     pub(crate) name: String,
-    pub(super) state_type: StateType,
+    pub(super) state_type: &'static StateType,
     /// Shared by groups that were started together.
     pub(super) config: Arc<GroupConfig>,
     /// Locked only while starting a replica. The mutex is there so that the initial state need not be `Sync`.
@@ -148,7 +148,7 @@ impl ReplicaSlot {
     fn of(
         group: GroupId,
         name: &str,
-        state_type: StateType,
+        state_type: &'static StateType,
         config: Arc<GroupConfig>,
         open: Box<OpenState>,
     ) -> Self {

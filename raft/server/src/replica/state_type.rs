@@ -18,11 +18,10 @@ use crate::{
     util::codec,
 };
 
-/// Describes a group's state machine type.
-#[derive(Clone, Copy)]
+/// Describes a group's state machine type. All groups of one type share a static instance.
 pub(super) struct StateType {
     pub(super) id: TypeId,
-    pub(super) name: &'static str,
+    pub(super) name: fn() -> &'static str,
     pub(super) is_on_disk: bool,
     /// The latest state machine version that the application supports.
     pub(super) version: u32,
@@ -42,10 +41,14 @@ pub(super) struct StateType {
 }
 
 impl StateType {
-    pub(super) fn of<S: State>() -> Self {
+    pub(super) const fn of<S: State>() -> &'static Self {
+        const { &Self::new::<S>() }
+    }
+
+    const fn new<S: State>() -> Self {
         Self {
             id: TypeId::of::<S>(),
-            name: type_name::<S>(),
+            name: type_name::<S>,
             is_on_disk: S::IS_ON_DISK,
             version: S::VERSION,
             introduced_in: |command| {
@@ -63,17 +66,19 @@ impl StateType {
     }
 
     /// Returns the metadata group's state type, which clients cannot read.
-    pub(super) fn of_metadata() -> Self {
-        let check = |command: &Bytes| {
-            let command = SessionCommand::decode(command).map_err(UnknownCommand::new)?;
-            command
-                .payload()
-                .map(|it| codec::decode::<MetadataCommand>(it))
-                .transpose()
-                .map(drop)
-                .map_err(UnknownCommand::new)
-        };
-        Self { checks: Checks { new: check, forwarded: check }, ..Self::of::<()>() }
+    pub(super) const fn of_metadata() -> &'static Self {
+        const {
+            let check = |command: &Bytes| {
+                let command = SessionCommand::decode(command).map_err(UnknownCommand::new)?;
+                command
+                    .payload()
+                    .map(|it| codec::decode::<MetadataCommand>(it))
+                    .transpose()
+                    .map(drop)
+                    .map_err(UnknownCommand::new)
+            };
+            &Self { checks: Checks { new: check, forwarded: check }, ..Self::new::<()>() }
+        }
     }
 }
 

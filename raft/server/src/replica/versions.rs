@@ -58,9 +58,9 @@ impl Versions {
     }
 
     /// Records the latest supported version of a state machine type.
-    pub(super) fn register_type(&self, StateType { name, version, .. }: StateType) {
+    pub(super) fn register_type(&self, &StateType { name, version, .. }: &StateType) {
         if version > 1 {
-            self.types.lock().insert(name.to_owned(), version);
+            self.types.lock().insert(name().to_owned(), version);
         }
     }
 

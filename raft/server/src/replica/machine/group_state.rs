@@ -21,7 +21,7 @@ use crate::{
 pub(crate) struct GroupState {
     pub(crate) group: GroupId,
     pub(crate) user: Box<dyn UserState>,
-    pub(crate) state_type: StateType,
+    pub(crate) state_type: &'static StateType,
     pub(crate) system: SystemState,
     /// The state before the first entry, if one is recorded.
     pub(crate) initial: Option<InitialState>,
