@@ -98,10 +98,11 @@ impl Admin {
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
             let replicas: ReplicaStatuses = best.members.iter().map(|member| member.id).map(answer).collect();
             // If the state machine is slow, an `AddDigest` request times out but its entry is still applied.
-            // Use any digest that was started since the first request.
-            let before = *before.get_or_insert(best.last);
+            // Use any digest that was started since the first request. A status lags by up to a tick, so one that
+            // existed before that request can lie beyond `last`, and still precede acknowledged commands.
             let begun = replicas.values().flatten().flat_map(|it| &it.digests).map(|it| it.index).max();
-            if let Some(index) = begun.filter(|index| *index > before.0) {
+            let before = *before.get_or_insert(best.last.0.max(begun.unwrap_or(0)));
+            if let Some(index) = begun.filter(|index| *index > before) {
                 return self.compare(group, name, index, replicas, &status.answering()).await;
             }
             if replicas.values().flatten().filter(|it| it.failure.is_none()).count() < 2

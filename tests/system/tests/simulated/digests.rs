@@ -590,3 +590,15 @@ fn promotion_is_rejected_while_it_would_delete_a_copy_that_differs() {
         assert_eq!(diverged.read(Jobs::clone).unwrap(), expected);
     });
 }
+
+/// A status lags by up to a tick, so an earlier digest can lie beyond the last index that it shows.
+#[test]
+fn verification_sees_a_command_that_follows_another_verification_at_once() {
+    simulate_seeds(10, || {
+        let (_, servers, admin) = comparing_cluster(None);
+        servers[0].call(Change::Add(1)).unwrap();
+        assert!(!admin.verify().unwrap()[0].differs());
+        servers[0].call(Change::AddRandom).unwrap();
+        assert!(admin.verify().unwrap()[0].differs());
+    });
+}
