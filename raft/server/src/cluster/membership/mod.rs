@@ -7,7 +7,7 @@
 //! 2. For each group that this server leads, the [`MembershipController`] in this file runs a [`task`]. The task asks
 //!    [`plan`] for one safe step at a time, promotes a learner once it has caught up ([`catch_up`]), and records the
 //!    result in the metadata.
-//! 3. On the metadata leader, [`joins`] completes the join of a read replica, and cancels that of a silent server.
+//! 3. On the metadata leader, [`joins`] completes a read replica's join, and cancels a silent server's.
 //! 4. [`placement`] deletes the replicas that have left, and [`lifecycle`] stops a server that was removed.
 //!
 //! Independently, [`leader_priority`] transfers leadership to the servers that the application prefers.

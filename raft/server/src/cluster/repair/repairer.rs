@@ -167,9 +167,7 @@ impl Repairer {
                     self.record(group, "the affected entries were removed because the snapshot covers them");
                     continue;
                 }
-                // Discard only if two consecutive rounds agree. The first round of responses only proves that
-                // no leader can still commit the entry. The second proves that no leader has already
-                // committed it.
+                // Two rounds must agree: the first proves that no leader can still commit it, the second that none has.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
                     self.discardable.insert(group, (index, term));
                     return Ok(RepairState::InProgress);
