@@ -23,6 +23,9 @@
 //! The queue has no thread of its own: whichever thread modifies it sends the requests that are due. [`QueueState`]
 //! makes all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a route may invoke a
 //! callback synchronously. Each event handler is a single call to [`update`](RequestQueue::update).
+//!
+//! The queue's lock is never held together with one of the [connections' locks](crate::connection), and no application
+//! code runs under it.
 
 mod backlog;
 pub(super) mod command;
