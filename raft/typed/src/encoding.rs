@@ -34,10 +34,7 @@ mod unknown_fields;
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use serde::{
-    Serialize,
-    de::{DeserializeOwned, IgnoredAny},
-};
+use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
     deserializer::Deserializer,
@@ -236,13 +233,19 @@ fn decode_and_reencode<T: Serialize + DeserializeOwned>(
     limits: Limits,
 ) -> Result<(T, Option<Vec<u8>>), Error> {
     // The application's type may swallow errors, so it cannot be relied on to reject malformed input.
-    decode_noting_ignored::<IgnoredAny>(bytes, limits)?;
+    require_well_formed(bytes, limits)?;
     let (value, may_have_ignored) = decode_noting_ignored(bytes, limits)?;
     if !may_have_ignored {
         return Ok((value, None));
     }
     let reencoded = to_vec(&value, usize::MAX, limits)?;
     Ok((value, if reencoded == bytes { None } else { Some(reencoded) }))
+}
+
+fn require_well_formed(bytes: &[u8], limits: Limits) -> Result<(), Error> {
+    let mut deserializer = Deserializer::new(Input::Slice(bytes))?.with_limits(limits);
+    deserializer.skip()?;
+    deserializer.require_end()
 }
 
 /// Returns the value, and whether its type may have ignored a field.

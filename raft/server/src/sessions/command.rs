@@ -197,27 +197,27 @@ impl SessionCommand {
 
     /// Decodes a command, and also returns its timestamp.
     pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
-        let mut rest = bytes.clone();
+        let mut rest = &bytes[..];
         let kind = rest.try_get_u8().map_err(|_| FormatError::Corrupt)?;
         if !matches!(kind, PLAIN..=ADVANCE_TIME | APPLY_ORDERED) {
             return Err(FormatError::UnknownFormat(kind));
         }
-        let decoded = Self::decode_fields(kind, &mut rest);
+        let decoded = Self::decode_fields(kind, &mut rest, bytes);
         if !rest.is_empty() {
             return Err(FormatError::Corrupt);
         }
         decoded.ok_or(FormatError::Corrupt)
     }
 
-    /// Consumes the timestamp and the fields from the front of untrusted input.
-    fn decode_fields(kind: u8, rest: &mut Bytes) -> Option<(Self, Timestamp)> {
+    /// Consumes the timestamp and the fields from the `rest` of the untrusted `bytes`.
+    fn decode_fields(kind: u8, rest: &mut &[u8], bytes: &Bytes) -> Option<(Self, Timestamp)> {
         let timestamp =
             Timestamp { term: Term(rest.try_get_u64_le().ok()?), elapsed_ms: rest.try_get_u64_le().ok()? };
-        let number = |rest: &mut Bytes| decode_varint(rest).ok();
+        let number = |rest: &mut &[u8]| decode_varint(rest).ok();
         let session =
-            |rest: &mut Bytes| Some(SessionId { index: LogIndex(number(rest)?), nonce: number(rest)? });
+            |rest: &mut &[u8]| Some(SessionId { index: LogIndex(number(rest)?), nonce: number(rest)? });
         let command = match kind {
-            PLAIN => Self::Plain(mem::take(rest)),
+            PLAIN => Self::Plain(bytes.slice_ref(mem::take(rest))),
             OPEN => {
                 let nonce = number(rest)?;
                 let timeout = Duration::from_millis(number(rest)?);
@@ -229,7 +229,13 @@ impl SessionCommand {
                 let sequence = number(rest)?;
                 let first_outstanding = sequence.checked_sub(number(rest)?)?;
                 let is_ordered = kind == APPLY_ORDERED;
-                Self::Apply { session, sequence, first_outstanding, is_ordered, command: mem::take(rest) }
+                Self::Apply {
+                    session,
+                    sequence,
+                    first_outstanding,
+                    is_ordered,
+                    command: bytes.slice_ref(mem::take(rest)),
+                }
             }
             CLOSE => Self::Close(session(rest)?),
             ADVANCE_TIME => Self::AdvanceTime,

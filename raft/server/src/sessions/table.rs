@@ -10,7 +10,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
 };
 
 use bytes::Bytes;
@@ -303,13 +303,12 @@ impl SessionTable {
     /// no record yet.
     fn store(&mut self, id: SessionId, sequence: u64, response: Option<Reply>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
-        let old = state.responses.remove(&sequence);
-        if let Some(old) = &old {
-            self.sizes.remove(id, sequence, old);
-        }
+        let entry = state.responses.entry(sequence);
+        let is_new = matches!(entry, Entry::Vacant(_));
+        let entry = entry.and_modify(|old| self.sizes.remove(id, sequence, old));
         self.sizes.add(id, sequence, &response);
-        state.responses.insert(sequence, response);
-        old.is_none()
+        entry.insert_entry(response);
+        is_new
     }
 
     /// Replaces the response that was just stored for `command`.
@@ -329,12 +328,17 @@ fn large_bytes(response: &Option<Reply>) -> Option<u64> {
 impl SessionState {
     /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
     fn stored(&self, sequence: u64, is_ordered: bool) -> Result<Option<Reply>, SessionRejection> {
-        match self.responses.get(&sequence) {
+        // Usually, the command directly follows the last one, and no search is needed.
+        let follows_last =
+            self.responses.keys().next_back().is_some_and(|last| sequence.checked_sub(1) == Some(*last));
+        match if follows_last { None } else { self.responses.get(&sequence) } {
             // Responses below `first_outstanding` were discarded, so their commands would otherwise look new.
             _ if sequence < self.first_outstanding => Err(SessionRejection::Acknowledged),
             Some(response) => response.clone().map(Some).ok_or(SessionRejection::ResponseDiscarded),
             None if sequence - self.first_outstanding >= self.window => Err(SessionRejection::WindowFull),
-            None if is_ordered && !self.is_next(sequence) => Err(SessionRejection::OutOfOrder),
+            None if is_ordered && !follows_last && !self.is_next(sequence) => {
+                Err(SessionRejection::OutOfOrder)
+            }
             None => Ok(None),
         }
     }

@@ -49,6 +49,7 @@ pub(super) struct Deserializer<'de> {
 
 impl<'de> Deserializer<'de> {
     /// Reads the format byte at the start of `input`.
+    #[inline]
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
         let mut deserializer = Self {
             input,
@@ -65,6 +66,7 @@ impl<'de> Deserializer<'de> {
         Ok(deserializer)
     }
 
+    #[inline]
     pub(super) fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
@@ -76,7 +78,11 @@ impl<'de> Deserializer<'de> {
         // when a command is admitted and when it is applied.
         self.limits.check()?;
         let value = value?;
-        if self.bytes_left()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
+        self.require_end().map(|()| value)
+    }
+
+    pub(super) fn require_end(&mut self) -> Result<(), Error> {
+        if self.bytes_left()? == 0 { Ok(()) } else { Err(EncodingError::TrailingBytes.into()) }
     }
 
     /// Returns the length of the rest of a slice, or of what a stream has buffered.
@@ -311,8 +317,19 @@ impl<'de> Deserializer<'de> {
         number.ok_or_else(|| Error::custom("integer exceeds 128 bits"))
     }
 
+    /// Reads past the next item, which must be well-formed. This accepts the same input as [`IgnoredAny`], but every
+    /// command passes through here on every server, so it bypasses serde for containers and strings.
     pub(super) fn skip(&mut self) -> Result<(), Error> {
-        self.item(IgnoredAny).map(drop)
+        match dec::if_major(self.peek()?) {
+            major::ARRAY => self.for_each_element(Self::skip),
+            major::MAP => self.for_each_element(|entry| entry.skip().and_then(|()| entry.skip())),
+            major::STRING => {
+                let mut buffer = [0; SHORT_END];
+                let text = self.text_bytes(&mut buffer)?;
+                if text.is_ascii() { Ok(()) } else { utf8(&text).map(drop) }
+            }
+            _ => self.item(IgnoredAny).map(drop),
+        }
     }
 }
 

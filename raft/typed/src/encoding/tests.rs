@@ -168,6 +168,22 @@ proptest! {
     }
 
     #[test]
+    fn well_formed_means_that_serde_can_ignore_it(
+        value in any_value(true),
+        edits in collection::vec(any::<(prop::sample::Index, u8)>(), 0..3),
+        is_cut: bool,
+    ) {
+        let mut bytes = to_vec(&value, usize::MAX, Limits::VALUE).unwrap();
+        for (position, byte) in edits {
+            *position.get_mut(&mut bytes) = byte;
+        }
+        bytes.truncate(bytes.len() - usize::from(is_cut));
+        let expected = decode_noting_ignored::<de::IgnoredAny>(&bytes, Limits::NEW_COMMAND).map(drop);
+        let result = require_well_formed(&bytes, Limits::NEW_COMMAND);
+        prop_assert_eq!(result.map_err(EncodingError::from), expected.map_err(EncodingError::from));
+    }
+
+    #[test]
     fn whatever_a_rust_client_sends_is_admitted(values in collection::vec(any_value(true), 1..4)) {
         // The server encodes a `HashMap` in another order, so it has to compare the keys.
         let command: HashMap<usize, Any> = values.into_iter().enumerate().collect();
@@ -296,7 +312,7 @@ fn value_is_rejected_before_encoding_overflows_the_stack() {
     }
     impl<'de> Deserialize<'de> for Endless {
         fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-            IgnoredAny::deserialize(deserializer).map(|_| Self)
+            de::IgnoredAny::deserialize(deserializer).map(|_| Self)
         }
     }
     assert!(write(&Endless, &mut io::sink()).unwrap_err().to_string().contains("nested"));

@@ -15,6 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     ops::Range,
     time::Duration,
 };
@@ -62,7 +63,9 @@ pub(crate) struct SessionState {
     is_paused: bool,
     /// The failure that has paused the window.
     blocker: Option<Failure>,
-    /// The unsupported commands that wait for the backoff to end, and those whose dry run is due.
+    /// The commands that are set aside. Of these, the ones that wait for the backoff to end, and the ones whose dry run
+    /// is due.
+    aside: BTreeSet<u64>,
     parked: BTreeSet<u64>,
     dry_runs: BTreeSet<u64>,
     /// The commands of ordered handles that have ended, but are not decided, by sequence number.
@@ -119,6 +122,7 @@ impl SessionState {
             in_flight_bytes: 0,
             is_paused: false,
             blocker: None,
+            aside: BTreeSet::new(),
             parked: BTreeSet::new(),
             dry_runs: BTreeSet::new(),
             undecided: BTreeMap::new(),
@@ -165,14 +169,16 @@ impl SessionState {
             queued.stage = Stage::Backlog;
             self.backlog.push(queued.command.submitter.id, number);
         } else {
-            self.enter_window(number);
+            let was_idle = self.window.is_empty();
+            queued.stage = Stage::Window(self.window.push(number));
+            self.mark_used(was_idle);
         }
     }
 
     /// Fails a command that is set aside, if a later request of its handle keeps it from returning.
     pub(super) fn reject_if_overtaken(&mut self, number: u64) {
-        if let Some(queued) = self.commands.get(&number)
-            && queued.stage == Stage::Aside
+        if self.aside.contains(&number)
+            && let Some(queued) = self.commands.get(&number)
             && !queued.command.may_go_last()
             && let Some(failure) = queued.attempts.last_failure()
         {
@@ -283,16 +289,21 @@ impl SessionState {
     }
 
     fn enter_window(&mut self, number: u64) {
-        let now = Instant::now();
-        // A connection that has been idle this long may be broken and lose the command. If the session then expired
-        // before the retry, the command's outcome could never be determined.
-        if self.window.is_empty() && self.used_at.is_some_and(|at| now >= at + self.options.timeout / 2) {
-            self.abandon();
-        }
-        self.used_at = Some(now);
+        self.mark_used(self.window.is_empty());
         if let Some(queued) = self.commands.get_mut(&number) {
             queued.stage = Stage::Window(self.window.push(number));
         }
+    }
+
+    /// Records that a command enters the window.
+    fn mark_used(&mut self, was_idle: bool) {
+        let now = Instant::now();
+        // A connection that has been idle this long may be broken and lose the command. If the session then expired
+        // before the retry, the command's outcome could never be determined.
+        if was_idle && self.used_at.is_some_and(|at| now >= at + self.options.timeout / 2) {
+            self.abandon();
+        }
+        self.used_at = Some(now);
     }
 
     /// Gives the commands in the window new, consecutive sequence numbers, because each gap costs a round trip. This is
@@ -419,7 +430,7 @@ impl SessionState {
         match outcome {
             Ok(_) => {
                 queued.attempts = Attempts::default();
-                self.leave_stage(number, false);
+                self.leave_stage(number, Stage::Aside, false);
                 self.release(number);
             }
             Err(failure) => {
@@ -544,11 +555,11 @@ impl SessionState {
     }
 
     fn set_aside(&mut self, number: u64) {
-        self.leave_stage(number, false);
-        if let Some(queued) = self.commands.get_mut(&number) {
-            queued.stage = Stage::Aside;
-            queued.is_alone = false;
-        }
+        let Some(queued) = self.commands.get_mut(&number) else { return };
+        queued.is_alone = false;
+        let stage = mem::replace(&mut queued.stage, Stage::Aside);
+        self.leave_stage(number, stage, false);
+        self.aside.insert(number);
         self.reject_if_overtaken(number);
     }
 
@@ -560,8 +571,8 @@ impl SessionState {
     }
 
     fn remove(&mut self, number: u64, was_applied: bool) -> Option<QueuedCommand> {
-        self.leave_stage(number, was_applied);
         let queued = self.commands.remove(&number)?;
+        self.leave_stage(number, queued.stage, was_applied);
         if let Some(fifo) = queued.command.submitter.fifo() {
             let ended = Ended { fifo, number, saw_latest: false };
             match queued.command.in_doubt {
@@ -574,9 +585,8 @@ impl SessionState {
         Some(queued)
     }
 
-    fn leave_stage(&mut self, number: u64, was_applied: bool) {
-        let Some(queued) = self.commands.get(&number) else { return };
-        match queued.stage {
+    fn leave_stage(&mut self, number: u64, stage: Stage, was_applied: bool) {
+        match stage {
             Stage::Held => {}
             Stage::Backlog => self.backlog.remove(number),
             Stage::Window(sequence) => {
@@ -586,6 +596,7 @@ impl SessionState {
                 }
             }
             Stage::Aside => {
+                self.aside.remove(&number);
                 self.parked.remove(&number);
                 self.dry_runs.remove(&number);
             }
