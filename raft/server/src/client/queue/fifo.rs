@@ -3,6 +3,9 @@
 //! The [session](super::session) orders commands among themselves, but reads bypass the log. A FIFO therefore
 //! **holds** a read until all earlier requests of its handle have ended, and a command until all earlier reads
 //! have. A held command has no sequence number yet, so it delays no other handle.
+//!
+//! Consecutive reads need not take a round trip each. Those that are held may [join](super::read_table) the request of
+//! the first, because a server evaluates all reads of a request on one state.
 
 use std::{
     collections::BTreeMap,
@@ -120,6 +123,15 @@ impl FifoTable {
         self.blocked.get(&id).map(|blocked| blocked.read).or(first)
     }
 
+    /// Returns the reads that directly follow `first`, if that is the request which holds them.
+    pub(super) fn reads_behind(&self, id: FifoId, first: u64) -> impl Iterator<Item = Released> {
+        let fifo = self.fifos.get(&id).filter(|fifo| fifo.requests.keys().next() == Some(&first));
+        fifo.into_iter().flat_map(|fifo| {
+            let reads = fifo.requests.iter().skip(1).take_while(|(_, kind)| **kind == RequestKind::Read);
+            reads.map(|(number, kind)| fifo.released(*number, *kind))
+        })
+    }
+
     /// Returns the next request to release.
     pub(super) fn release(&mut self) -> Option<Released> {
         while let Some(id) = self.changed.last() {
@@ -165,7 +177,11 @@ impl Fifo {
                 self.requests.remove(&number);
             }
         }
-        Some(Released { number, kind, is_confirmed: Some(number) <= self.last_confirmed })
+        Some(self.released(number, kind))
+    }
+
+    fn released(&self, number: u64, kind: RequestKind) -> Released {
+        Released { number, kind, is_confirmed: Some(number) <= self.last_confirmed }
     }
 }
 

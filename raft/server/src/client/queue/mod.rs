@@ -46,7 +46,7 @@ use bytes::Bytes;
 
 use self::{
     command::{Command, CommandResult},
-    fifo::{FifoTable, Released, RequestKind, Submitter},
+    fifo::{FifoTable, RequestKind, Submitter},
     read_table::{EndedRead, ReadOutcome, ReadReceiver, ReadTable},
     retry::SharedBackoff,
     session::{CommandBatch, Content, SessionState},
@@ -217,7 +217,7 @@ impl RequestQueue {
                 let awaits_decision = state.reads_awaiting_decision().next().is_some();
                 if let Some((batch, commands)) = state.session.take_batch(awaits_decision) {
                     unlocked(&mut state, || self.send_commands(batch, commands));
-                } else if let Some(batch) = state.reads.take_batch() {
+                } else if let Some(batch) = state.take_reads() {
                     let number = batch.reads[0].0;
                     let task = unlocked(&mut state, || self.send_reads(batch));
                     state.reads.on_sent(number, task);
@@ -385,12 +385,16 @@ impl QueueState {
             for ended in self.session.ended.drain(..).chain(self.reads.ended.drain(..)) {
                 self.fifos.on_ended(&ended);
             }
-            let Some(Released { number, kind, is_confirmed }) = self.fifos.release() else { return };
-            match kind {
-                RequestKind::Command => self.session.release(number),
-                RequestKind::Read | RequestKind::Watch => self.reads.release(number, is_confirmed),
+            let Some(request) = self.fifos.release() else { return };
+            match request.kind {
+                RequestKind::Command => self.session.release(request.number),
+                RequestKind::Read | RequestKind::Watch => self.reads.release(&request),
             }
         }
+    }
+
+    fn take_reads(&mut self) -> Option<ReadBatch> {
+        self.reads.take_batch(&self.fifos)
     }
 
     /// Returns the reads that are held until a new session [decides](session#commands-in-doubt) a command.

@@ -2,6 +2,9 @@
 //!
 //! Reads have no side effects, so they are retried until a replica serves them. A watch is also repeated for as long
 //! as its attempts find no change.
+//!
+//! Spare room in a batch is filled with reads that a [FIFO](super::fifo) still holds behind one of the batch's. Such a
+//! read ends if it is answered along with all those before it. Otherwise, it stays held as if it had not been sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,13 +15,16 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{fifo::Ended, retry::Attempts};
+use super::{
+    fifo::{Ended, FifoTable, Released},
+    retry::Attempts,
+};
 use crate::{
     client::route::{Answer, Failure, Mode, ReadBatch, ReadRequest, Route},
     consensus::LogIndex,
     env::Instant,
     node::Consistency,
-    protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
+    protocol::{BATCH_BYTES, BATCH_MAX, Read, ReadResult, batch_len, is_batch_due},
     task::InlineTask,
     util::oneshot::{self, WakeUp},
 };
@@ -233,16 +239,20 @@ impl ReadTable {
         result
     }
 
-    /// Makes a held read ready. One that [is confirmed](super::fifo::Released::is_confirmed) needs no round trip
-    /// between the servers.
-    pub(super) fn release(&mut self, number: u64, is_confirmed: bool) {
-        if let Some(slot) = self.slots.get_mut(&number)
-            && is_confirmed
-            && slot.request.options.consistency == Consistency::Linearizable
-        {
+    /// Makes a held read ready.
+    pub(super) fn release(&mut self, read: &Released) {
+        self.prepare_held(read);
+        self.make_ready(read.number);
+    }
+
+    /// Prepares a held read for sending. One that [is confirmed](Released::is_confirmed) needs no round trip between
+    /// the servers.
+    fn prepare_held(&mut self, read: &Released) -> Option<&QueuedRead> {
+        let slot = self.slots.get_mut(&read.number)?;
+        if read.is_confirmed && slot.request.options.consistency == Consistency::Linearizable {
             Arc::make_mut(&mut slot.request).options.consistency = Consistency::Sequential;
         }
-        self.make_ready(number);
+        Some(slot)
     }
 
     /// Removes a read that its caller dropped. The caller must cancel its task. An attempt that cannot be canceled
@@ -314,7 +324,7 @@ impl ReadTable {
     }
 
     /// Returns the reads for the next request, if one is due.
-    pub(super) fn take_batch(&mut self) -> Option<ReadBatch> {
+    pub(super) fn take_batch(&mut self, fifos: &FifoTable) -> Option<ReadBatch> {
         while let Some(&(time, number)) = self.delayed.first()
             && time <= Instant::now()
         {
@@ -346,9 +356,31 @@ impl ReadTable {
             batch.reads.push((number, Arc::clone(&slot.request)));
             batch.attempt = batch.attempt.min(slot.attempts.next());
         }
-        self.batched_in_flight += batch.reads.len();
+        // Held reads are not awaited, so that they delay no other handle.
         self.awaited += batch.reads.len();
+        self.add_held(&mut batch, fifos);
+        self.batched_in_flight += batch.reads.len();
         Some(batch)
+    }
+
+    /// Adds the held reads that directly follow those of `batch`, as far as they fit.
+    fn add_held(&mut self, batch: &mut ReadBatch, fifos: &FifoTable) {
+        let mut bytes: usize = batch.reads.iter().map(|(_, request)| request.read.size()).sum();
+        for position in 0..batch.reads.len() {
+            let (first, request) = &batch.reads[position];
+            let Some(fifo) = request.fifo else { continue };
+            for held in fifos.reads_behind(fifo, *first).take(BATCH_MAX - batch.reads.len()) {
+                let Some(QueuedRead { request, mode: Mode::Batched, .. }) = self.prepare_held(&held) else {
+                    break;
+                };
+                bytes += request.read.size();
+                if request.options != batch.options || bytes > BATCH_BYTES {
+                    break;
+                }
+                batch.reads.push((held.number, Arc::clone(request)));
+                batch.held += 1;
+            }
+        }
     }
 
     /// Returns whether to send the batched reads now. If they are held back for batching, sets their
@@ -373,19 +405,33 @@ impl ReadTable {
 
     /// Handles the outcome of each read in a batch. Returns the completed reads.
     pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
+        let released = batch.reads.len() - batch.held;
         match batch.mode {
             Mode::Batched => {
                 self.batched_in_flight -= batch.reads.len();
-                self.awaited = self.awaited.saturating_sub(batch.reads.len());
+                self.awaited = self.awaited.saturating_sub(released);
             }
             Mode::Alone => self.free_slot(batch.reads[0].0),
             Mode::LongPoll => self.long_poll_bytes -= long_poll_bytes(batch),
             Mode::Unlimited => {}
         }
-        let outcomes = batch.reads.iter().zip(outcomes);
-        outcomes
-            .filter_map(|((number, _), outcome)| self.on_outcome(*number, outcome, batch.sent_at))
-            .collect()
+        let mut ended = Vec::with_capacity(outcomes.len());
+        // The FIFOs whose reads in this batch were all answered so far.
+        let mut unbroken = BTreeSet::new();
+        for (position, ((number, request), outcome)) in batch.reads.iter().zip(outcomes).enumerate() {
+            let is_answered = matches!(outcome, ReadOutcome::Answered(_));
+            if position < released {
+                // If the caller dropped this read, the next one was released, and has an attempt of its own.
+                if batch.held > 0 && is_answered && !request.waits && self.slots.contains_key(number) {
+                    unbroken.insert(request.fifo);
+                }
+            } else if !is_answered || !unbroken.contains(&request.fifo) {
+                unbroken.remove(&request.fifo);
+                continue;
+            }
+            ended.extend(self.on_outcome(*number, outcome, batch.sent_at));
+        }
+        ended
     }
 
     /// Handles the outcome of one read, and returns the read if it has completed.
@@ -456,6 +502,7 @@ fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Op
         if let Some(slot) = slots.get(&number) {
             return Some(ReadBatch {
                 reads: vec![(number, Arc::clone(&slot.request))],
+                held: 0,
                 options: slot.request.options,
                 mode: slot.mode,
                 attempt: slot.attempts.next(),
@@ -467,3 +514,6 @@ fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Op
     }
     None
 }
+
+#[cfg(test)]
+mod tests;

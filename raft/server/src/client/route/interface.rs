@@ -103,6 +103,8 @@ pub(crate) enum Mode {
 pub(crate) struct ReadBatch {
     /// The reads, and their numbers in the queue.
     pub(crate) reads: Vec<(u64, Arc<ReadRequest>)>,
+    /// How many reads at the end are still held by their FIFOs.
+    pub(crate) held: usize,
     /// Replaces the options of the reads.
     pub(crate) options: ReadOptions,
     pub(crate) mode: Mode,

@@ -138,3 +138,22 @@ fn polling_during_an_outage_keeps_the_commands_outside_the_window() {
         assert!(calls.iter_mut().all(|call| call.wait(TIMEOUT).is_ok()));
     });
 }
+
+#[test]
+fn pipelined_reads_share_round_trips_and_keep_their_place() {
+    simulate(|| {
+        let _servers = cluster_on_machines::<Words>(|builder| builder);
+        let ordered = client::<Words>(&ON_MACHINES).ordered();
+        assert_eq!(ordered.call(add("a")), Ok(1));
+        let latency = 5 * MILLISECOND;
+        os().set_default_link(Link { min_latency: latency, max_latency: latency, ..Link::default() });
+        let reads = || (0..200).map(|_| ordered.query_async(count("a"))).collect::<Vec<_>>();
+        let (before, _write, after) = (reads(), ordered.call_async(add("a")), reads());
+        // One read per round trip would take four seconds.
+        takes_ms(0..300, || {
+            for (reads, expected) in [(before, 1), (after, 2)] {
+                reads.into_iter().for_each(|mut read| assert_eq!(read.wait(TIMEOUT), Ok(expected)));
+            }
+        });
+    });
+}
