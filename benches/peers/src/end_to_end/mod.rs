@@ -11,6 +11,7 @@
 //!   `batchput`, Quorate receives 64 puts per command, while etcd receives them individually.
 //! - **Same network.** With `rtt=50`, every server and client connection goes through a [proxy](network).
 //! - **Same neighbors.** With `host=busy`, one [busy loop](cpu_hogs) per CPU competes with both stores.
+//!   With `host=pausing`, one follower of each store is [paused](pauses) for 10 ms out of every 20.
 //! - **Differences.** Quorate encrypts its connections and applies commands exactly once, while etcd does
 //!   neither here. In addition to its log, etcd keeps old versions of each key in an on-disk B-tree. Our
 //!   servers run the store from the `kv_server` example, which keeps its keys in memory, and take periodic
@@ -28,18 +29,22 @@ mod hiqlite;
 mod load;
 mod million_keys;
 mod network;
+mod pauses;
 mod quorate;
 mod results;
 pub mod sqlite;
 
 use std::{fmt, thread, time::Duration};
 
+use rustix::process::Pid;
+
 use self::{
-    cluster::{Cluster, Cost},
+    cluster::{Cluster, Cost, SERVERS},
     cpu_hogs::CpuHogs,
     failover::Signal,
     failure::EndToEndError,
     load::{Data, Extent, Load, Operation},
+    pauses::while_pausing,
 };
 pub use self::{
     full_load::FullLoad, hiqlite::HiqliteProcess, million_keys::MillionKeys, quorate::ServerProcess,
@@ -73,8 +78,16 @@ struct LoadCase {
     in_flight: usize,
     /// The round-trip time that is added between all servers and clients.
     round_trip: Duration,
-    /// Whether other processes keep every CPU busy.
-    is_host_busy: bool,
+    host: Host,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Host {
+    Idle,
+    /// Other processes keep every CPU busy.
+    Busy,
+    /// One follower pauses again and again.
+    Pausing,
 }
 
 /// Measures puts, linearizable reads and failovers.
@@ -142,14 +155,15 @@ fn interleave<T>(
 impl Case {
     fn all() -> impl Iterator<Item = Self> {
         let put = |in_flight| LoadCase::new(Operation::Put, in_flight);
+        let read = |in_flight| LoadCase::new(Operation::Read, in_flight);
         let loads = [
             put(1),
             put(64),
             put(256),
             put(1_024),
             LoadCase { clients: 2, ..put(1_024) },
-            LoadCase { is_host_busy: true, ..put(1) },
-            LoadCase { is_host_busy: true, ..put(64) },
+            LoadCase { host: Host::Busy, ..put(1) },
+            LoadCase { host: Host::Busy, ..put(64) },
             LoadCase { data: Data::LARGE, ..put(16) },
             LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1) },
             LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1_024) },
@@ -157,9 +171,12 @@ impl Case {
             LoadCase::new(Operation::BatchPut, 256),
             LoadCase::new(Operation::BatchPut, 1_024),
             LoadCase::new(Operation::BlockingPut, 64),
-            LoadCase::new(Operation::Read, 1),
-            LoadCase::new(Operation::Read, 64),
-            LoadCase::new(Operation::Read, 256),
+            read(1),
+            read(64),
+            read(256),
+            LoadCase { host: Host::Busy, ..read(1) },
+            LoadCase { host: Host::Pausing, ..read(1) },
+            LoadCase { round_trip: LONG_ROUND_TRIP, ..read(1) },
         ];
         let failovers = [Signal::Kill, Signal::Term, Signal::Stop].map(Self::Failover);
         loads.into_iter().map(Self::Load).chain(failovers)
@@ -175,7 +192,7 @@ impl LoadCase {
             clients: 1,
             in_flight,
             round_trip: Duration::ZERO,
-            is_host_busy: false,
+            host: Host::Idle,
         }
     }
 
@@ -185,12 +202,18 @@ impl LoadCase {
         clusters: &mut [Cluster; 2],
         options: &Options,
     ) -> Result<[Vec<Cost>; 2], EndToEndError> {
-        let Self { operation, data, clients, in_flight, round_trip, is_host_busy } = self;
-        let _hogs = if is_host_busy { Some(CpuHogs::start()?) } else { None };
+        let Self { operation, data, clients, in_flight, round_trip, host } = self;
+        let _hogs = if host == Host::Busy { Some(CpuHogs::start()?) } else { None };
         let turn = if round_trip.is_zero() && data != Data::LARGE { TURN } else { 2 * TURN };
         let extent = Extent::Time(options.turn(turn));
         interleave(clusters, options.rounds, |cluster, seed| {
-            let cost = cluster.measure(&Load { operation, data, clients, in_flight, extent, seed })?;
+            let load = Load { operation, data, clients, in_flight, extent, seed };
+            let cost = if host == Host::Pausing {
+                let follower = (cluster.wait_for_leader()?.server + 1) % SERVERS;
+                while_pausing(Pid::from_child(&cluster.processes[follower]), || cluster.measure(&load))??
+            } else {
+                cluster.measure(&load)?
+            };
             // Even the fastest request needs one round trip to the leader, and one from there to a follower.
             if cost.measured.latency(0) < 2.0 * round_trip.as_secs_f64() * 1e6 {
                 return Err(EndToEndError::Undelayed { name: cluster.store.name() });
@@ -213,7 +236,7 @@ impl fmt::Display for LoadCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operation = format!("{:?}", self.operation).to_lowercase();
         write!(f, "{operation} size={} in_flight={} ", self.data.value_bytes, self.in_flight)?;
-        let host = if self.is_host_busy { "busy" } else { "idle" };
+        let host = format!("{:?}", self.host).to_lowercase();
         write!(f, "clients={} rtt={} host={host}", self.clients, self.round_trip.as_millis())
     }
 }
