@@ -13,13 +13,14 @@
 //! in a later one, once the writer and the followers have reported. Everything that arrives during an iteration is
 //! handled together in the next one, so batches grow with load.
 //!
-//! The loop has its own thread, because letting any idle thread run it gains only 11% and needs thread-local state in
-//! three crates.
+//! Only the loop's own thread runs it. Letting the transport's thread step heartbeats while the loop sleeps would gain
+//! less than 10% on single reads.
 
 pub(crate) mod commit_notices;
 pub(crate) mod event;
 mod lazy_wakeup;
 mod nodes;
+mod read_rounds;
 pub(crate) mod running_node;
 pub(crate) mod shared;
 #[cfg(test)]
@@ -102,7 +103,7 @@ impl<C: Clock> MainLoop<C> {
         match event {
             // 2. Step.
             Event::Message(envelope) => nodes.try_update(key, |node, _| {
-                node.on_message(&envelope);
+                node.on_message(&envelope, &self.clock);
                 node.update_awaited_voters()?;
                 node.driver.step(envelope, &self.clock)
             }),
@@ -152,7 +153,7 @@ impl<C: Clock> MainLoop<C> {
 
         // 7. Persist, send and apply. So far, the driver has only collected the jobs and messages.
         node.schedule_writes(tasks)?;
-        node.send_messages(now)?;
+        node.send_messages(is_tick, now)?;
         node.update_quiescence(is_tick, now);
         node.schedule_applies(is_tick, tasks);
         node.end_iteration(is_tick)

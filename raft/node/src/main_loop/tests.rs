@@ -8,7 +8,7 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    Component, Consistency, Handle, NodeStatus, Options, Outcome, RejectionReason, Ticket,
+    Component, Consistency, Handle, NodeStatus, Options, Outcome, RejectionReason, StateMachine, Ticket,
     applier::{ApplyJob, pool::ApplyTask},
     clock::{SystemClock, Ticker},
     consensus::{
@@ -36,6 +36,7 @@ use crate::{
 
 mod leases;
 mod notices;
+mod read_rounds;
 mod shared_batches;
 
 /// A clock that the test advances.
@@ -145,6 +146,7 @@ impl Bench {
                 alive(),
             ),
             notices: CommitNotices::default(),
+            read_rounds: None,
             quiescence: Quiescence::default(),
             ticker: Ticker::new(options.tick, now),
             timer: None,

@@ -1,7 +1,7 @@
 //! Wakes an [I/O thread](super::io_thread) when requests on its connections can make progress.
 //!
-//! The applier wakes that thread even for a lone response, because writing the response itself would run connection
-//! code between commands, to gain 14% on single reads and 2% on single commands.
+//! The applier wakes that thread even for a lone response. Writing the response itself gains nothing on idle cores,
+//! and makes single reads a quarter slower on a busy host.
 
 use std::{sync::Arc, task::Waker};
 
