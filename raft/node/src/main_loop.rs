@@ -13,12 +13,12 @@
 //! in a later one, once the writer and the followers have reported. Everything that arrives during an iteration is
 //! handled together in the next one, so batches grow with load.
 //!
-//! The loop has its own thread. While that sleeps, a `Server` lets its poller step a [`lone_heartbeat`].
+//! Only the loop's own thread runs it. Letting the transport's thread step heartbeats while the loop sleeps would gain
+//! less than 10% on single reads.
 
 pub(crate) mod commit_notices;
 pub(crate) mod event;
 mod lazy_wakeup;
-pub(crate) mod lone_heartbeat;
 mod nodes;
 mod read_rounds;
 pub(crate) mod running_node;
@@ -30,38 +30,18 @@ use std::{sync::Arc, time::Duration};
 
 use self::{
     event::{Event, NodeKey},
-    lone_heartbeat::SharedLoop,
     nodes::Nodes,
     running_node::{RunningNode, Tasks},
 };
 use crate::{
-    clock::Clock,
-    env::{channel::Receiver, sync::unlocked},
-    error::StopReason,
-    metrics::node::NodeMetrics,
+    applier::pool::ApplierPool, clock::Clock, env::channel::Receiver, error::StopReason,
+    metrics::node::NodeMetrics, writer::thread::WriterThread,
 };
-
-/// Iterates until the host is dropped and all nodes have stopped.
-pub(crate) fn run(shared: &SharedLoop) {
-    let mut main_loop = shared.main_loop.lock();
-    let events = Arc::clone(&main_loop.events);
-    let mut tasks = Tasks::default();
-    while !main_loop.is_closed || !main_loop.nodes.running.is_empty() {
-        let due = main_loop.nodes.next_due();
-        let clock = main_loop.clock;
-        let first = unlocked(&mut main_loop, || {
-            shared.schedule(tasks);
-            events.recv_timeout(due.saturating_sub(clock.now())).ok()
-        });
-        tasks = main_loop.iterate(first);
-    }
-    shared.schedule(tasks);
-}
 
 /// A main loop, which blocks only on its channel. It reads from disk only to get the header of an outgoing
 /// snapshot, and to retry a read that failed on a [fetcher thread](crate::fetcher).
 pub(crate) struct MainLoop<C> {
-    events: Arc<Receiver<(NodeKey, Event)>>,
+    events: Receiver<(NodeKey, Event)>,
     nodes: Nodes,
     /// Per-iteration limit, applied separately to requests and to other events.
     limit: usize,
@@ -76,14 +56,23 @@ impl<C: Clock> MainLoop<C> {
         clock: C,
         metrics: Arc<NodeMetrics>,
     ) -> Self {
-        Self { events: Arc::new(events), nodes: Nodes::new(metrics), limit, clock, is_closed: false }
+        Self { events, nodes: Nodes::new(metrics), limit, clock, is_closed: false }
     }
 
-    /// Handles the `first` event and those behind it, and drives each node that got one or whose timer is due. Returns
-    /// the writers and appliers that received jobs.
-    fn iterate(&mut self, first: Option<(NodeKey, Event)>) -> Tasks {
+    /// Iterates until the host is dropped and all nodes have stopped.
+    pub(crate) fn run(mut self, writer: &WriterThread, appliers: &ApplierPool) {
+        while !self.is_closed || !self.nodes.running.is_empty() {
+            let tasks = self.iterate(self.nodes.time_to_wait(&self.clock));
+            writer.schedule(tasks.writes);
+            appliers.schedule(tasks.applies);
+        }
+    }
+
+    /// Waits up to `timeout` for events, and drives each node that got one or whose timer is due. Returns the writers and
+    /// appliers that received jobs.
+    fn iterate(&mut self, timeout: Duration) -> Tasks {
         // 1. Receive. Client requests are only queued at first, so that a flood delays neither peers nor ticks.
-        let mut next = first;
+        let mut next = self.events.recv_timeout(timeout).ok();
         let begin = self.clock.now();
         let mut handled = 0;
         while let Some((key, event)) = next {
@@ -97,10 +86,7 @@ impl<C: Clock> MainLoop<C> {
 
         // Read the clock only now: a lease must be checked against a time after its query arrived, and a node
         // that was suspended must step its leader's queued messages before its next tick.
-        self.drive_due(begin, self.clock.now())
-    }
-
-    fn drive_due(&mut self, begin: Duration, now: Duration) -> Tasks {
+        let now = self.clock.now();
         let due = self.nodes.due_at(now);
         for key in &due {
             self.nodes.try_update(*key, |node, tasks| Self::drive(node, now, tasks));
@@ -117,8 +103,9 @@ impl<C: Clock> MainLoop<C> {
         match event {
             // 2. Step.
             Event::Message(envelope) => nodes.try_update(key, |node, _| {
-                node.shared.messages.release(1);
-                node.step(envelope, &self.clock)
+                node.on_message(&envelope, &self.clock);
+                node.update_awaited_voters()?;
+                node.driver.step(envelope, &self.clock)
             }),
             Event::Commands(commands) => nodes.queue_commands(key, &commands),
             Event::Request(request) => nodes.queue_request(key, request),
@@ -128,7 +115,6 @@ impl<C: Clock> MainLoop<C> {
             Event::Control(control) => nodes.update(key, |node| node.on_control(control)),
             Event::Start(node) => nodes.insert(key, node),
             Event::Stop(reason) => nodes.stop(key, reason),
-            Event::WakeUp => {}
             Event::Close => self.is_closed = true,
         }
     }

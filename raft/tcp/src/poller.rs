@@ -26,7 +26,7 @@ use super::{
     statistics::add,
 };
 use crate::{
-    consensus::{Envelope, wire},
+    consensus::wire,
     env::{
         Instant,
         channel::{self, Sender},
@@ -36,7 +36,6 @@ use crate::{
     health::event,
     util::codec,
 };
-use quorate_node::transport::Inbox;
 
 /// A connection yields to the others after this many reads.
 const READS_PER_TURN: usize = 4;
@@ -136,10 +135,8 @@ impl PollerThread {
             while let Ok(link) = self.added.try_recv() {
                 self.register(shared, link);
             }
-            let is_alone = self.links.values().filter(|link| link.is_ready).count() == 1;
             let serve = |(token, link): (&usize, &mut Link)| {
-                let served =
-                    shared.threads.catch("poller", || link.serve(shared, &mut buffer, now, is_alone));
+                let served = shared.threads.catch("poller", || link.serve(shared, &mut buffer, now));
                 Some((*token, served.unwrap_or_else(|| Err(io::Error::other("a panic").into())).err()?))
             };
             for (token, error) in self.links.iter_mut().filter_map(serve).collect::<Vec<_>>() {
@@ -227,18 +224,11 @@ impl Link {
         }
     }
 
-    /// Does a bounded amount of non-blocking work, so that other connections are not starved. `is_alone` tells
-    /// whether no other link is ready.
-    fn serve(
-        &mut self,
-        shared: &Arc<Shared>,
-        buffer: &mut [u8],
-        now: Deadline,
-        is_alone: bool,
-    ) -> Result<(), ReceiveError> {
+    /// Does a bounded amount of non-blocking work, so that other connections are not starved.
+    fn serve(&mut self, shared: &Arc<Shared>, buffer: &mut [u8], now: Deadline) -> Result<(), ReceiveError> {
         let is_due = self.wake_at(now) <= now;
         if is_due {
-            self.is_ready = self.receive(shared, buffer, is_alone)?;
+            self.is_ready = self.receive(shared, buffer)?;
         }
         if self.silent_at <= now {
             return Err(io::Error::new(ErrorKind::TimedOut, "timed out waiting for data").into());
@@ -257,12 +247,7 @@ impl Link {
     }
 
     /// Reads from the socket and handles complete frames. Returns whether there may be more to read.
-    fn receive(
-        &mut self,
-        shared: &Arc<Shared>,
-        buffer: &mut [u8],
-        is_alone: bool,
-    ) -> Result<bool, ReceiveError> {
+    fn receive(&mut self, shared: &Arc<Shared>, buffer: &mut [u8]) -> Result<bool, ReceiveError> {
         let is_incoming = matches!(self.direction, Direction::Incoming { .. });
         let max_bytes = if is_incoming { shared.options.max_message_bytes } else { PONG_BYTES };
         let mut reads = 0;
@@ -270,8 +255,7 @@ impl Link {
             let mut taken = 0;
             while let Some((kind, body, size)) = frame::first_of(&self.reading.data[taken..], max_bytes)? {
                 taken += size;
-                let is_whole_poll = is_alone && size == self.reading.data.len();
-                self.direction.handle(shared, kind, body, is_whole_poll)?;
+                self.direction.handle(shared, kind, body)?;
             }
             self.reading.discard(taken);
             if reads == READS_PER_TURN || !self.reading.try_fill(buffer)? {
@@ -323,13 +307,7 @@ impl Link {
 }
 
 impl Direction {
-    fn handle(
-        &mut self,
-        shared: &Arc<Shared>,
-        kind: Kind,
-        mut body: &[u8],
-        is_whole_poll: bool,
-    ) -> Result<(), ReceiveError> {
+    fn handle(&mut self, shared: &Arc<Shared>, kind: Kind, mut body: &[u8]) -> Result<(), ReceiveError> {
         let (caller, writing, fragments) = match self {
             Self::Incoming { caller, writing, fragments, .. } => (caller, writing, fragments),
             Self::Outgoing { peer, .. } if kind == Kind::Pong => {
@@ -343,16 +321,13 @@ impl Direction {
         };
         caller.count_bytes(shared, body.len());
         if kind == Kind::Message {
-            let deliver = if is_whole_poll { Inbox::step_or_deliver } else { Inbox::deliver };
-            let (group, envelope) = decode(shared, caller, body.into())?;
-            shared.deliver_with(deliver, group, envelope);
+            deliver(shared, caller, body.into())?;
         } else if matches!(kind, Kind::Fragment | Kind::LastFragment)
             && fragments.len() + body.len() <= shared.options.max_message_bytes
         {
             fragments.extend_from_slice(body);
             if kind == Kind::LastFragment {
-                let (group, envelope) = decode(shared, caller, std::mem::take(fragments).into())?;
-                shared.deliver(group, envelope);
+                deliver(shared, caller, std::mem::take(fragments).into())?;
             }
         } else if kind == Kind::Ping && body.len() <= PONG_BYTES {
             caller.record_ping(shared);
@@ -379,18 +354,15 @@ fn pong(writing: &mut WriteHalf, body: &[u8]) -> io::Result<()> {
     writing.try_flush().map(drop)
 }
 
-/// Decodes and checks a message. Each message gets an exact-size allocation, so that a small, long-lived
+/// Delivers a message to its node. Each message gets an exact-size allocation, so that a small, long-lived
 /// entry does not keep a large buffer alive.
-fn decode(
-    shared: &Shared,
-    caller: &AcceptedCaller,
-    body: Box<[u8]>,
-) -> Result<(GroupId, Envelope), ReceiveError> {
+fn deliver(shared: &Shared, caller: &AcceptedCaller, body: Box<[u8]>) -> Result<(), ReceiveError> {
     let mut body = Bytes::from(body);
     let group = GroupId(body.try_get_u32().map_err(|_| FrameError::Misplaced(Kind::Message))?);
     let envelope = caller.checked(shared, group, wire::decode(body)?)?;
     if let Some(peer) = caller.peer(shared) {
         add(&peer.counters.messages_received, 1);
     }
-    Ok((group, envelope))
+    shared.deliver(group, envelope);
+    Ok(())
 }

@@ -266,10 +266,6 @@ impl<S: 'static> Inbox for Handle<S> {
         self.shared.deliver(Event::Message(envelope));
     }
 
-    fn step_or_deliver(&self, envelope: Envelope) {
-        self.shared.step_or_deliver(envelope);
-    }
-
     fn report_unreachable(&self, node: NodeId) {
         self.shared.deliver(Event::Transport(TransportReport::Unreachable(node)));
     }

@@ -40,8 +40,6 @@ pub(crate) enum Event {
     Start(Box<RunningNode>),
     /// Stop immediately, at the owner's request or because a component failed.
     Stop(StopReason),
-    /// A [`lone_heartbeat`](super::lone_heartbeat) has left work for the loop.
-    WakeUp,
     /// The host was dropped, so no more nodes will start.
     Close,
 }

@@ -75,8 +75,10 @@ impl Nodes {
 
     /// Stops a node, unless it has stopped already.
     pub(super) fn stop(&mut self, key: NodeKey, reason: StopReason) {
-        self.clear_timer(key);
         let Some(mut node) = self.running.remove(&key) else { return };
+        if let Some(due) = node.timer {
+            self.timers.remove(&(due, key));
+        }
         let _panic = catch_unwind(AssertUnwindSafe(|| {
             node.close(reason, &mut self.tasks);
             // Dropping a request rejects it. Drop the requests before the node, because the node's owner
@@ -84,12 +86,6 @@ impl Nodes {
             self.requests.retain(|(other, _)| *other != key);
             drop(node);
         }));
-    }
-
-    pub(super) fn clear_timer(&mut self, key: NodeKey) {
-        if let Some(due) = self.running.get_mut(&key).and_then(|node| node.timer.take()) {
-            self.timers.remove(&(due, key));
-        }
     }
 
     pub(super) fn queue_request(&mut self, key: NodeKey, request: Request) {
@@ -142,11 +138,14 @@ impl Nodes {
         mem::take(&mut self.tasks)
     }
 
-    /// Returns until when the loop may wait for its next event.
-    pub(super) fn next_due(&self) -> Duration {
+    /// Returns for how long the loop may wait for its next event.
+    pub(super) fn time_to_wait(&self, clock: &impl Clock) -> Duration {
         if !self.touched.is_empty() || !self.requests.is_empty() {
             return Duration::ZERO;
         }
-        self.timers.first().map_or(Duration::MAX, |(due, _)| *due)
+        match self.timers.first() {
+            Some((due, _)) => due.saturating_sub(clock.now()),
+            None => Duration::MAX,
+        }
     }
 }

@@ -53,7 +53,7 @@ impl ReadRounds {
             }
             self.held.retain(|older| older.to != envelope.to);
             // The core announces a commit index only once, so a heartbeat with a new one must arrive.
-            if !self.has_announced(envelope.to, *commit) {
+            if !self.announced.contains(&(envelope.to, *commit)) {
                 self.announced.retain(|(node, _)| *node != envelope.to);
                 self.announced.push((envelope.to, *commit));
                 return true;
@@ -83,11 +83,6 @@ impl ReadRounds {
             self.held.clear();
             self.due = None;
         }
-    }
-
-    /// Returns whether the last heartbeat to `node` had this commit index.
-    pub(super) fn has_announced(&self, node: NodeId, commit: LogIndex) -> bool {
-        self.announced.contains(&(node, commit))
     }
 
     /// Returns when heartbeats must be sent, if any are held.

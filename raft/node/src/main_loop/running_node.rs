@@ -68,16 +68,15 @@ pub(crate) enum WriteMode {
 }
 
 impl RunningNode {
-    /// Takes note of a message from a peer, and lets the driver step it.
-    pub(super) fn step(&mut self, envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+    /// Takes note of a message from a peer, before the driver steps it.
+    pub(super) fn on_message(&mut self, envelope: &Envelope, clock: &impl Clock) {
+        self.shared.messages.release(1);
         let raw = &self.driver.raw;
-        self.quiescence.on_message(&envelope, raw);
-        self.notices.on_message(&envelope, raw.hard_state().commit);
+        self.quiescence.on_message(envelope, raw);
+        self.notices.on_message(envelope, raw.hard_state().commit);
         if let Some(rounds) = &mut self.read_rounds {
-            rounds.on_message(&envelope, raw, clock);
+            rounds.on_message(envelope, raw, clock);
         }
-        self.update_awaited_voters()?;
-        self.driver.step(envelope, clock)
     }
 
     /// Asks the transport about the voters that this node is [waiting for](crate::driver::awaited_voters).

@@ -11,7 +11,7 @@ use std::{
 use crate::{
     applier::{ApplyReport, activity::Activity},
     clock::SystemClock,
-    consensus::{Bytes, Envelope, NodeId, StateRole},
+    consensus::{Bytes, NodeId, StateRole},
     driver::{Driver, proposals::Proposal},
     env::{Instant, sync::Mutex},
     error::StopReason,
@@ -20,7 +20,6 @@ use crate::{
     main_loop::{
         event::{Event, LoopSender, OpenProposal, Request},
         lazy_wakeup::LazyWakeup,
-        lone_heartbeat::SharedLoop,
     },
     metrics::{AddedSources, node::NodeMetrics},
     report::Reporter,
@@ -40,8 +39,6 @@ const RESERVED_EVENTS: usize = 64;
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) to_loop: LoopSender,
-    /// Set only for the nodes of a `Server`, whose transport and storage are not the application's.
-    pub(crate) shared_loop: Weak<SharedLoop>,
     pub(super) report_wakeup: LazyWakeup,
     pub(crate) requests: QueueLimit,
     /// The batch that new commands may join. Cleared when a request arrives that later commands must not
@@ -110,7 +107,6 @@ impl Shared {
         Self {
             id: driver.raw.id(),
             to_loop,
-            shared_loop: Weak::new(),
             report_wakeup: LazyWakeup::default(),
             requests: QueueLimit::new(options.max_pending_requests),
             open: Mutex::default(),
@@ -211,17 +207,6 @@ impl Shared {
         let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
         if self.stopped.get().is_none() && self.messages.acquire(reserve) {
             self.to_loop.send(event);
-        }
-    }
-
-    /// Steps a [`lone_heartbeat`](super::lone_heartbeat) on this thread, and delivers any other message.
-    pub(crate) fn step_or_deliver(&self, envelope: Envelope) {
-        let stepped = match self.shared_loop.upgrade() {
-            Some(shared_loop) => shared_loop.try_step(&self.to_loop, envelope),
-            None => Err(envelope),
-        };
-        if let Err(envelope) = stepped {
-            self.deliver(Event::Message(envelope));
         }
     }
 

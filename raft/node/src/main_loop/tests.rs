@@ -35,7 +35,6 @@ use crate::{
 };
 
 mod leases;
-mod lone_heartbeats;
 mod notices;
 mod read_rounds;
 mod shared_batches;
@@ -173,8 +172,7 @@ impl Bench {
     }
 
     fn iterate(&mut self) {
-        let first = self.main_loop.events.try_recv().ok();
-        for task in self.main_loop.iterate(first).applies {
+        for task in self.main_loop.iterate(Duration::ZERO).applies {
             while task.run() {}
         }
     }
@@ -182,7 +180,8 @@ impl Bench {
     /// Sets the clock, and iterates until the loop would wait.
     pub(crate) fn run_at(&mut self, now: Duration) {
         self.main_loop.clock.now.set(now);
-        while self.main_loop.events.len() > 0 || self.main_loop.nodes.next_due() <= self.main_loop.clock.now()
+        while self.main_loop.events.len() > 0
+            || self.main_loop.nodes.time_to_wait(&self.main_loop.clock).is_zero()
         {
             self.iterate();
         }

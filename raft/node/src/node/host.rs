@@ -3,7 +3,7 @@
 use std::{
     fmt, io,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -21,7 +21,6 @@ use crate::{
     driver::{Driver, awaited_voters::AwaitedVoters, memory_budget::MemoryBudget},
     env::{
         channel::{Sender, unbounded},
-        sync::Mutex,
         thread,
         thread_role::{THREAD_ROLE, ThreadRole},
     },
@@ -30,10 +29,9 @@ use crate::{
     group::GroupId,
     health::Conditions,
     main_loop::{
-        self, MainLoop,
+        MainLoop,
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
-        lone_heartbeat::SharedLoop,
         running_node::{RunningNode, WriteMode},
         shared::Shared,
     },
@@ -98,7 +96,7 @@ pub struct Host {
 }
 
 struct Inner {
-    loops: Vec<LoopHandle>,
+    loops: Vec<Sender<(NodeKey, Event)>>,
     writer: WriterThread,
     /// The threads that write snapshots.
     snapshots: Arc<BlockingPool>,
@@ -111,11 +109,6 @@ struct Inner {
     clock: SystemClock,
     metrics: Arc<NodeMetrics>,
     budget: MemoryBudget,
-}
-
-struct LoopHandle {
-    events: Sender<(NodeKey, Event)>,
-    shared: Weak<SharedLoop>,
 }
 
 /// Limit on the total size of all nodes' uncommitted commands, in bytes.
@@ -135,11 +128,10 @@ impl Host {
 
     /// Assigns a new node to a loop, round-robin.
     #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
-    fn next_loop(&self) -> (LoopSender, &Weak<SharedLoop>) {
+    fn next_sender(&self) -> LoopSender {
         let loops = &self.inner.loops;
         let number = self.inner.started.fetch_add(1, Ordering::Relaxed);
-        let LoopHandle { events, shared } = &loops[number as usize % loops.len()];
-        (LoopSender { node: NodeKey(number), events: events.clone() }, shared)
+        LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
     }
 
     /// Registers a new node with the failure detector, if it may quiesce.
@@ -177,7 +169,7 @@ impl Host {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        for LoopHandle { events, .. } in &self.loops {
+        for events in &self.loops {
             let _sent = events.send((NodeKey::default(), Event::Close));
         }
     }
@@ -258,16 +250,13 @@ impl HostExt for Host {
             let (sender, events) = unbounded();
             let main_loop =
                 MainLoop::new(events, overrides.max_events_per_iteration, clock, Arc::clone(&inner.metrics));
-            let shared = Arc::new(SharedLoop {
-                main_loop: Mutex::new(main_loop),
-                writer: inner.writer.clone(),
-                appliers: Arc::clone(&appliers),
-            });
-            inner.loops.push(LoopHandle { events: sender, shared: Arc::downgrade(&shared) });
+            let writer = inner.writer.clone();
+            let appliers = Arc::clone(&appliers);
             thread::spawn(format!("{name}-loop"), move || {
                 THREAD_ROLE.set(ThreadRole::Loop);
-                main_loop::run(&shared);
+                main_loop.run(&writer, &appliers);
             })?;
+            inner.loops.push(sender);
         }
         Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
     }
@@ -309,13 +298,9 @@ impl HostExt for Host {
         crate::env::observe(transport.group().0, &mut driver.raw);
         driver.context.awaited_voters = AwaitedVoters::new(&driver.raw, &driver.context.options);
         let inner = &self.inner;
-        let (to_loop, shared_loop) = self.next_loop();
+        let to_loop = self.next_sender();
         driver.proposals.budget = inner.budget.share();
-        let mut shared = Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics));
-        if driver.context.options.overrides.is_managed {
-            shared.shared_loop = Weak::clone(shared_loop);
-        }
-        let shared = Arc::new(shared);
+        let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
         if storage.may_block() {
             let reader = Box::new(storage.reader());

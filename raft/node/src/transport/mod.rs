@@ -76,13 +76,6 @@ pub trait Inbox: Send + Sync + 'static {
     /// Delivers a message to the node. Does not block. If the node cannot keep up, the message is dropped.
     fn deliver(&self, envelope: Envelope);
 
-    /// Like [`deliver`](Self::deliver), for a thread that has nothing else to do. A `Server`'s node may then step the
-    /// message on that thread. Not part of the public API.
-    #[doc(hidden)]
-    fn step_or_deliver(&self, envelope: Envelope) {
-        self.deliver(envelope);
-    }
-
     /// Reports that messages to `node` cannot be delivered at present. The leader then sends it fewer
     /// messages.
     fn report_unreachable(&self, node: NodeId);

@@ -39,10 +39,7 @@ use claims::Claims;
 use duplicate_nodes::DuplicateDetector;
 use inboxes::Inboxes;
 use incarnations::Incarnations;
-use quorate_node::{
-    internals::{HeartbeatInbox, ServerHeartbeat},
-    transport::Inbox,
-};
+use quorate_node::internals::{HeartbeatInbox, ServerHeartbeat};
 
 /// The state that all threads of a transport share.
 pub(crate) struct Shared {
@@ -94,21 +91,11 @@ impl Shared {
 
     /// Delivers a message to its recipient. Returns `false` if the recipient is not attached or panics.
     pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) -> bool {
-        self.deliver_with(Inbox::deliver, group, envelope)
-    }
-
-    /// Like [`deliver`](Self::deliver), through the given method of the inbox.
-    pub(super) fn deliver_with(
-        &self,
-        method: fn(&dyn Inbox, Envelope),
-        group: GroupId,
-        envelope: Envelope,
-    ) -> bool {
         let inbox = self.inboxes.of_replica(group, envelope.to);
         if inbox.is_none() {
             self.record_unattached(group, envelope.from);
         }
-        self.call(inbox, |inbox| method(inbox, envelope))
+        self.call(inbox, |inbox| inbox.deliver(envelope))
     }
 
     /// Sends the messages queued for `peer`, or wakes the poller to send them.

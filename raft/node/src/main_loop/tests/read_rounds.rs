@@ -7,7 +7,7 @@ const ROUND_TRIP: Duration = Duration::from_micros(100);
 
 impl Bench {
     /// Creates a leader whose last read round was confirmed by n2.
-    pub(super) fn reading() -> Self {
+    fn reading() -> Self {
         let mut bench = Self::leading();
         let (mut ticket, heartbeats) = bench.begin_read();
         assert_eq!(receivers(&heartbeats), [2, 3], "the first round finds the fastest voter");
@@ -17,7 +17,7 @@ impl Bench {
     }
 
     /// Starts a linearizable read, and returns the heartbeats that are sent for it.
-    pub(super) fn begin_read(&mut self) -> (Ticket<<Journal as StateMachine>::Answer>, Vec<Envelope>) {
+    fn begin_read(&mut self) -> (Ticket<<Journal as StateMachine>::Answer>, Vec<Envelope>) {
         let ticket = self.handle.query_at(Default::default(), Consistency::Linearizable);
         (ticket, self.heartbeats_after(Duration::ZERO))
     }
@@ -35,7 +35,7 @@ impl Bench {
     }
 }
 
-pub(super) fn response_to(Envelope { from, to, term, message }: &Envelope) -> Envelope {
+fn response_to(Envelope { from, to, term, message }: &Envelope) -> Envelope {
     let Message::Heartbeat { echo, .. } = message.clone() else { panic!("{message} is no heartbeat") };
     Envelope {
         from: *to,
