@@ -18,7 +18,7 @@ impl Bench {
 
     /// Starts a linearizable read, and returns the heartbeats that are sent for it.
     fn begin_read(&mut self) -> (Ticket<<Journal as StateMachine>::Answer>, Vec<Envelope>) {
-        let ticket = self.handle.query_at(Default::default(), Consistency::Linearizable);
+        let ticket = self.handle.query_at((), Consistency::Linearizable);
         (ticket, self.heartbeats_after(Duration::ZERO))
     }
 

@@ -186,9 +186,9 @@ impl<S: State> Group<S> {
     /// clones and `with_*` copies share its order, and each call to `ordered` starts a new one.
     ///
     /// Consecutive commands are pipelined. If more are queued than the session can send, its handles take turns. A
-    /// read waits for all earlier requests, and delays later ones until it completes or is dropped. It delays no other
-    /// handle. A watch or a `wait_until` also waits for earlier requests, but then delays nothing. Reads are at least
-    /// [`Sequential`](Consistency::Sequential).
+    /// read waits for all earlier requests, and delays later ones until it completes or is dropped, but consecutive
+    /// queries to a remote leader may share a request. A read delays no other handle. A watch or a `wait_until` also
+    /// waits for earlier requests, but then delays nothing. Reads are at least [`Sequential`](Consistency::Sequential).
     ///
     /// After a command with an unknown outcome, the next read waits until that command can no longer take effect, and
     /// so shows whether it has. This needs a write to the log, so the handle's reads fail while the group accepts none.

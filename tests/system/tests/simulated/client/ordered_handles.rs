@@ -1,6 +1,7 @@
 //! Tests that an ordered handle keeps its promises when requests fail.
 
 use quorate::{Consistency, consensus::LogIndex};
+use quorate_simulator::os::Link;
 
 use super::*;
 
