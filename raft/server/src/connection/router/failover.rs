@@ -66,6 +66,8 @@ pub(super) struct CurrentServer<'a> {
     pub(super) address: &'a str,
     /// `None` until the server responds to a probe.
     pub(super) role: Option<ServerRole>,
+    /// The server's advertised address, if it has reported that it leads. Behind a proxy, this differs from `address`.
+    pub(super) leads_as: Option<&'a str>,
     pub(super) liveness: Liveness,
     /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
@@ -177,7 +179,8 @@ impl Observation<'_> {
     /// Returns whether the probed server might forward commands to a server other than `current`.
     fn may_know_another_leader(&self, current: CurrentServer<'_>) -> bool {
         if self.topology.has_replica {
-            return self.names_another_leader(current.address);
+            return self.names_another_leader(current.address)
+                && self.topology.leader.as_deref() != current.leads_as;
         }
         // A server without a replica does not know the leader, but looks it up when it forwards a command.
         current.role != Some(ServerRole::Leader) || current.liveness == Liveness::Disconnected

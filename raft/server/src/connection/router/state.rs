@@ -98,6 +98,8 @@ struct Current {
     connection: Arc<Connection>,
     /// `None` until the server responds to a probe.
     role: Option<ServerRole>,
+    /// See [`CurrentServer::leads_as`].
+    leads_as: Option<String>,
     leader_contact: LeaderContact,
     /// Time of the server's last response.
     responded_at: Option<Instant>,
@@ -357,6 +359,7 @@ impl RouterState {
         }
         if let Some(current) = self.current_if(source) {
             current.role = Some(ServerRole::of(&topology));
+            current.leads_as = topology.leader.filter(|_| topology.leads);
         }
         self.replicas = topology.replicas;
         for address in &failover.lost {
@@ -396,6 +399,7 @@ impl RouterState {
             self.current = Some(Current {
                 connection: Arc::clone(connection),
                 role: None,
+                leads_as: None,
                 leader_contact: LeaderContact::Assumed,
                 responded_at: None,
                 busy_since: None,
@@ -415,6 +419,7 @@ impl RouterState {
         Some(CurrentServer {
             address: &current.connection.address,
             role: current.role,
+            leads_as: current.leads_as.as_deref(),
             liveness: current.connection.liveness(),
             has_stuck_commands: !current.has_responded_within(limit) && self.in_flight.values().any(is_stuck),
             has_stuck_watches: current.leader_contact == LeaderContact::Lost

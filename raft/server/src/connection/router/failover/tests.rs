@@ -7,7 +7,7 @@ use super::*;
 ///
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
 /// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
-/// there without a leader. `old` is a previous server that still has requests in flight.
+/// there without a leader. `leads_as` is the address that it advertises. `old` is a previous server that still has requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -24,6 +24,8 @@ const CASES: &str = "
     leader | follows a     | a leader disconnected stalled   | switch Replica, all leave a, probe a
     leader | follows c     | a leader alive stalled          |
     leader | follows c     | a leader alive stuck            | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader alive stuck leads_as=c |
+    leader | follows c     | a leader alive stuck leads_as=d | switch Reroute, commands leave a, probe c
     leader | follows c     | a leader silent stalled         | switch Replica, all leave a, probe c
     leader | follows c     | a leader silent                 |
     leader | follows c     | b follower alive stuck          | probe c
@@ -92,7 +94,9 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
         let liveness = liveness(its_liveness);
         let role = Some(role(its_role));
         let has_stuck_watches = words.contains(&"isolated");
-        current = Some(CurrentServer { address, role, liveness, has_stuck_commands, has_stuck_watches });
+        let leads_as = value_of("leads_as=");
+        current =
+            Some(CurrentServer { address, role, leads_as, liveness, has_stuck_commands, has_stuck_watches });
         if has_stuck_commands || words.contains(&"stalled") {
             stalled.push((address, liveness));
         }
