@@ -1,6 +1,6 @@
 //! Sends the heartbeats of a read round only to a quorum, so that the other followers can sleep.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use crate::{
     clock::Clock,
@@ -11,8 +11,11 @@ use crate::{
 /// often wake the loop between two reads.
 const PATIENCE: u32 = 5;
 
-/// The quorum is also late after this time.
+/// The quorum is also late after this time. Voters that need longer are not chosen.
 const DELAY_MAX: Duration = Duration::from_millis(1);
+
+/// After a quorum was late, none is chosen for this many times its delay. That limits what a lossy network can cost.
+const BACKOFF: u32 = 16;
 
 /// A leader's heartbeat rounds since its last tick.
 ///
@@ -20,7 +23,7 @@ const DELAY_MAX: Duration = Duration::from_millis(1);
 /// previous round therefore get their heartbeats at once. The other heartbeats are held back until that quorum is late,
 /// and dropped if it confirms the round. To Raft, they are merely delayed or lost.
 ///
-/// The quorum is forgotten at each tick and whenever it is late. The next round then goes to everyone, and the
+/// The quorum is forgotten at each tick and whenever it is late. Rounds then go to everyone, and the
 /// fastest voters become the new quorum.
 #[derive(Default)]
 pub(crate) struct ReadRounds {
@@ -33,6 +36,8 @@ pub(crate) struct ReadRounds {
     quorum: Vec<NodeId>,
     /// How long the quorum has for its next round.
     delay: Duration,
+    /// No quorum is chosen before this time.
+    backoff_end: Duration,
     /// The commit index in the last heartbeat to each follower.
     announced: Vec<(NodeId, LogIndex)>,
     /// The latest heartbeat for each other follower.
@@ -42,8 +47,12 @@ pub(crate) struct ReadRounds {
 }
 
 impl ReadRounds {
-    /// Moves the heartbeats that a round does not need out of `messages`.
-    pub(super) fn hold_surplus(&mut self, messages: &mut Vec<Envelope>, now: Duration) {
+    /// Moves the heartbeats that a round does not need out of `messages`, and adds them back once the quorum is late.
+    pub(super) fn filter(&mut self, messages: &mut Vec<Envelope>, now: Duration) {
+        if self.due.is_some_and(|due| due <= now) {
+            let backoff_end = now + BACKOFF * self.delay;
+            return mem::replace(self, Self { backoff_end, ..Self::default() }).release(messages);
+        }
         messages.retain(|envelope| {
             let Message::Heartbeat { commit, echo, .. } = &envelope.message else { return true };
             if *echo != self.echo {
@@ -77,11 +86,16 @@ impl ReadRounds {
             return;
         }
         self.answered.push(envelope.from);
-        if is_quorum(&self.answered) {
-            self.quorum.clone_from(&self.answered);
-            self.delay = DELAY_MAX.min(PATIENCE * clock.now().saturating_sub(self.began));
-            self.held.clear();
-            self.due = None;
+        if !is_quorum(&self.answered) {
+            return;
+        }
+        self.held.clear();
+        self.due = None;
+        self.quorum.clear();
+        let took = clock.now().saturating_sub(self.began);
+        if took < DELAY_MAX && self.began >= self.backoff_end {
+            self.quorum.extend(&self.answered);
+            self.delay = DELAY_MAX.min(PATIENCE * took);
         }
     }
 

@@ -233,14 +233,13 @@ impl RunningNode {
     /// Sends the driver's messages, except for heartbeats and commit notices that can wait. The transport may keep the
     /// messages until they are [flushed](Self::flush_messages).
     pub(super) fn send_messages(&mut self, is_tick: bool, now: Duration) -> Result<(), StopReason> {
-        let is_late = self.read_rounds.as_ref().and_then(|rounds| rounds.due()).is_some_and(|due| due <= now);
         // Periodic heartbeats, and the rounds before a transfer or a membership change, must reach every follower.
-        if is_tick || is_late || self.driver.is_reconfiguring() {
+        if is_tick || self.driver.is_reconfiguring() {
             if let Some(rounds) = self.read_rounds.take() {
                 rounds.release(&mut self.driver.outbox);
             }
-        } else if has_heartbeat(&self.driver.outbox) {
-            self.read_rounds.get_or_insert_default().hold_surplus(&mut self.driver.outbox, now);
+        } else if self.read_rounds.is_some() || has_heartbeat(&self.driver.outbox) {
+            self.read_rounds.get_or_insert_default().filter(&mut self.driver.outbox, now);
         }
         self.notices.filter(&mut self.driver.outbox, now);
         self.enqueue_outbox()

@@ -70,21 +70,26 @@ fn late_voter_is_bypassed_and_then_replaced() {
     bench.respond_to(&held[0]);
     assert!(ticket.try_take().is_some());
 
-    let (_ticket, heartbeats) = bench.begin_read();
-    assert_eq!(receivers(&heartbeats), [2, 3]);
-    bench.respond_to(&heartbeats[1]);
-    bench.respond_to(&heartbeats[0]);
+    for pause in [Duration::ZERO, 80 * ROUND_TRIP] {
+        bench.pass(pause);
+        let (_ticket, heartbeats) = bench.begin_read();
+        assert_eq!(receivers(&heartbeats), [2, 3], "no quorum is chosen during the backoff");
+        bench.respond_to(&heartbeats[1]);
+        bench.respond_to(&heartbeats[0]);
+    }
     assert_eq!(receivers(&bench.begin_read().1), [3]);
 }
 
 #[test]
-fn distant_quorum_delays_the_others_by_at_most_a_millisecond() {
-    let mut bench = Bench::leading();
-    let (_ticket, heartbeats) = bench.begin_read();
-    bench.pass(TICK / 2);
-    bench.respond_to(&heartbeats[0]);
-    assert_eq!(receivers(&bench.begin_read().1), [2]);
-    assert_eq!(receivers(&bench.heartbeats_after(Duration::from_millis(1))), [3]);
+fn heartbeats_are_held_for_at_most_a_millisecond_and_never_for_a_slower_quorum() {
+    for (distance, first, held) in [(5, &[2][..], &[3][..]), (10, &[2, 3], &[])] {
+        let mut bench = Bench::leading();
+        let (_ticket, heartbeats) = bench.begin_read();
+        bench.pass(distance * ROUND_TRIP);
+        bench.respond_to(&heartbeats[0]);
+        assert_eq!(receivers(&bench.begin_read().1), first);
+        assert_eq!(receivers(&bench.heartbeats_after(Duration::from_millis(1))), held);
+    }
 }
 
 #[test]
