@@ -186,8 +186,8 @@ impl<S: State> Group<S> {
     /// clones and `with_*` copies share its order, and each call to `ordered` starts a new one.
     ///
     /// Consecutive commands are pipelined. If more are queued than the session can send, its handles take turns. A
-    /// read waits for all earlier requests, and delays later ones until it completes or is dropped, but consecutive
-    /// queries to a remote leader may share a request. A read delays no other handle. A watch or a `wait_until` also
+    /// read waits for all earlier requests, and delays later ones until it completes or is dropped, but a run of cheap
+    /// queries to a remote leader shares requests. A read delays no other handle. A watch or a `wait_until` also
     /// waits for earlier requests, but then delays nothing. Reads are at least [`Sequential`](Consistency::Sequential).
     ///
     /// After a command with an unknown outcome, the next read waits until that command can no longer take effect, and

@@ -4,14 +4,16 @@
 //! **holds** a read until all earlier requests of its handle have ended, and a command until all earlier reads
 //! have. A held command has no sequence number yet, so it delays no other handle.
 //!
-//! Consecutive reads need not take a round trip each. Those that are held may [join](super::read_table) the request of
+//! Consecutive reads need not take a round trip each. Those that are held may [join](super::read_ahead) the request of
 //! the first, because a server evaluates all reads of a request on one state.
 
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
+use super::read_ahead::ReadAhead;
 use crate::client::route::FifoId;
 
 /// What a handle shares with its clones and its commands.
@@ -93,6 +95,7 @@ struct Fifo {
     last_before_read: u64,
     /// The last request that [is confirmed](Released::is_confirmed).
     last_confirmed: Option<u64>,
+    read_ahead: ReadAhead,
 }
 
 impl FifoTable {
@@ -123,13 +126,21 @@ impl FifoTable {
         self.blocked.get(&id).map(|blocked| blocked.read).or(first)
     }
 
-    /// Returns the reads that directly follow `first`, if that is the request which holds them.
-    pub(super) fn reads_behind(&self, id: FifoId, first: u64) -> impl Iterator<Item = Released> {
-        let fifo = self.fifos.get(&id).filter(|fifo| fifo.requests.keys().next() == Some(&first));
-        fifo.into_iter().flat_map(|fifo| {
-            let reads = fifo.requests.iter().skip(1).take_while(|(_, kind)| **kind == RequestKind::Read);
+    /// Returns the held reads that may join the request of the FIFO's released read.
+    pub(super) fn begin_read_ahead(&mut self, id: FifoId) -> impl Iterator<Item = Released> {
+        self.fifos.get_mut(&id).into_iter().flat_map(|fifo| {
+            let count = fifo.read_ahead.begin();
+            let held = fifo.requests.range(fifo.held_from..).take(count);
+            let reads = held.take_while(|(_, kind)| **kind == RequestKind::Read);
             reads.map(|(number, kind)| fifo.released(*number, *kind))
         })
+    }
+
+    /// See [`ReadAhead::on_answered`].
+    pub(super) fn end_read_ahead(&mut self, id: FifoId, took: Duration, is_complete: bool) {
+        if let Some(fifo) = self.fifos.get_mut(&id) {
+            fifo.read_ahead.on_answered(took, is_complete);
+        }
     }
 
     /// Returns the next request to release.
@@ -171,7 +182,7 @@ impl Fifo {
         }
         self.held_from = number + 1;
         match kind {
-            RequestKind::Command => {}
+            RequestKind::Command => self.read_ahead = ReadAhead::default(),
             RequestKind::Read => self.last_before_read = *self.requests.last_key_value()?.0,
             RequestKind::Watch => {
                 self.requests.remove(&number);

@@ -1,7 +1,8 @@
 //! The queue that owns all requests of a handle and its clones: commands, reads and watches. It sends and retries a
 //! request until it completes or its caller drops it, so progress never depends on how the caller waits.
 //!
-//! 1. On an ordered handle, a [`fifo`] **holds** the request until the handle's earlier requests allow it.
+//! 1. On an ordered handle, a [`fifo`] **holds** the request until the handle's earlier requests allow it. A held
+//!    read may join the request of the read before it, as far as [`read_ahead`] allows.
 //! 2. A [`command`] waits in the [`backlog`] until its [`session`] gives it a sequence number in the [`window`]. A read
 //!    waits in the [`read_table`], and the [`watermark`] keeps it from seeing an older state than the handle has seen.
 //! 3. Once a [batch is due](crate::protocol::is_batch_due), a [`Route`] makes one attempt.
@@ -30,6 +31,7 @@
 mod backlog;
 pub(super) mod command;
 pub(super) mod fifo;
+mod read_ahead;
 pub(super) mod read_table;
 mod retry;
 mod session;
@@ -321,7 +323,7 @@ impl RequestQueue {
             if is_answered {
                 state.reset_backoff();
             }
-            state.reads.on_outcomes(batch, outcomes)
+            state.reads.on_outcomes(batch, outcomes, &mut state.fifos)
         });
         wake(ended);
         if needs_leader && batch.first().preference == Preference::Leader {
@@ -394,7 +396,7 @@ impl QueueState {
     }
 
     fn take_reads(&mut self) -> Option<ReadBatch> {
-        self.reads.take_batch(&self.fifos)
+        self.reads.take_batch(&mut self.fifos)
     }
 
     /// Returns the reads that are held until a new session [decides](session#commands-in-doubt) a command.

@@ -20,7 +20,7 @@ use super::{
     retry::Attempts,
 };
 use crate::{
-    client::route::{Answer, Failure, Mode, ReadBatch, ReadRequest, Route},
+    client::route::{Answer, Failure, FifoId, Mode, ReadBatch, ReadRequest, Route},
     consensus::LogIndex,
     env::Instant,
     node::Consistency,
@@ -324,7 +324,7 @@ impl ReadTable {
     }
 
     /// Returns the reads for the next request, if one is due.
-    pub(super) fn take_batch(&mut self, fifos: &FifoTable) -> Option<ReadBatch> {
+    pub(super) fn take_batch(&mut self, fifos: &mut FifoTable) -> Option<ReadBatch> {
         while let Some(&(time, number)) = self.delayed.first()
             && time <= Instant::now()
         {
@@ -364,12 +364,11 @@ impl ReadTable {
     }
 
     /// Adds the held reads that directly follow those of `batch`, as far as they fit.
-    fn add_held(&mut self, batch: &mut ReadBatch, fifos: &FifoTable) {
+    fn add_held(&mut self, batch: &mut ReadBatch, fifos: &mut FifoTable) {
         let mut bytes: usize = batch.reads.iter().map(|(_, request)| request.read.size()).sum();
         for position in 0..batch.reads.len() {
-            let (first, request) = &batch.reads[position];
-            let Some(fifo) = request.fifo else { continue };
-            for held in fifos.reads_behind(fifo, *first).take(BATCH_MAX - batch.reads.len()) {
+            let Some(fifo) = fifo_of(&batch.reads[position].1) else { continue };
+            for held in fifos.begin_read_ahead(fifo).take(BATCH_MAX - batch.reads.len()) {
                 let Some(QueuedRead { request, mode: Mode::Batched, .. }) = self.prepare_held(&held) else {
                     break;
                 };
@@ -404,7 +403,12 @@ impl ReadTable {
     }
 
     /// Handles the outcome of each read in a batch. Returns the completed reads.
-    pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
+    pub(super) fn on_outcomes(
+        &mut self,
+        batch: &ReadBatch,
+        outcomes: Vec<ReadOutcome>,
+        fifos: &mut FifoTable,
+    ) -> Vec<EndedRead> {
         let released = batch.reads.len() - batch.held;
         match batch.mode {
             Mode::Batched => {
@@ -416,20 +420,26 @@ impl ReadTable {
             Mode::Unlimited => {}
         }
         let mut ended = Vec::with_capacity(outcomes.len());
-        // The FIFOs whose reads in this batch were all answered so far.
-        let mut unbroken = BTreeSet::new();
+        // For each FIFO whose released read was answered, whether all its held ones were too so far.
+        let mut runs = BTreeMap::<FifoId, bool>::new();
         for (position, ((number, request), outcome)) in batch.reads.iter().zip(outcomes).enumerate() {
             let is_answered = matches!(outcome, ReadOutcome::Answered(_));
-            if position < released {
-                // If the caller dropped this read, the next one was released, and has an attempt of its own.
-                if batch.held > 0 && is_answered && !request.waits && self.slots.contains_key(number) {
-                    unbroken.insert(request.fifo);
+            if position >= released {
+                let Some(is_complete) = request.fifo.and_then(|fifo| runs.get_mut(&fifo)) else { continue };
+                *is_complete &= is_answered;
+                if !*is_complete {
+                    continue;
                 }
-            } else if !is_answered || !unbroken.contains(&request.fifo) {
-                unbroken.remove(&request.fifo);
-                continue;
+            } else if let Some(fifo) = fifo_of(request)
+                // If the caller dropped this read, the next one was released, and has an attempt of its own.
+                && is_answered && self.slots.contains_key(number)
+            {
+                runs.insert(fifo, true);
             }
             ended.extend(self.on_outcome(*number, outcome, batch.sent_at));
+        }
+        for (fifo, is_complete) in runs {
+            fifos.end_read_ahead(fifo, batch.sent_at.elapsed(), is_complete);
         }
         ended
     }
@@ -490,6 +500,11 @@ impl ReadTable {
         slot.task = None;
         Some(slot)
     }
+}
+
+/// Returns the FIFO in which a read holds back later requests.
+fn fifo_of(request: &ReadRequest) -> Option<FifoId> {
+    request.fifo.filter(|_| !request.waits)
 }
 
 fn long_poll_bytes(batch: &ReadBatch) -> usize {

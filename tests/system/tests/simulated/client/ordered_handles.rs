@@ -151,7 +151,7 @@ fn pipelined_reads_share_round_trips_and_keep_their_place() {
         let reads = || (0..200).map(|_| ordered.query_async(count("a"))).collect::<Vec<_>>();
         let (before, _write, after) = (reads(), ordered.call_async(add("a")), reads());
         // One read per round trip would take four seconds.
-        takes_ms(0..300, || {
+        takes_ms(0..400, || {
             for (reads, expected) in [(before, 1), (after, 2)] {
                 reads.into_iter().for_each(|mut read| assert_eq!(read.wait(TIMEOUT), Ok(expected)));
             }
