@@ -431,9 +431,10 @@ impl ReadTable {
                     continue;
                 }
             } else if let Some(fifo) = fifo_of(request)
-                // If the caller dropped this read, the next one was released, and has an attempt of its own.
-                && is_answered && self.slots.contains_key(number)
+                && is_answered
+                && self.slots.contains_key(number)
             {
+                // Had the caller dropped this read, the next one would have an attempt of its own by now.
                 runs.insert(fifo, true);
             }
             ended.extend(self.on_outcome(*number, outcome, batch.sent_at));
