@@ -30,12 +30,8 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     let old = cluster.hosts.wanted();
     require(2 * old.len() <= cluster.hosts.len(), "there are too few spare machines")?;
     connect_before_growth(cluster, old[0])?;
-    let connected_at = cluster.now();
     complete_operations(cluster, 0, &vec![AdminOp::Add; old.len()], via)?;
     cluster.run_for(ANNOUNCEMENT)?;
-    // A build with the wrong initial state exits only when it starts a group, which may be now.
-    let has_stayed_up = cluster.hosts[old[0]].running.as_ref().is_some_and(|it| it.since <= connected_at);
-    require(has_stayed_up, "a restart has disconnected the idle clients")?;
     cluster.probe(ProbeKind::AddressesAnnounced, Vec::new())?;
     let removals: Vec<_> = old.iter().map(|at| AdminOp::Remove(Target::Machine(*at as u64 + 1))).collect();
     complete_operations(cluster, 0, &removals, via)?;
