@@ -134,7 +134,8 @@ fn pipeline_over(
     is_put: fn(u32) -> bool,
 ) -> Result<Duration, Failure> {
     let begin = Instant::now();
-    let (mut puts, mut gets) = (Vec::new(), Vec::new());
+    let mut puts = Vec::new();
+    let mut gets = Vec::new();
     for number in 0..count {
         for handle in handles {
             if is_put(number) {

@@ -1,10 +1,10 @@
-//! Decides how many of the reads that a [FIFO](super::fifo) holds may join the request of the read before them.
+//! Adaptive batch size for the consecutive reads of an ordered handle's [FIFO](super::fifo).
 //!
-//! Cheap queries gain a round trip each. Expensive ones gain little, but delay the reads before them and those of other
-//! handles. A client cannot tell them apart in advance, so it starts with one read per request, and doubles that while
-//! the response time stays about the same, as in TCP slow start.
+//! Batching saves a round trip per query, but expensive queries cause head-of-line blocking. A client does not know a
+//! query's cost in advance, so it starts with one read per request, and doubles that while the latency stays about the
+//! same, as in TCP slow start.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 use crate::protocol::BATCH_MAX;
 
@@ -26,10 +26,11 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     /// Returns how many reads may join the next request.
     pub(super) fn begin(&mut self) -> usize {
-        if mem::replace(&mut self.is_in_flight, true) {
+        if self.is_in_flight {
             // The last request has failed, or its first read was dropped.
             self.doublings = self.doublings.min(0);
         }
+        self.is_in_flight = true;
         (1 << self.doublings.max(0)) - 1
     }
 

@@ -363,7 +363,7 @@ impl ReadTable {
         Some(batch)
     }
 
-    /// Adds the held reads that directly follow those of `batch`, as far as they fit.
+    /// Fills the spare capacity of `batch` with the held reads that are next in its FIFOs.
     fn add_held(&mut self, batch: &mut ReadBatch, fifos: &mut FifoTable) {
         let mut bytes: usize = batch.reads.iter().map(|(_, request)| request.read.size()).sum();
         for position in 0..batch.reads.len() {
@@ -505,7 +505,7 @@ impl ReadTable {
 
 /// Returns the FIFO in which a read holds back later requests.
 fn fifo_of(request: &ReadRequest) -> Option<FifoId> {
-    request.fifo.filter(|_| !request.waits)
+    if request.waits { None } else { request.fifo }
 }
 
 fn long_poll_bytes(batch: &ReadBatch) -> usize {

@@ -63,9 +63,7 @@ pub(crate) struct SessionState {
     is_paused: bool,
     /// The failure that has paused the window.
     blocker: Option<Failure>,
-    /// The commands that are set aside. Of these, the ones that wait for the backoff to end, and the ones whose dry run
-    /// is due.
-    aside: BTreeSet<u64>,
+    /// The unsupported commands that wait for the backoff to end, and those whose dry run is due.
     parked: BTreeSet<u64>,
     dry_runs: BTreeSet<u64>,
     /// The commands of ordered handles that have ended, but are not decided, by sequence number.
@@ -122,7 +120,6 @@ impl SessionState {
             in_flight_bytes: 0,
             is_paused: false,
             blocker: None,
-            aside: BTreeSet::new(),
             parked: BTreeSet::new(),
             dry_runs: BTreeSet::new(),
             undecided: BTreeMap::new(),
@@ -177,8 +174,8 @@ impl SessionState {
 
     /// Fails a command that is set aside, if a later request of its handle keeps it from returning.
     pub(super) fn reject_if_overtaken(&mut self, number: u64) {
-        if self.aside.contains(&number)
-            && let Some(queued) = self.commands.get(&number)
+        if let Some(queued) = self.commands.get(&number)
+            && queued.stage == Stage::Aside
             && !queued.command.may_go_last()
             && let Some(failure) = queued.attempts.last_failure()
         {
@@ -559,7 +556,6 @@ impl SessionState {
         queued.is_alone = false;
         let stage = mem::replace(&mut queued.stage, Stage::Aside);
         self.leave_stage(number, stage, false);
-        self.aside.insert(number);
         self.reject_if_overtaken(number);
     }
 
@@ -596,7 +592,6 @@ impl SessionState {
                 }
             }
             Stage::Aside => {
-                self.aside.remove(&number);
                 self.parked.remove(&number);
                 self.dry_runs.remove(&number);
             }

@@ -187,7 +187,8 @@ impl Observation<'_> {
     }
 
     /// Returns whether to move all requests off a stalled server. A leader that is merely silent is abandoned
-    /// only once it has been replaced or its stream is closed.
+    /// only once it has been replaced or its stream is closed. A silent proxy is abandoned at once, because the leader
+    /// behind it may be healthy.
     fn is_lost(&self, address: &str, liveness: Liveness) -> bool {
         if address == self.source || !self.topology.has_replica {
             return false;

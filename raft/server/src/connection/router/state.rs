@@ -359,7 +359,7 @@ impl RouterState {
         }
         if let Some(current) = self.current_if(source) {
             current.role = Some(ServerRole::of(&topology));
-            current.leads_as = topology.leader.filter(|_| topology.leads);
+            current.leads_as = if topology.leads { topology.leader } else { None };
         }
         self.replicas = topology.replicas;
         for address in &failover.lost {

@@ -30,7 +30,14 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
     let old = cluster.hosts.wanted();
     require(2 * old.len() <= cluster.hosts.len(), "there are too few spare machines")?;
     connect_before_growth(cluster, old[0])?;
+    let connected_at = cluster.now();
     complete_operations(cluster, 0, &vec![AdminOp::Add; old.len()], via)?;
+    let has_restarted = cluster.hosts[old[0]].running.as_ref().is_none_or(|it| it.since > connected_at);
+    if has_restarted {
+        // The guide asks for a request from each idle client that has lost its connection.
+        cluster.heal()?;
+        cluster.probe(ProbeKind::Connect(old[0]), vec![0])?;
+    }
     cluster.run_for(ANNOUNCEMENT)?;
     cluster.probe(ProbeKind::AddressesAnnounced, Vec::new())?;
     let removals: Vec<_> = old.iter().map(|at| AdminOp::Remove(Target::Machine(*at as u64 + 1))).collect();

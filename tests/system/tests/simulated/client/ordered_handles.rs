@@ -158,3 +158,22 @@ fn pipelined_reads_share_round_trips_and_keep_their_place() {
         });
     });
 }
+
+/// Follows the guide's advice for a slow query behind cheap ones.
+#[test]
+fn background_read_does_not_delay_the_reads_before_it() {
+    simulate(|| {
+        let _servers = cluster_on_machines::<Words>(|builder| builder);
+        let ordered = client::<Words>(&ON_MACHINES).ordered();
+        assert_eq!(ordered.call(add("a")), Ok(1));
+        let hold = Hold::new("slow");
+        let cheap: Vec<_> = (0..40).map(|_| ordered.query_async(count("a"))).collect();
+        let mut slow = ordered.with_background_reads().query_async(count("slow"));
+        for mut read in cheap {
+            assert_eq!(read.wait(SECOND), Ok(1));
+        }
+        assert!(matches!(slow.wait(SECOND), Err(CallError::ReadTimedOut(_))));
+        drop(hold);
+        assert_eq!(slow.wait(TIMEOUT), Ok(0));
+    });
+}

@@ -7,7 +7,8 @@ use super::*;
 ///
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
 /// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
-/// there without a leader. `leads_as` is the address that it advertises. `old` is a previous server that still has requests in flight.
+/// there without a leader. `leads_as` is the address that it advertises. `old` is a previous server that still has
+/// requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -27,6 +28,7 @@ const CASES: &str = "
     leader | follows c     | a leader alive stuck leads_as=c |
     leader | follows c     | a leader alive stuck leads_as=d | switch Reroute, commands leave a, probe c
     leader | follows c     | a leader silent stalled         | switch Replica, all leave a, probe c
+    leader | follows c     | a leader silent stuck leads_as=c | switch Replica, all leave a, probe c
     leader | follows c     | a leader silent                 |
     leader | follows c     | b follower alive stuck          | probe c
     leader | follows c     | a forwarder alive               | switch Replica, probe c
