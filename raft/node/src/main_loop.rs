@@ -20,7 +20,6 @@ pub(crate) mod commit_notices;
 pub(crate) mod event;
 mod lazy_wakeup;
 mod nodes;
-mod read_rounds;
 pub(crate) mod running_node;
 pub(crate) mod shared;
 #[cfg(test)]
@@ -103,7 +102,7 @@ impl<C: Clock> MainLoop<C> {
         match event {
             // 2. Step.
             Event::Message(envelope) => nodes.try_update(key, |node, _| {
-                node.on_message(&envelope, &self.clock);
+                node.on_message(&envelope);
                 node.update_awaited_voters()?;
                 node.driver.step(envelope, &self.clock)
             }),
@@ -153,7 +152,7 @@ impl<C: Clock> MainLoop<C> {
 
         // 7. Persist, send and apply. So far, the driver has only collected the jobs and messages.
         node.schedule_writes(tasks)?;
-        node.send_messages(is_tick, now)?;
+        node.send_messages(now)?;
         node.update_quiescence(is_tick, now);
         node.schedule_applies(is_tick, tasks);
         node.end_iteration(is_tick)

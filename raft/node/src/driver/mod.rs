@@ -562,11 +562,6 @@ impl Driver {
             || self.transfers.is_stopping()
     }
 
-    /// Returns whether a membership change, a leadership transfer or a stop is in progress.
-    pub(crate) const fn is_reconfiguring(&self) -> bool {
-        !self.membership.is_idle() || !self.transfers.is_idle()
-    }
-
     /// Returns whether the node may quiesce: it has no work and no pending client or operator requests.
     /// Queries already dispatched to the applier do not count, because they are answered without the main
     /// loop.
@@ -577,7 +572,8 @@ impl Driver {
             && self.dispatch.applied == self.dispatch.last.index
             && self.writes.is_idle()
             && self.snapshots.compaction.is_idle(self.dispatch.failure.is_some())
-            && !self.is_reconfiguring()
+            && self.membership.is_idle()
+            && self.transfers.is_idle()
             && self.raw.can_quiesce(|node| self.contacts.is_silent(node, &self.context))
     }
 

@@ -20,7 +20,6 @@ use crate::{
     main_loop::{
         commit_notices::CommitNotices,
         event::{Control, NodeKey, Request, TransportReport},
-        read_rounds::{ReadRounds, has_heartbeat},
         shared::Shared,
     },
     quiesce::node::Quiescence,
@@ -40,8 +39,6 @@ pub(crate) struct RunningNode {
     pub(crate) applier: Arc<ApplyTask>,
     pub(crate) snapshotter: Snapshotter,
     pub(crate) notices: CommitNotices,
-    /// `None` unless this node has sent heartbeats for a read since its last tick.
-    pub(crate) read_rounds: Option<Box<ReadRounds>>,
     pub(crate) quiescence: Quiescence,
     pub(crate) ticker: Ticker,
     /// The deadline under which the node is registered in its loop's timers.
@@ -69,14 +66,10 @@ pub(crate) enum WriteMode {
 
 impl RunningNode {
     /// Takes note of a message from a peer, before the driver steps it.
-    pub(super) fn on_message(&mut self, envelope: &Envelope, clock: &impl Clock) {
+    pub(super) fn on_message(&mut self, envelope: &Envelope) {
         self.shared.messages.release(1);
-        let raw = &self.driver.raw;
-        self.quiescence.on_message(envelope, raw);
-        self.notices.on_message(envelope, raw.hard_state().commit);
-        if let Some(rounds) = &mut self.read_rounds {
-            rounds.on_message(envelope, raw, clock);
-        }
+        self.quiescence.on_message(envelope, &self.driver.raw);
+        self.notices.on_message(envelope, self.driver.raw.hard_state().commit);
     }
 
     /// Asks the transport about the voters that this node is [waiting for](crate::driver::awaited_voters).
@@ -230,17 +223,9 @@ impl RunningNode {
         }
     }
 
-    /// Sends the driver's messages, except for heartbeats and commit notices that can wait. The transport may keep the
-    /// messages until they are [flushed](Self::flush_messages).
-    pub(super) fn send_messages(&mut self, is_tick: bool, now: Duration) -> Result<(), StopReason> {
-        // Periodic heartbeats, and the rounds before a transfer or a membership change, must reach every follower.
-        if is_tick || self.driver.is_reconfiguring() {
-            if let Some(rounds) = self.read_rounds.take() {
-                rounds.release(&mut self.driver.outbox);
-            }
-        } else if self.read_rounds.is_some() || has_heartbeat(&self.driver.outbox) {
-            self.read_rounds.get_or_insert_default().filter(&mut self.driver.outbox, now);
-        }
+    /// Sends the driver's messages, except for commit notices that can wait. The transport may keep the messages until they are
+    /// [flushed](Self::flush_messages).
+    pub(super) fn send_messages(&mut self, now: Duration) -> Result<(), StopReason> {
         self.notices.filter(&mut self.driver.outbox, now);
         self.enqueue_outbox()
     }
@@ -311,8 +296,7 @@ impl RunningNode {
     /// Records in `timers` when the node must run again even if nothing arrives.
     pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
         let tick = if self.quiescence.is_quiesced() { None } else { Some(self.ticker.next()) };
-        let round = self.read_rounds.as_ref().and_then(|rounds| rounds.due());
-        let next = [tick, round, self.notices.due(), self.driver.deadline()].into_iter().flatten().min();
+        let next = [tick, self.notices.due(), self.driver.deadline()].into_iter().flatten().min();
         if next == self.timer {
             return;
         }

@@ -8,7 +8,7 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    Component, Consistency, Handle, NodeStatus, Options, Outcome, RejectionReason, StateMachine, Ticket,
+    Component, Consistency, Handle, NodeStatus, Options, Outcome, RejectionReason, Ticket,
     applier::{ApplyJob, pool::ApplyTask},
     clock::{SystemClock, Ticker},
     consensus::{
@@ -36,7 +36,6 @@ use crate::{
 
 mod leases;
 mod notices;
-mod read_rounds;
 mod shared_batches;
 
 /// A clock that the test advances.
@@ -146,7 +145,6 @@ impl Bench {
                 alive(),
             ),
             notices: CommitNotices::default(),
-            read_rounds: None,
             quiescence: Quiescence::default(),
             ticker: Ticker::new(options.tick, now),
             timer: None,

@@ -336,7 +336,6 @@ impl HostExt for Host {
             applier,
             snapshotter: Snapshotter::new(Arc::clone(&inner.snapshots), report_snapshot, snapshotting.0),
             notices: CommitNotices::default(),
-            read_rounds: None,
             quiescence,
             ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
             driver,

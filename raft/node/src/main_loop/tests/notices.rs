@@ -4,7 +4,7 @@ use super::*;
 
 impl Bench {
     /// Creates node 1 of three, which is the leader and has nothing left to send.
-    pub(super) fn leading() -> Self {
+    fn leading() -> Self {
         let mut bench = Self::new(3);
         while bench.status().core.role != StateRole::Leader {
             bench.pass(TICK);
