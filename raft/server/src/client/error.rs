@@ -31,6 +31,9 @@ pub enum CallError {
     /// The client and the servers do not accept each other's secret or certificate
     /// (`docs/guide/security.md`), or only one side has credentials. The request was not executed. The string
     /// describes the problem with each server.
+    ///
+    /// A client that has never authenticated fails as soon as every address has refused it. Otherwise it retries until
+    /// the timeout, because the credentials may be in rotation.
     #[error(
         "authentication failed, so the request was not executed ({0}); check the client's `secret_file` or \
          `tls`"

@@ -5,7 +5,13 @@
 //! belongs to that cluster. A cluster that was restored from the client's is refused too: it may be a mere test
 //! of a backup, while the client's cluster is still running.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use super::ambiguity::{AmbiguityCheck, count_members};
 use crate::tcp::{
@@ -18,6 +24,7 @@ pub(crate) struct ClusterPin {
     id: OnceLock<u64>,
     /// Whether the pin belongs to an application that does not run a server.
     is_client: bool,
+    has_authenticated: AtomicBool,
     /// The check that a cluster must pass before its ID is adopted.
     ambiguity: Option<AmbiguityCheck>,
 }
@@ -32,7 +39,12 @@ impl ClusterPin {
     /// Creates the pin for an admin. It adopts any cluster, because its status must be able to report that the
     /// addresses belong to several.
     pub(crate) fn of_admin(id: Option<u64>) -> Self {
-        Self { id: id.map_or_else(OnceLock::new, OnceLock::from), is_client: true, ambiguity: None }
+        Self {
+            id: id.map_or_else(OnceLock::new, OnceLock::from),
+            is_client: true,
+            has_authenticated: AtomicBool::new(false),
+            ambiguity: None,
+        }
     }
 
     /// Creates the pin for a server's requests to other servers. A server that has not joined a cluster yet
@@ -43,6 +55,11 @@ impl ClusterPin {
 
     pub(crate) fn id(&self) -> Option<u64> {
         self.id.get().copied()
+    }
+
+    /// Returns whether this is a client whose credentials no server has accepted yet.
+    pub(crate) fn is_unproven_client(&self) -> bool {
+        self.is_client && !self.has_authenticated.load(Ordering::Relaxed)
     }
 
     /// Connects to the server at `address`, unless it belongs to another cluster. Later reads and writes fail
@@ -59,6 +76,7 @@ impl ClusterPin {
             tcp.reload_credentials();
         }
         let mut connection = connect_to_server(address, tcp, timeout, self.id(), transport)?;
+        self.has_authenticated.store(true, Ordering::Relaxed);
         // A server that has not joined a cluster holds no data, so any client may talk to it.
         let Some(found) = connection.cluster else { return Ok(connection) };
         if let Some(ambiguity) = &self.ambiguity

@@ -54,6 +54,10 @@ impl Failure {
                 ConnectError::AmbiguousCluster { found, other } => {
                     Self::Permanent(CallError::AmbiguousCluster { found, other })
                 }
+                // A router reports this only if every server has refused the client.
+                _ if error.is_credentials_error() => {
+                    Self::Permanent(CallError::Unauthenticated(diagnose().servers))
+                }
                 _ => Self::Unreachable(diagnose()),
             },
             RpcError::Server(response) => match response {

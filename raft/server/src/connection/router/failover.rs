@@ -7,8 +7,9 @@
 //! - If another server reports that it is the leader, new requests go there. The router abandons the
 //!   in-flight commands, so that their queue retries them there. That is safe because they are deduplicated.
 //!   In-flight reads are not moved, because they may just be slow.
-//! - The client may be unable to reach the leader, or to recognize it behind a proxy. After a longer delay,
+//! - The client may be unable to reach the leader, or its proxy may be congested. After a longer delay,
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
+//! - Commands stay on a leader that is known to have received them, even if it has several addresses.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
 //! A server that is partitioned from the majority still responds, and serves watches that need no leader, but they see
@@ -71,6 +72,8 @@ pub(super) struct CurrentServer<'a> {
     pub(super) liveness: Liveness,
     /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
+    /// Whether this server has answered a probe that followed those commands, which proves that they have arrived.
+    pub(super) has_received_commands: bool,
     /// Whether this server has [lost](LeaderContact::Lost) its leader, and watches are waiting for changes there.
     pub(super) has_stuck_watches: bool,
 }
@@ -158,6 +161,9 @@ impl Observation<'_> {
 
     fn switch(&self) -> Option<Switch> {
         let prefers_leader = self.preference == Preference::Leader;
+        if self.is_current_the_leader() {
+            return None;
+        }
         if prefers_leader && self.topology.leads {
             return Some(Switch::Leader);
         }
@@ -176,11 +182,19 @@ impl Observation<'_> {
         if saves_a_hop || is_lost { Some(Switch::Replica) } else { None }
     }
 
+    /// Returns whether the response of another address confirms that the current server leads, and the path to it works.
+    /// Any switch would then only send the same leader a copy of each slow command.
+    fn is_current_the_leader(&self) -> bool {
+        let Some(current) = self.current else { return false };
+        let is_confirmed = current.leads_as.is_some() && current.leads_as == self.topology.leader.as_deref();
+        let is_congested = current.has_stuck_commands && !current.has_received_commands;
+        current.address != self.source && is_confirmed && current.liveness == Liveness::Alive && !is_congested
+    }
+
     /// Returns whether the probed server might forward commands to a server other than `current`.
     fn may_know_another_leader(&self, current: CurrentServer<'_>) -> bool {
         if self.topology.has_replica {
-            return self.names_another_leader(current.address)
-                && self.topology.leader.as_deref() != current.leads_as;
+            return self.names_another_leader(current.address);
         }
         // A server without a replica does not know the leader, but looks it up when it forwards a command.
         current.role != Some(ServerRole::Leader) || current.liveness == Liveness::Disconnected

@@ -1,6 +1,6 @@
 //! A **probe** asks a server for the group's topology, and [`failover`](super::failover) interprets the response.
 //!
-//! The router probes its current server periodically, and all others while a request is overdue or a watch waits on a
+//! The router probes its current server periodically, and all servers while a request is overdue or a watch waits on a
 //! server that has lost its leader.
 //!
 //! A [long poll](ProbeKind::LongPoll) is a probe that the server answers only once it knows a leader. The client
@@ -27,6 +27,7 @@ pub(super) struct Probe {
     pub(super) connection: Arc<Connection>,
     /// `None` if the group's ID was unknown. The probe then asks about the main group.
     pub(super) group: Option<GroupId>,
+    pub(super) sent_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

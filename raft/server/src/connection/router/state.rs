@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     connection::{
+        ClusterPin,
         pool::{Attempt, Connection, ConnectionPool, Liveness},
         stream::{OnResponse, RpcResult},
     },
@@ -100,6 +101,8 @@ struct Current {
     role: Option<ServerRole>,
     /// See [`CurrentServer::leads_as`].
     leads_as: Option<String>,
+    /// When the last probe that this server has answered was sent.
+    probed_at: Option<Instant>,
     leader_contact: LeaderContact,
     /// Time of the server's last response.
     responded_at: Option<Instant>,
@@ -150,7 +153,8 @@ impl RouterState {
     /// Sends a request to the best server not yet tried, or fails the request if none is left.
     pub(super) fn send(&mut self, routed: RoutedRequest) {
         let Some(connection) = self.choose(&routed.tried) else {
-            self.actions.push(Action::Complete(routed.on_response, Err(error_of(&routed.tried))));
+            let error = error_of(&routed.tried, self.pool.pin());
+            self.actions.push(Action::Complete(routed.on_response, Err(error)));
             return;
         };
         let request = routed.request.clone();
@@ -271,6 +275,14 @@ impl RouterState {
             }
         }
         if let Some(current) = &self.current
+            && current.leads_as.is_some()
+            && stalled.contains_key(&current.connection.address)
+        {
+            // Requests arrive in order, so the response tells a slow leader from a slow path to it.
+            let address = current.connection.address.clone();
+            self.probe(&address, ProbeKind::Immediate, Attempt::Retry);
+        }
+        if let Some(current) = &self.current
             && current.leader_contact != LeaderContact::Assumed
             && self.has_watches(&current.connection)
         {
@@ -297,7 +309,12 @@ impl RouterState {
     fn probe(&mut self, address: &str, kind: ProbeKind, attempt: Attempt) {
         let is_new = self.probing.insert((kind, address.to_owned()));
         if is_new {
-            let probe = Probe { kind, connection: self.pool.to(address), group: self.target.id() };
+            let probe = Probe {
+                kind,
+                connection: self.pool.to(address),
+                group: self.target.id(),
+                sent_at: Instant::now(),
+            };
             self.actions.push(Action::Probe(probe, attempt));
         }
     }
@@ -329,6 +346,7 @@ impl RouterState {
         }
         if is_about_target {
             if let Some(current) = self.current_if(&probe.connection) {
+                current.probed_at = current.probed_at.max(Some(probe.sent_at));
                 current.leader_contact.update(&topology, probe.kind == ProbeKind::LongPoll);
             }
             self.fail_over(&probe.connection, topology);
@@ -400,6 +418,7 @@ impl RouterState {
                 connection: Arc::clone(connection),
                 role: None,
                 leads_as: None,
+                probed_at: None,
                 leader_contact: LeaderContact::Assumed,
                 responded_at: None,
                 busy_since: None,
@@ -411,17 +430,20 @@ impl RouterState {
         let current = self.current.as_ref()?;
         // The limit doubles with each reroute, because the commands themselves may be slow.
         let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
-        let is_stuck = |request: &InFlight| {
+        let is_stuck = |request: &&InFlight| {
             request.is_command
                 && self.is_current(&request.connection)
                 && request.expected_at.elapsed() >= limit
         };
+        let last_stuck = self.in_flight.values().filter(is_stuck).map(|request| request.expected_at).max();
         Some(CurrentServer {
             address: &current.connection.address,
             role: current.role,
             leads_as: current.leads_as.as_deref(),
             liveness: current.connection.liveness(),
-            has_stuck_commands: !current.has_responded_within(limit) && self.in_flight.values().any(is_stuck),
+            has_stuck_commands: !current.has_responded_within(limit) && last_stuck.is_some(),
+            // A probe may overtake a command that is sent at the same time, but not one that is overdue.
+            has_received_commands: last_stuck.map(|sent_at| sent_at + PONG_INTERVAL) <= current.probed_at,
             has_stuck_watches: current.leader_contact == LeaderContact::Lost
                 && self.has_watches(&current.connection),
         })
@@ -512,9 +534,10 @@ impl RouterState {
 }
 
 /// Returns the error for a request that no server accepted. A cluster mismatch is fatal only if all servers
-/// report it, because a server that is down may still belong to the right cluster. The client also gives up
-/// if the state machine has failed on all responding servers.
-fn error_of(tried: &Tried) -> RpcError {
+/// report it, because a server that is down may still belong to the right cluster. The same holds for refused
+/// credentials, unless they were accepted before, which suggests a rotation. The client also gives up if the state
+/// machine has failed on all responding servers.
+fn error_of(tried: &Tried, pin: &ClusterPin) -> RpcError {
     let errors = || tried.iter().map(|(_, error)| error);
     let mut rejections = errors().filter_map(RpcError::rejection_reason);
     if let Some(reason) =
@@ -528,6 +551,9 @@ fn error_of(tried: &Tried) -> RpcError {
     };
     match errors().next() {
         Some(mismatch) if errors().all(is_mismatch) => mismatch.clone(),
+        Some(refusal) if pin.is_unproven_client() && errors().all(RpcError::is_credentials_error) => {
+            refusal.clone()
+        }
         Some(_) | None => RpcError::Unavailable,
     }
 }
@@ -547,7 +573,7 @@ mod tests {
     use std::sync::Weak;
 
     use super::*;
-    use crate::{connection::ClusterPin, group::GroupId, tcp::TcpOptions};
+    use crate::{group::GroupId, tcp::TcpOptions};
 
     fn router_of(servers: &'static [&str]) -> RouterState {
         let seeds = || servers.iter().map(ToString::to_string).collect();

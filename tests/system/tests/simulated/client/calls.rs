@@ -67,6 +67,45 @@ fn read_without_quorum_reports_each_server() {
 }
 
 #[test]
+fn client_that_every_server_refuses_fails_at_once() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let _servers = cluster(&addresses);
+        let builder = || Client::<Words>::builder(&addresses);
+        let other = Secret::from_bytes("fedcba9876543210").unwrap();
+        for client in [builder().secret(other).build(), builder().build()] {
+            let named = client.group::<Words>("orders");
+            takes_ms(0..100, || {
+                for result in [client.call(add("a")), client.query(count("a")), named.call(add("a"))] {
+                    let error = result.unwrap_err();
+                    assert!(matches!(error, CallError::Unauthenticated(_)), "{error}");
+                    assert!(addresses.iter().all(|it| error.to_string().contains(it)), "{error}");
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn refused_client_retries_if_it_has_authenticated_or_another_server_is_down() {
+    simulate(|| {
+        let restart = |secret| start_one(server(ADDRESS).secret(secret));
+        let first = restart(secret());
+        let known = client::<Words>(&[ADDRESS]);
+        assert_eq!(known.call(add("a")), Ok(1));
+        drop(first);
+
+        let rotated = restart(Secret::from_bytes("fedcba9876543210").unwrap());
+        let new = client::<Words>(&[ADDRESS, "127.0.0.1:1"]);
+        let calls = [known.call_async(add("b")), new.call_async(add("c"))];
+        sleep(2 * SECOND);
+        drop(rotated);
+        let _server = restart(secret());
+        assert_eq!(calls.map(|mut call| call.wait(TIMEOUT)), [Ok(1), Ok(1)]);
+    });
+}
+
+#[test]
 fn wrong_or_missing_secret_fails_authentication() {
     simulate(|| {
         let _server = single_server();

@@ -15,6 +15,7 @@ mod order;
 mod ordered_handles;
 mod overload;
 mod partitioned_watches;
+mod proxies;
 mod raw;
 mod reads;
 mod sessions;

@@ -7,8 +7,8 @@ use super::*;
 ///
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
 /// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
-/// there without a leader. `leads_as` is the address that it advertises. `old` is a previous server that still has
-/// requests in flight.
+/// there without a leader. `leads_as` is the address that it advertises, and `received` says that the stuck commands
+/// have arrived. `old` is a previous server that still has requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -25,10 +25,7 @@ const CASES: &str = "
     leader | follows a     | a leader disconnected stalled   | switch Replica, all leave a, probe a
     leader | follows c     | a leader alive stalled          |
     leader | follows c     | a leader alive stuck            | switch Reroute, commands leave a, probe c
-    leader | follows c     | a leader alive stuck leads_as=c |
-    leader | follows c     | a leader alive stuck leads_as=d | switch Reroute, commands leave a, probe c
     leader | follows c     | a leader silent stalled         | switch Replica, all leave a, probe c
-    leader | follows c     | a leader silent stuck leads_as=c | switch Replica, all leave a, probe c
     leader | follows c     | a leader silent                 |
     leader | follows c     | b follower alive stuck          | probe c
     leader | follows c     | a forwarder alive               | switch Replica, probe c
@@ -54,6 +51,14 @@ const CASES: &str = "
     first  | follows c     | a follower alive                |
     first  | follows c     | a follower alive isolated       | switch Majority
     first  | leads         | a follower alive isolated       | switch Majority
+    leader | follows c     | a leader alive stuck received leads_as=c  |
+    leader | follows c     | a leader alive stuck leads_as=c           | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader alive stuck received leads_as=d  | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader silent stuck received leads_as=c | switch Reroute, all leave a, probe c
+    leader | leads         | a leader alive stalled leads_as=b         |
+    leader | leads         | a leader alive stuck received leads_as=b  |
+    leader | leads         | a leader alive stuck leads_as=b           | switch Leader, commands leave a
+    leader | leads         | a leader silent stalled leads_as=b        | switch Leader, all leave a
 ";
 
 fn topology(says: &str) -> Topology {
@@ -97,8 +102,15 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
         let role = Some(role(its_role));
         let has_stuck_watches = words.contains(&"isolated");
         let leads_as = value_of("leads_as=");
-        current =
-            Some(CurrentServer { address, role, leads_as, liveness, has_stuck_commands, has_stuck_watches });
+        current = Some(CurrentServer {
+            address,
+            role,
+            leads_as,
+            liveness,
+            has_stuck_commands,
+            has_received_commands: words.contains(&"received"),
+            has_stuck_watches,
+        });
         if has_stuck_commands || words.contains(&"stalled") {
             stalled.push((address, liveness));
         }
