@@ -46,6 +46,15 @@ pub fn describe_group(name: &str) -> String {
     }
 }
 
+/// Returns the text that ends a message about a group. It is empty for the main group and for the server as a whole.
+pub fn group_suffix(name: Option<&str>) -> String {
+    match name {
+        None | Some(MAIN_NAME) => String::new(),
+        Some(METADATA_NAME) => format!(" {METADATA_NAME}"),
+        Some(name) => format!(" (group {name})"),
+    }
+}
+
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "g{}", self.0)

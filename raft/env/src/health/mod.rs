@@ -18,7 +18,7 @@ mod tests;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    fmt,
+    fmt::{self, Write as _},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -34,7 +34,7 @@ pub use self::kind::ConditionKind as Kind;
 use crate::{
     Instant,
     consensus::NodeId,
-    group::{MAIN_NAME, METADATA_NAME},
+    group::{MAIN_NAME, METADATA_NAME, group_suffix},
     sync::Mutex,
     util::millis,
 };
@@ -42,6 +42,11 @@ use crate::{
 /// The interval between the first two warnings. It doubles after each further warning.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// A condition relapses if it returns within this time of its resolution. After [`RELAPSES_MAX`] relapses in a row, it is
+/// flapping, and each further one is logged only after [`FIRST_INTERVAL`].
+const RELAPSE_WINDOW: Duration = Duration::from_secs(60);
+const RELAPSES_MAX: u32 = 5;
 
 /// The maximum number of conditions listed per kind, since thousands of groups may have the same condition.
 const LISTED_MAX: usize = 20;
@@ -77,12 +82,7 @@ pub enum Severity {
 /// Shows the message, and the group unless it is the main group.
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)?;
-        match self.group.as_deref() {
-            None | Some(MAIN_NAME) => Ok(()),
-            Some(METADATA_NAME) => write!(f, " {METADATA_NAME}"),
-            Some(group) => write!(f, " (group {group})"),
-        }
+        write!(f, "{}{}", self.message, group_suffix(self.group.as_deref()))
     }
 }
 
@@ -148,6 +148,9 @@ struct Alert {
     is_logged: bool,
     limit: RateLimit,
     message: String,
+    /// The end of the [`RELAPSE_WINDOW`] after the last logged resolution.
+    relapse_until: Duration,
+    relapses: u32,
 }
 
 impl Alert {
@@ -161,20 +164,40 @@ impl Alert {
 
     /// Clears the condition. If it was logged, returns how long it lasted.
     fn clear(&mut self, now: Duration) -> Option<Duration> {
-        let Self { since, is_logged, limit, .. } = std::mem::take(self);
-        // Avoid warning every time a flapping condition returns.
-        self.limit = if is_logged {
-            RateLimit { next: now + FIRST_INTERVAL, interval: Duration::ZERO }
-        } else {
-            limit
-        };
-        if is_logged { since.map(|since| now.saturating_sub(since)) } else { None }
+        let since = self.since.take()?;
+        self.is_firing = false;
+        if !self.is_logged {
+            return None;
+        }
+        self.is_logged = false;
+        self.relapses = if since < self.relapse_until { self.relapses.saturating_add(1) } else { 0 };
+        self.relapse_until = now + RELAPSE_WINDOW;
+        let next = if self.is_flapping() { now + FIRST_INTERVAL } else { now };
+        self.limit = RateLimit { next, interval: Duration::ZERO };
+        Some(now.saturating_sub(since))
+    }
+
+    const fn is_flapping(&self) -> bool {
+        self.relapses >= RELAPSES_MAX
     }
 
     /// Returns whether this alert is equivalent to a fresh one and can be dropped.
     fn is_obsolete(&self, now: Duration) -> bool {
-        self.since.is_none() && self.limit.is_idle(now)
+        self.since.is_none() && now >= self.relapse_until
     }
+}
+
+/// Returns the message for a condition that has cleared.
+fn resolution(kind: Kind, server: Option<NodeId>, lasted: Duration, is_flapping: bool) -> String {
+    let text = kind.definition().resolved.replace("{}", &server.unwrap_or_default().to_string());
+    // A peer's problem may be older than this process, or than its leadership.
+    let bound = if server.is_some() { "at least " } else { "" };
+    let mut message = format!("{text}, after {bound}{lasted:.0?}");
+    if is_flapping {
+        let _infallible =
+            write!(message, "; this is flapping, so the next warning may be {FIRST_INTERVAL:?} late");
+    }
+    message
 }
 
 /// The counter and rate limit for one event name.
@@ -256,10 +279,17 @@ impl Conditions {
     pub fn record(&self, kind: Kind, message: &str) -> bool {
         let Scope { registry, group, server, delay, logger } = &*self.0;
         let mut alerts = registry.alerts.lock();
+        // A new leader has missed the start of a member's outage, but its transport has not.
+        let onset = if kind == Kind::MemberUnresponsive {
+            alerts.get(&(None, Kind::Disconnected, *server)).and_then(|(alert, _)| alert.since)
+        } else {
+            None
+        };
         let (alert, _) = alerts
             .entry((group.clone(), kind, *server))
             .or_insert_with(|| (Alert::default(), logger.clone()));
         registry.counts[kind as usize].fetch_add(alert.since.is_none().into(), Ordering::Relaxed);
+        alert.since = alert.since.into_iter().chain(onset).min();
         message.clone_into(&mut alert.message);
         alert.raise(registry.created.elapsed(), delay.unwrap_or(kind.definition().delay))
     }
@@ -334,9 +364,9 @@ impl Conditions {
         {
             if alert.since.is_some() && ended(key) {
                 registry.counts[key.1 as usize].fetch_sub(1, Ordering::Relaxed);
-                resolved.extend(
-                    alert.clear(now).map(|lasted| (key.1, key.2.unwrap_or_default(), lasted, logger.clone())),
-                );
+                if let Some(lasted) = alert.clear(now) {
+                    resolved.push((resolution(key.1, key.2, lasted, alert.is_flapping()), logger.clone()));
+                }
             }
         }
         // Free the map: every standalone node has a registry, and even an emptied map retains two kilobytes.
@@ -347,9 +377,8 @@ impl Conditions {
         }
         drop(alerts);
         if logs {
-            for (kind, server, lasted, logger) in &resolved {
-                let text = kind.definition().resolved.replace("{}", &server.to_string());
-                info!(logger, # "resolved", "{text}, after {lasted:.0?}");
+            for (message, logger) in &resolved {
+                info!(logger, # "resolved", "{message}");
             }
         }
         !resolved.is_empty()

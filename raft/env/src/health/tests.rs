@@ -27,22 +27,25 @@ fn recovery_is_logged_once_and_only_after_a_warning() {
     assert_eq!(warnings(&mut alert, 5, 10..17), [15]);
     assert_eq!(alert.clear(17 * SECOND), Some(7 * SECOND));
     assert_eq!(alert.clear(18 * SECOND), None);
-    assert!(!alert.is_obsolete(26 * SECOND) && alert.is_obsolete(27 * SECOND));
+    assert!(!alert.is_obsolete(76 * SECOND) && alert.is_obsolete(77 * SECOND));
 }
 
 #[test]
 fn warnings_for_a_flapping_condition_are_rate_limited() {
     let mut alert = Alert::default();
-    let lines = (0..100).filter(|second| {
+    let lines = (0..50).filter(|second| {
         let now = *second * SECOND;
         if second % 2 == 0 { alert.raise(now, Duration::ZERO) } else { alert.clear(now).is_some() }
     });
-    assert_eq!(
-        lines.collect::<Vec<_>>(),
-        [0, 1, 12, 13, 24, 25, 36, 37, 48, 49, 60, 61, 72, 73, 84, 85, 96, 97]
-    );
+    assert_eq!(lines.collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 22, 23, 34, 35, 46, 47]);
+    assert!(resolution(Kind::DiskFull, None, SECOND, alert.is_flapping()).ends_with("may be 10s late"));
     // Once the condition stops flapping and persists, the next warning follows promptly.
-    assert_eq!(warnings(&mut alert, 0, 100..120), [107, 117]);
+    assert_eq!(warnings(&mut alert, 0, 50..70), [57, 67]);
+    // After a quiet minute, relapses are logged at once again.
+    alert.clear(70 * SECOND);
+    assert_eq!(warnings(&mut alert, 0, 130..131), [130]);
+    alert.clear(131 * SECOND);
+    assert_eq!(warnings(&mut alert, 0, 132..133), [132]);
 }
 
 fn names(conditions: &Conditions) -> Vec<String> {

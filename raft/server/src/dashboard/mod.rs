@@ -5,8 +5,10 @@
 //!
 //! - [`http_server`] handles connections, and [`http`] parses requests.
 //! - [`pages`] routes requests and checks access.
-//! - [`view`] builds the page's data from the most recently collected status. [`history`] computes the plots.
+//! - [`view`] builds the page's data from the most recently collected status.
+//! - [`history`] computes the plots, and [`events`] collects the events.
 
+mod events;
 mod history;
 mod http;
 mod http_server;

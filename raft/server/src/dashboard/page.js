@@ -39,8 +39,8 @@ function clock(ms) {
 }
 
 // Shows the health as computed by the server, so that the page always agrees with `quorate status`.
-function showHealth({ health: { fault_tolerance, problems }, summary, is_starting }) {
-  if (is_starting) showVerdict("unknown", `${summary}.`, []);
+function showHealth({ health: { fault_tolerance, problems }, summary, is_starting, is_outdated }) {
+  if (is_starting || is_outdated) showVerdict("unknown", `${summary}.`, []);
   else if (fault_tolerance === null) showVerdict("bad", `${summary}.`, problems);
   else if (problems.length > 0) showVerdict("fair", `Needs attention. ${summary}.`, problems);
   else showVerdict("good", `Healthy. ${summary}.`, problems);
@@ -70,7 +70,7 @@ function showServers(view) {
   const rows = Object.entries(view.addresses).map(([id, address]) => {
     const server = view.servers[id];
     const title = element("th", { scope: "row" }, name(id), element("span", { className: "faint" }, address || "no address"));
-    const [style, role] = server ? [server.main.role, server.main.role] : view.is_starting ? ["start", "not asked yet"] : ["down", "not responding"];
+    const [style, role] = server ? [server.main.role, server.main.role] : view.is_starting || view.is_outdated ? ["start", "not asked yet"] : ["down", "not responding"];
     const badge = element("span", { className: `badge ${style}` }, isStale ? `was ${role}` : role);
     const note = server ? element("span", { className: "faint" }, `term ${server.main.term}`) : null;
     const state = element("td", { label: "Role" }, badge, note);
@@ -122,6 +122,8 @@ function showEvents(view) {
       element("span", { className: "text" }, event.text),
       element("span", { className: "faint" }, event.servers.sort().map(name).join(" ")),
     ));
+  const silent = Object.keys(view.unreachable).map(name);
+  byId("events-note").textContent = silent.length > 0 ? `Some events of ${silent.join(", ")} may be missing.` : "";
   byId("events").replaceChildren(...(items.length > 0 ? items : [element("li", {}, "No events yet.")]));
   byId("older").hidden = events.length <= eventsMax;
   byId("older").textContent = `Show ${events.length - eventsMax} older`;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{
+    events::Events,
     history::History,
     http::{Method, Request, Response},
     view::{Status, View},
@@ -43,6 +44,7 @@ pub(crate) struct Pages {
     metadata: Arc<MetadataStore>,
     metrics: Metrics,
     history: History,
+    events: Events,
     /// The cached `view.json` and when it was computed.
     view_json: Option<(Instant, Bytes)>,
 }
@@ -50,11 +52,21 @@ pub(crate) struct Pages {
 impl Pages {
     pub(crate) fn new(reporter: Arc<Reporter>, metadata: Arc<MetadataStore>, metrics: Metrics) -> Self {
         reporter.observe();
-        Self { reporter, metadata, metrics, history: History::default(), view_json: None }
+        Self {
+            reporter,
+            metadata,
+            metrics,
+            history: History::default(),
+            events: Events::default(),
+            view_json: None,
+        }
     }
 
     pub(super) fn tick(&mut self) {
         if let Some(observed) = self.reporter.observed() {
+            for server in observed.status.servers.values() {
+                self.events.record(server);
+            }
             self.history.record(unix_millis(), observed);
         }
     }
@@ -101,10 +113,9 @@ impl Pages {
     fn view_json(&mut self) -> Bytes {
         self.view_json.take_if(|(since, _)| since.elapsed() >= CACHE_TTL);
         let (_, view_json) = self.view_json.get_or_insert_with(|| {
-            (
-                Instant::now(),
-                public_json(&View::of(self.metadata.server.node_id(), &self.reporter, &self.history)),
-            )
+            let now = Instant::now();
+            let own = self.metadata.server.node_id();
+            (now, public_json(&View::of(own, &self.reporter, &self.history, &mut self.events)))
         });
         view_json.clone()
     }

@@ -11,6 +11,7 @@ use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 use crate::{
     admin::Event,
     env::{self, sync::Mutex},
+    group::group_suffix,
     logging::Pairs,
 };
 
@@ -60,8 +61,7 @@ impl Drain for RecordingDrain {
             let group = Pairs::of(record, of_logger).take("group");
             // Skip per-group elections, because there may be thousands of groups.
             if group.is_none() || !matches!(kind, "election" | "follow" | "membership") {
-                let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
-                let text = format!("{}{of_group}", record.msg());
+                let text = format!("{}{}", record.msg(), group_suffix(group.as_deref()));
                 let clock_ms = env::unix_millis();
                 let kind = kind.to_owned();
                 self.events.record(Event { clock_ms, kind, text });
@@ -105,11 +105,13 @@ mod tests {
         info!(of_group, # "election", "n3 leads");
         warn!(of_group, "the disk is full"; "free" => 0);
         error!(logger, "the log is given up");
+        warn!(logger, "no leader"; "group" => crate::group::METADATA_NAME);
         let kept: Vec<_> = events.list().into_iter().map(|event| (event.kind, event.text)).collect();
         let expected = [
             ("election", "n2 leads"),
             ("warning", "the disk is full (group orders)"),
             ("error", "the log is given up"),
+            ("warning", "no leader (metadata)"),
         ];
         assert_eq!(kept, expected.map(|(kind, text)| (kind.to_owned(), text.to_owned())));
     }

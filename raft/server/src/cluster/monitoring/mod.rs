@@ -16,4 +16,8 @@ mod progress;
 mod reporter;
 mod watchdog;
 
-pub(crate) use self::{event_log::EventLog, reporter::Reporter, watchdog::Watchdog};
+pub(crate) use self::{
+    event_log::EventLog,
+    reporter::{Observation, Reporter},
+    watchdog::Watchdog,
+};

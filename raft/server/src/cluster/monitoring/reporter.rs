@@ -44,6 +44,23 @@ const UNHEALTHY_GROUPS_MAX: usize = 100;
 const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A cluster status is outdated after this time, for example because the process was frozen.
+const STATUS_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The status of the whole cluster, as this server has collected it.
+#[derive(Clone)]
+pub(crate) struct Observation {
+    /// When the collection began.
+    pub(crate) at: Instant,
+    pub(crate) status: Arc<ClusterStatus>,
+}
+
+impl Observation {
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.at.elapsed() >= STATUS_LIFETIME
+    }
+}
+
 /// Reports this server's status to operators and peers.
 pub(crate) struct Reporter {
     metadata: Arc<MetadataStore>,
@@ -57,10 +74,9 @@ pub(crate) struct Reporter {
     conditions: Conditions,
     events: EventLog,
     started: Instant,
-    /// Whether the metrics or the dashboard use the cluster status. If so, `observed` caches that status and
-    /// the time when it was collected.
+    /// Whether the metrics or the dashboard use the cluster status. If so, `observed` caches it.
     is_observed: AtomicBool,
-    observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
+    observed: Mutex<Option<Observation>>,
 }
 
 impl Reporter {
@@ -286,10 +302,11 @@ impl Reporter {
 
     /// Refreshes the cluster status if it is stale and the metrics or the dashboard use it.
     pub(crate) fn refresh_status(&self) {
-        let is_old = self.observed().is_none_or(|(at, _)| at.elapsed() >= REFRESH_PAUSE);
+        let is_old = self.observed().is_none_or(|observed| observed.at.elapsed() >= REFRESH_PAUSE);
         if is_old && self.is_observed.load(Ordering::Relaxed) {
+            let at = Instant::now();
             let status = Arc::new(self.peers.collect_status(REFRESH_TIMEOUT));
-            *self.observed.lock() = Some((Instant::now(), status));
+            *self.observed.lock() = Some(Observation { at, status });
         }
     }
 
@@ -298,8 +315,8 @@ impl Reporter {
         self.is_observed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the cached cluster status and when it was collected, without contacting any peer.
-    pub(crate) fn observed(&self) -> Option<(Instant, Arc<ClusterStatus>)> {
+    /// Returns the cached cluster status, without contacting any peer.
+    pub(crate) fn observed(&self) -> Option<Observation> {
         self.observed.lock().clone()
     }
 }

@@ -1,6 +1,8 @@
 //! Tests the dashboard, including access control and resistance to slow clients.
 
 #[cfg(unix)]
+mod outages;
+#[cfg(unix)]
 mod rendering;
 
 use std::{

@@ -202,3 +202,44 @@ fn replica_that_has_applied_its_whole_log_is_starting_rather_than_catching_up() 
         assert!(main.is_some_and(|it| it.message.contains("is starting")), "{conditions:?}");
     });
 }
+
+#[test]
+fn server_that_fails_again_at_once_is_reported_again() {
+    simulate(|| {
+        let mut servers = Vec::from(cluster_on_machines::<Words>(|builder| builder));
+        await_health(&admin(&ON_MACHINES), Some(1), &[]);
+        let leader = servers.remove(servers.iter().position(|server| server.run(leads)).unwrap());
+        let newest_kind = || leader.run(|server| server.server_status().events.pop().unwrap().kind);
+        let mut follower = servers.remove(0);
+        for _ in 0..3 {
+            follower.process.kill();
+            sleep(3 * SECOND);
+            assert_eq!(newest_kind(), "warning");
+            follower = start_on_machine(&follower.process.machine(), |it| it).join().unwrap().unwrap();
+            sleep(2 * SECOND);
+            assert_eq!(newest_kind(), "resolved");
+        }
+    });
+}
+
+#[test]
+fn length_of_an_outage_survives_a_leader_change() {
+    simulate(|| {
+        let log = Log::default();
+        let logger = log.logger();
+        let configure = move |builder: ServerBuilder<Words>| builder.logger(logger.clone());
+        let mut servers = Vec::from(cluster_on_machines::<Words>(configure));
+        await_health(&admin(&ON_MACHINES), Some(1), &[]);
+        let leader = servers.remove(servers.iter().position(|server| server.run(leads)).unwrap());
+        servers[0].process.kill();
+        sleep(22 * SECOND);
+        let successor = servers[1].run(|server| server.id().to_string());
+        leader.run(move |server| server.admin().group("main").transfer(&successor).wait(TIMEOUT).unwrap());
+        sleep(19 * SECOND);
+        start_on_machine::<Words>(&servers[0].process.machine(), |it| it).join().unwrap().unwrap();
+        wait_until("the warning is resolved", || log.count("is responding again") > 0);
+        let text = log.text();
+        let (_, length) = text.split_once("is responding again, after ").unwrap();
+        assert!(length.starts_with("at least 41s"), "{length}");
+    });
+}

@@ -50,7 +50,7 @@ fn absent_peer_is_logged_once_after_five_seconds() {
         let warning = format!("cannot connect to n2 at {address}");
         becomes_true(5 * SECOND..7 * SECOND + TICK, "it warns", || log.count(&warning) > 0);
         let peer = bind(address, identity(2), defaults(), log::to_trace()).unwrap();
-        let connected = "reconnected to n2, after ";
+        let connected = "reconnected to n2, after at least ";
         becomes_true(SECOND - TICK..2 * SECOND + TICK, "it connects", || log.count(connected) > 0);
         assert_eq!((log.count("cannot connect"), log.count(connected)), (1, 1), "{:#?}", log.lines());
         drop(peer);

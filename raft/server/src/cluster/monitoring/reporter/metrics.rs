@@ -67,10 +67,9 @@ impl Reporter {
         }
         let help = "Size of the log files, including snapshots";
         out.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
-        // Omit these gauges until the first status is collected, because zero would trigger a false alert.
-        let Some(tolerance) = self.observed().map(|(_, status)| status.health.fault_tolerance) else {
-            return;
-        };
+        // Omit these gauges without a current status, because zero would trigger a false alert.
+        let Some(observed) = self.observed().filter(|observed| !observed.is_outdated()) else { return };
+        let tolerance = observed.status.health.fault_tolerance;
         let help = "1 if every group has a majority of healthy voters, as last observed by this server";
         out.gauge("quorate_available", help, u64::from(tolerance.is_some()));
         let help = "Additional server failures that the most vulnerable group can tolerate, as last observed by \
