@@ -100,6 +100,19 @@ pub(crate) enum FaultMode {
     Sequential,
 }
 
+impl FaultMode {
+    /// Returns the longest interval at which each of `kinds` fault kinds occurs within `window`, with at least half an
+    /// interval left for the last. The factors are the longest delays of [`Nemesis::pause`].
+    fn interval_max(self, kinds: usize, window: Duration) -> Duration {
+        let earlier_faults = u32::try_from(kinds.saturating_sub(1)).unwrap_or(u32::MAX);
+        let last_start = match self {
+            Self::Overlapping => 1.5,
+            Self::Sequential => 0.75 + (1.5 + 0.75) * f64::from(earlier_faults),
+        };
+        window.div_f64(last_start + 0.5)
+    }
+}
+
 /// Decides when to inject and heal faults.
 pub(crate) struct Nemesis {
     random: Pcg64Mcg,
@@ -119,7 +132,8 @@ struct Schedule {
 }
 
 impl Nemesis {
-    /// Creates a nemesis that injects faults of the given `kinds` between `start` and `end`.
+    /// Creates a nemesis that injects faults of the given `kinds` between `start` and `end`. Shortens `interval` if a
+    /// kind might otherwise be left out.
     pub(crate) fn new(
         kinds: &[FaultKind],
         fault_mode: FaultMode,
@@ -131,6 +145,7 @@ impl Nemesis {
         let mut kinds = kinds.to_vec();
         kinds.sort_unstable();
         kinds.dedup();
+        let interval = interval.min(fault_mode.interval_max(kinds.len(), end - start));
         let mut nemesis = Self { random, fault_mode, names, interval, end, schedules: Vec::new() };
         let schedules: Vec<Vec<FaultKind>> = match fault_mode {
             FaultMode::Sequential if kinds.is_empty() => Vec::new(),
@@ -153,7 +168,7 @@ impl Nemesis {
     /// Returns the delay from injecting or healing `fault` to the schedule's next step. For `None`, returns
     /// the delay until the next fault starts.
     // Deviation: Maelstrom picks a delay between zero and twice the interval. Our range has the same mean,
-    // but ensures that even a short run has a fault.
+    // but no fault is too brief to matter.
     fn pause(&mut self, fault: Option<&Fault>) -> Duration {
         let is_short = fault.is_some_and(|fault| match self.fault_mode {
             // A short delay kills a node during startup, or restarts it before its peers notice that it was
@@ -168,6 +183,11 @@ impl Nemesis {
             FaultMode::Sequential | FaultMode::Overlapping => 0.5..1.5,
         };
         self.interval.mul_f64(self.random.random_range(intervals))
+    }
+
+    /// Returns the mean interval between steps.
+    pub(crate) const fn interval(&self) -> Duration {
+        self.interval
     }
 
     /// Returns when the next step is due.
@@ -355,6 +375,29 @@ mod tests {
             assert!(kinds.iter().all(|kind| seen[..3].contains(kind)), "{seen:?}");
         }
         assert!(outages > 10 && stopped < Duration::from_secs(outages), "{outages} in {stopped:?}");
+    }
+
+    #[test]
+    fn short_run_gets_each_kind_of_fault() {
+        let all = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
+        for kinds in [&all[2..], &all[1..], &all] {
+            for fault_mode in [FaultMode::Sequential, FaultMode::Overlapping] {
+                for seed in 0..100 {
+                    let start = Instant::now();
+                    let span = (start, start + Duration::from_millis(2_500));
+                    let random = Pcg64Mcg::seed_from_u64(seed);
+                    let interval = Duration::from_secs(10);
+                    let mut nemesis =
+                        Nemesis::new(kinds, fault_mode, Names::numbered(5), interval, span, random);
+                    let steps: Vec<_> = std::iter::from_fn(|| nemesis.step(span.1)).collect();
+                    for kind in kinds {
+                        let begins =
+                            |step: &Step| matches!(step, Step::Begin(fault) if fault.kind() == *kind);
+                        assert!(steps.iter().any(begins), "seed {seed}, {fault_mode:?}: {steps:?}");
+                    }
+                }
+            }
+        }
     }
 
     #[test]

@@ -100,6 +100,13 @@ fn faults(text: &mut String, finished: &Finished) {
     let list: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     let list = if list.is_empty() { "none".to_owned() } else { list.join(", ") };
     let _ = writeln!(text, "faults: {list}");
+    if let Some(interval) = finished.shortened_interval {
+        let _ = writeln!(
+            text,
+            "the run is too short for --nemesis-interval, so it used {:.1} s; raise --time-limit for longer faults",
+            interval.as_secs_f64()
+        );
+    }
     restarts(text, finished);
     let Some(heal) = finished.statistics.last_heal else { return };
     let first = finished.statistics.first_success_after_heal;

@@ -47,6 +47,8 @@ const TIMER_GRAIN: Duration = Duration::from_micros(100);
 pub(crate) struct Finished {
     pub(crate) statistics: Statistics,
     pub(crate) faults: Vec<FaultRecord>,
+    /// The interval between nemesis steps, if the run was too short for the configured one.
+    pub(crate) shortened_interval: Option<Duration>,
     pub(crate) restarts: Vec<RestartRecord>,
     /// The node failure that aborted the run, if any.
     pub(crate) violation: Option<String>,
@@ -97,16 +99,20 @@ pub(crate) fn run(
     // Workloads with final requests have a separate recovery phase, so they need no quiet period here.
     let quiet = if adapter.has_final_reads() { Duration::ZERO } else { options.quiet_time() };
     let (timeout, node_count) = (options.request_timeout(), names.count());
+    let interval = Duration::from_secs_f64(options.nemesis_interval);
+    let nemesis = Nemesis::new(
+        &options.nemesis,
+        options.fault_mode(),
+        names.clone(),
+        interval,
+        (start, end - quiet),
+        random_stream(seed, 2),
+    );
+    let is_shortened = !options.nemesis.is_empty() && nemesis.interval() < interval;
+    let shortened_interval = if is_shortened { Some(nemesis.interval()) } else { None };
     let run = Run {
         options,
-        nemesis: Nemesis::new(
-            &options.nemesis,
-            options.fault_mode(),
-            names.clone(),
-            Duration::from_secs_f64(options.nemesis_interval),
-            (start, end - quiet),
-            random_stream(seed, 2),
-        ),
+        nemesis,
         clients: Clients::new(options.client_count(), node_count, timeout, random_stream(seed, 3)),
         names,
         cluster,
@@ -117,6 +123,7 @@ pub(crate) fn run(
         phase: Phase::Regular { end },
         next_request: start,
         finished: Finished {
+            shortened_interval,
             is_service_due: options.rate > 0.0,
             is_recovery_due: adapter.has_final_reads() || quiet >= RECOVERY,
             ..Finished::default()

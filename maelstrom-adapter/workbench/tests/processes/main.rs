@@ -95,6 +95,15 @@ fn correct_cluster_is_valid_under_faults() {
 }
 
 #[test]
+fn short_run_gets_its_fault_and_reports_the_shorter_interval() {
+    let output =
+        on_test_node(&directory("short"), "--rate 200 --time-limit 2 --nemesis partition -- hand-over");
+    let report = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(verdict(&output).ends_with(" faults)") && !verdict(&output).ends_with(" 0 faults)"), "{report}");
+    assert!(report.contains("too short for --nemesis-interval, so it used 0.8 s"), "{report}");
+}
+
+#[test]
 fn write_lost_on_a_leader_change_is_detected() {
     let directory = directory("lost-on-leader-change");
     let output = on_test_node(

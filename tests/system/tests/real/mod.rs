@@ -14,6 +14,8 @@ mod descriptors;
 mod guest;
 #[cfg(target_os = "linux")]
 mod idle_connections;
+#[cfg(unix)]
+mod messages_page;
 mod no_limit;
 #[cfg(target_os = "linux")]
 mod other_users;
