@@ -99,13 +99,10 @@ impl fmt::Display for Report {
         } else if !inspection.corruption.is_empty() {
             writeln!(f, "{REPAIRED}")?;
         }
-        self.corruption_outside_log.iter().try_for_each(|corruption| {
-            writeln!(
-                f,
-                "\nCORRUPT: {corruption}. The server will not start; `quorate recover` can still use its \
-                 log"
-            )
-        })
+        if let Some(corruption) = &self.corruption_outside_log {
+            writeln!(f, "\nCORRUPT: {corruption}. The server will not start; see `quorate recover`")?;
+        }
+        Ok(())
     }
 }
 

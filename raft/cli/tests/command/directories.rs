@@ -28,13 +28,35 @@ fn corrupt_command(directory: &std::path::Path) {
 }
 
 #[test]
-fn inspect_reports_corrupt_identity_with_intact_log() {
-    let mut cluster = Cluster::of(1);
-    let directory = cluster.directory(&cluster.addresses[0]);
+fn inspect_and_recover_agree_about_a_bad_identity() {
+    let mut cluster = Cluster::of(3);
+    cluster.servers[0].call(()).unwrap();
     cluster.servers.clear();
-    std::fs::write(directory.join("identity"), [0; 8192]).unwrap();
-    let ran = run(Command::new(COMMAND).arg("inspect").arg(&directory));
-    assert!(ran.code != 0 && ran.output.contains("identity"), "{ran:?}");
+    let [bad, intact, third] = [0, 1, 2].map(|place| cluster.directory(&cluster.addresses[place]));
+    let identity = bad.join("identity");
+    let expect_verdict = |verdict: &str| {
+        let inspected = run(Command::new(COMMAND).arg("inspect").arg(&bad));
+        assert!(inspected.code == 5 && inspected.output.contains(verdict), "{inspected:?}");
+        // Follow the advice.
+        let together = run(Command::new(COMMAND).arg("recover").args([&bad, &intact]));
+        assert!(together.output.contains(verdict), "{together:?}");
+        together.code
+    };
+    let expect_identity_verdict = || {
+        let verdict = "only together with a directory whose `identity` is intact";
+        assert_eq!(expect_verdict(verdict), 0);
+        let alone = run(Command::new(COMMAND).arg("recover").arg(&bad));
+        assert!(alone.code == 1 && alone.errors.contains(verdict), "{alone:?}");
+    };
+    for contents in [&[0; 8192][..], b"", b"text\n"] {
+        std::fs::write(&identity, contents).unwrap();
+        expect_identity_verdict();
+    }
+    std::fs::remove_file(&identity).unwrap();
+    expect_identity_verdict();
+
+    std::fs::copy(third.join("identity"), &identity).unwrap();
+    expect_verdict("cannot use this log");
 }
 
 #[test]

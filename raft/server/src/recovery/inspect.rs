@@ -31,7 +31,13 @@ use crate::{
 pub(super) const PORTION_BYTES: usize = 4 << 20;
 
 /// Corruption message for a directory whose log ID does not match its `identity` file.
-const OTHER_LOG: &str = "the log is not the one that this server had before";
+const OTHER_LOG: &str = "the log is not the one that this server had before, so recovery cannot use this log";
+
+/// What an unreadable `identity` file means for recovery, which needs the cluster's initial members and state.
+pub(super) const NEEDS_IDENTITY: &str =
+    "recovery can use such a directory's log only together with a directory whose `identity` is intact";
+
+const UNREADABLE_SKIPS: &str = "the `skips` file cannot be read, but recovery can still use the log";
 
 /// The contents of a server's directory.
 #[derive(Clone, PartialEq, Debug)]
@@ -95,7 +101,7 @@ pub(super) struct UsableSnapshot {
 }
 
 /// Describes corruption outside the log that would prevent a server from starting in this directory, such as
-/// a missing `identity` file. `incarnation` is the [log's ID](crate::log::LogReport::incarnation). The log
+/// a missing `identity` file, and what it means for recovery. `incarnation` is the [log's ID](crate::log::LogReport::incarnation). The log
 /// itself is not read.
 ///
 /// Returns `None` if there is no such corruption, or if the directory does not belong to a cluster member.
@@ -148,8 +154,10 @@ impl DataDirReport {
         if !names.contains(&PathBuf::from("log")) {
             return Err(RecoveryError::NoMember(directory.to_owned()));
         }
-        let (server, log, corruption) = match MetaFile::new(file_system(), directory.join("identity")).read()
-        {
+        let path = directory.join("identity");
+        let unusable =
+            |problem| (None, None, Some(format!("{} {problem}; {NEEDS_IDENTITY}", path.display())));
+        let (server, log, corruption) = match MetaFile::new(file_system(), path.clone()).read() {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
                 let cluster = info.initial_members.cluster();
                 let node = info.node.node_id();
@@ -157,12 +165,9 @@ impl DataDirReport {
                 (Some(ServerIdentity { cluster, node, dir_id, initial_members, initial_state }), log, None)
             }
             Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
-            Ok(None) => {
-                (None, None, Some(format!("the `identity` file in {} is missing", directory.display())))
-            }
-            Err(ServerError::Corrupt { path, problem }) => {
-                (None, None, Some(format!("{} {problem}", path.display())))
-            }
+            Ok(None) => unusable("is missing"),
+            Err(ServerError::Corrupt { problem, .. }) => unusable(problem),
+            Err(ServerError::Directory { cause, .. }) if is_corruption(&cause) => unusable("cannot be read"),
             Err(error) => return Err(error.into()),
         };
         let skips = match Skips::open(files, directory.join("skips")) {
@@ -171,8 +176,7 @@ impl DataDirReport {
             }
             opened => opened.ok(),
         };
-        let corruption =
-            corruption.or_else(|| skips.is_none().then(|| "the `skips` file cannot be read".to_owned()));
+        let corruption = corruption.or_else(|| skips.is_none().then(|| UNREADABLE_SKIPS.to_owned()));
         Ok((
             Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), corruption },
             skips,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    inspect::{DataDirReport, GroupDataReport, ServerIdentity},
+    inspect::{DataDirReport, GroupDataReport, NEEDS_IDENTITY, ServerIdentity},
     merge::{MergedLog, known_term},
 };
 use crate::{
@@ -181,7 +181,8 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
             return Err(RecoveryError::SameServer(other.clone(), report.directory.clone(), server.node));
         }
     }
-    let nothing = || RecoveryError::MetadataLost("no directory has a readable `identity` file".to_owned());
+    let nothing =
+        || RecoveryError::MetadataLost(format!("none has a readable `identity` file, and {NEEDS_IDENTITY}"));
     first.map(|(_, server)| server).ok_or_else(nothing)
 }
 
