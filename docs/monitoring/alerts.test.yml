@@ -80,16 +80,30 @@ tests:
   # 2% of commands fail.
   - interval: 1m
     input_series:
-      - { series: 'quorate_commands_total{job="jobs", outcome="applied"}', values: "0+98x20" }
-      - { series: 'quorate_commands_total{job="jobs", outcome="rejected"}', values: "0+2x20" }
+      - { series: 'quorate_commands_total{job="jobs", outcome="applied"}', values: "0+98x30" }
+      - { series: 'quorate_commands_total{job="jobs", outcome="rejected"}', values: "0+2x30" }
     alert_rule_test:
       - alertname: QuorateCommandsFail
-        eval_time: 15m
+        eval_time: 17m
         exp_alerts:
           - exp_labels: { job: jobs, severity: page }
             exp_annotations:
               summary: "2% of commands to jobs are failing"
               description: "Check for a full disk, a missing leader or overloaded servers."
+
+  # Counters from a simulated cluster whose leader restarts three times, two minutes apart. The clients send a command
+  # every five seconds, and retry two of them successfully. The steady state after the first 20 samples is extrapolated.
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_commands_total{job="jobs", instance="a", outcome="applied"}', values: "0 6 12 18 24 0 0 0 0 1 1 1 1 3x40" }
+      - { series: 'quorate_commands_total{job="jobs", instance="a", outcome="rejected"}', values: "0x12 1x40" }
+      - { series: 'quorate_commands_total{job="jobs", instance="b", outcome="applied"}', values: "0 0 0 0 0 2 2 2 2 9 15 21 27 0x40" }
+      - { series: 'quorate_commands_total{job="jobs", instance="b", outcome="rejected"}', values: "0x8 1 1 1 1 0x40" }
+      - { series: 'quorate_commands_total{job="jobs", instance="c", outcome="applied"}', values: "0 0 0 0 0 6 12 18 24 0 0 0 0 6+6x40" }
+    alert_rule_test:
+      - { alertname: QuorateCommandsFail, eval_time: 10m, exp_alerts: [] }
+      - { alertname: QuorateCommandsFail, eval_time: 11m, exp_alerts: [] }
+      - { alertname: QuorateCommandsFail, eval_time: 20m, exp_alerts: [] }
 
   # Two servers report the same divergence until the third is rebuilt.
   - interval: 1m
@@ -159,7 +173,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.065536"}', values: "0+0x20" }
-      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.131072"}', values: "0+98x20" }
+      - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.131072"}', values: "0+98x30" }
       - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="0.262144"}', values: "0+100x20" }
       - { series: 'quorate_write_seconds_bucket{job="slow", instance="a", le="+Inf"}', values: "0+100x20" }
       - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="0.065536"}', values: "0+0x20" }
@@ -167,7 +181,7 @@ tests:
       - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="0.262144"}', values: "0+100x20" }
       - { series: 'quorate_write_seconds_bucket{job="well", instance="a", le="+Inf"}', values: "0+100x20" }
       - { series: 'quorate_command_seconds_bucket{job="slow", le="0.524288"}', values: "0+0x20" }
-      - { series: 'quorate_command_seconds_bucket{job="slow", le="1.048576"}', values: "0+98x20" }
+      - { series: 'quorate_command_seconds_bucket{job="slow", le="1.048576"}', values: "0+98x30" }
       - { series: 'quorate_command_seconds_bucket{job="slow", le="2.097152"}', values: "0+100x20" }
       - { series: 'quorate_command_seconds_bucket{job="slow", le="+Inf"}', values: "0+100x20" }
       - { series: 'quorate_command_seconds_bucket{job="well", le="0.524288"}', values: "0+0x20" }

@@ -84,11 +84,12 @@ groups:
           summary: "Replicas of group {{ $labels.group }} in {{ $labels.job }} diverged ({{ $labels.servers }}), starting in entries {{ $labels.entries }}"
           description: "Run `quorate verify` to identify the replicas and the next steps. Do not rebuild any replica until you know the cause."
 
+      # Clients retry the rejections of a failover, but each stays in the rate for 5m. `for` outlasts a rolling restart.
       - alert: QuorateCommandsFail
         expr: >-
           sum by (job) (rate(quorate_commands_total{outcome!="applied"}[5m]))
           / sum by (job) (rate(quorate_commands_total[5m])) > 0.01
-        for: 5m
+        for: 15m
         labels: { severity: page }
         annotations:
           summary: "{{ $value | humanizePercentage }} of commands to {{ $labels.job }} are failing"
