@@ -11,8 +11,12 @@ pub enum SocketOwner {
     Trusted,
     /// Any other user, with its ID.
     OtherUser(u32),
+    /// Another process with the ID that this user namespace gives to all unmapped users, this process's included.
+    Unmapped(u32),
     /// No socket on this machine matches the connection, for example because the kernel translates its addresses.
     NotFound,
+    /// The kernel lacks the lookup, or this process may not use it.
+    Unavailable,
     /// The operating system does not reveal the owners of sockets.
     Unsupported,
 }

@@ -135,8 +135,8 @@ impl ConnectionRefusal {
                 "the security modes do not match; use the same mode (shared secret or TLS) on all nodes"
             }
             Self::User => {
-                "without a secret or TLS, it serves only its own user and root; give both sides a secret, or \
-                 start it with `insecure`"
+                "without a secret or TLS, it serves only callers that it knows to be its own user or root; give \
+                 both sides a secret, or start it with `insecure`"
             }
             Self::Removed => "this node was removed from the cluster; stop it",
             Self::Predecessor => {

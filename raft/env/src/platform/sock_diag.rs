@@ -1,8 +1,9 @@
 //! Looks up the owner of a TCP socket with Linux's `sock_diag(7)`.
 
 use std::{
-    io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream},
+    path::PathBuf,
 };
 
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
@@ -25,17 +26,19 @@ const NO_COOKIE: [u8; 8] = [0xff; 8];
 /// A response without extensions takes about 120 bytes.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
+/// The default of `kernel.overflowuid`. Sandboxes may hide that setting.
+const DEFAULT_OVERFLOW_UID: u32 = 65_534;
+
 /// See [`of_peer`](crate::socket_owner::of_peer).
 pub(crate) fn peer_owner(stream: &TcpStream, listener: SocketAddr) -> io::Result<SocketOwner> {
     let error = match find_socket(stream.peer_addr()?, stream.local_addr()?) {
         // A closed socket may no longer have an owner, and then reports root.
         Ok(peer) if peer.state != TCP_ESTABLISHED => return Err(io::ErrorKind::ConnectionAborted.into()),
-        Ok(peer) if peer.uid == 0 || peer.uid == geteuid().as_raw() => return Ok(SocketOwner::Trusted),
-        Ok(peer) => return Ok(SocketOwner::OtherUser(peer.uid)),
+        Ok(peer) => return owner_of(&peer),
         Err(error) => error,
     };
     if !is_supported(listener)? {
-        return Ok(SocketOwner::Unsupported);
+        return Ok(SocketOwner::Unavailable);
     }
     if error.kind() != io::ErrorKind::NotFound {
         return Err(error);
@@ -43,6 +46,39 @@ pub(crate) fn peer_owner(stream: &TcpStream, listener: SocketAddr) -> io::Result
     // A reset also removes the peer's socket, and makes this call fail.
     stream.peer_addr()?;
     Ok(SocketOwner::NotFound)
+}
+
+fn owner_of(socket: &InetResponseHeader) -> io::Result<SocketOwner> {
+    if socket.uid != 0 && socket.uid != geteuid().as_raw() {
+        return Ok(SocketOwner::OtherUser(socket.uid));
+    }
+    if socket.uid == overflow_uid() && has_unmapped_users()? && !is_open_in_this_process(socket.inode)? {
+        return Ok(SocketOwner::Unmapped(socket.uid));
+    }
+    Ok(SocketOwner::Trusted)
+}
+
+/// Returns the ID under which unmapped users appear in a user namespace. See `user_namespaces(7)`.
+fn overflow_uid() -> u32 {
+    let setting = fs::read_to_string("/proc/sys/kernel/overflowuid").unwrap_or_default();
+    setting.trim().parse().unwrap_or(DEFAULT_OVERFLOW_UID)
+}
+
+fn has_unmapped_users() -> io::Result<bool> {
+    let map = match fs::read_to_string("/proc/self/uid_map") {
+        // A kernel without user namespaces has no such file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        map => map?,
+    };
+    // The third column of each line is the length of a range. The greatest ID is never mapped.
+    let lengths = map.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
+    Ok(lengths.sum::<u64>() < u32::MAX.into())
+}
+
+fn is_open_in_this_process(socket_inode: u32) -> io::Result<bool> {
+    let socket = PathBuf::from(format!("socket:[{socket_inode}]"));
+    let mut descriptors = fs::read_dir("/proc/self/fd")?.flatten();
+    Ok(descriptors.any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|target| target == socket)))
 }
 
 /// Returns whether the lookup works at all. A kernel without it returns the same error as for a missing socket, so this

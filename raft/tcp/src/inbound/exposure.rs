@@ -1,6 +1,6 @@
 //! Checks whether a transport is unsafely exposed, to other machines or to other users of this one.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Once};
 
 use slog::{Logger, warn};
 
@@ -47,6 +47,13 @@ pub(crate) fn check_user(shared: &Shared, socket: &Socket) -> Result<(), Connect
     }
     let caller = match socket_owner::of_peer(socket, shared.local_address)? {
         SocketOwner::Trusted | SocketOwner::Unsupported => return Ok(()),
+        SocketOwner::Unavailable => {
+            warn_of_unchecked_users(&shared.logger);
+            return Ok(());
+        }
+        SocketOwner::Unmapped(user) => {
+            format!("user {user}, which may be anyone outside this user namespace")
+        }
         SocketOwner::OtherUser(user) => format!("user {user}"),
         SocketOwner::NotFound => "an unknown user".to_owned(),
     };
@@ -54,6 +61,18 @@ pub(crate) fn check_user(shared: &Shared, socket: &Socket) -> Result<(), Connect
         "the peer runs as {caller}, but without a secret or TLS, this node serves only its own user and root; to \
          admit the peer, give both sides a secret, or start this node with `insecure`"
     )))
+}
+
+/// Warns once per process, because the cause is the same for all its transports.
+fn warn_of_unchecked_users(logger: &Logger) {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        warn!(
+            logger,
+            "every user of this machine can read and change all data, because `sock_diag` is unavailable to \
+             identify callers; configure a secret or TLS, or accept the risk with `insecure`"
+        );
+    });
 }
 
 #[cfg(test)]

@@ -1,25 +1,29 @@
 //! Tests which users of the machine an unsecured server serves. Only root can act as another user, so the tests that
-//! need one do nothing without root.
+//! need one are ignored by default. `.ci/other-users` runs them.
 
 use std::{
-    io,
+    collections::BTreeMap,
+    env,
+    io::{self, BufRead as _, BufReader, Read as _},
     net::{Shutdown, TcpListener, TcpStream},
     os::unix::fs::fchown,
+    process::{self, Stdio},
     thread,
 };
 
-use quorate::{Client, Server, admin::Admin, client::CallError};
+use quorate::{Client, Server, TestCluster, admin::Admin, client::CallError};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
+};
 
+use super::guest::in_own_process;
 use crate::support::*;
 
 const OTHER_USER: u32 = 12_345;
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 /// Runs `action` with an address that forwards to `target`, through sockets that belong to another user.
 fn as_other_user(target: &str, action: impl FnOnce(&str)) {
+    assert!(rustix::process::geteuid().is_root(), "this test must run as root");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let target = target.to_owned();
@@ -58,8 +62,8 @@ fn spellings(address: &str) -> Vec<String> {
     ips.iter().map(|ip| format!("{ip}:{port}")).collect()
 }
 
-#[test]
-fn unsecured_server_serves_only_its_own_user() {
+/// Calls `check` with each way to dial an unsecured server, on each kind of loopback address.
+fn on_unsecured_servers(check: fn(&str)) {
     thread::scope(|scope| {
         for ip in loopback_ips() {
             scope.spawn(move || {
@@ -68,15 +72,16 @@ fn unsecured_server_serves_only_its_own_user() {
                 let server = start_one(builder.logger(quorate::logging::discard()));
                 let address = server.addresses().remove(0).1.unwrap();
                 for address in spellings(&address) {
-                    Client::<Words>::new([&address]).with_timeout(timeout()).call(add("own")).unwrap();
-                    if is_root() {
-                        as_other_user(&address, expect_refusal);
-                    }
+                    check(&address);
                 }
                 assert_eq!(server.query(count("other")), Ok(0));
             });
         }
     });
+}
+
+fn expect_service(address: &str) {
+    Client::<Words>::new([address]).with_timeout(timeout()).call(add("own")).unwrap();
 }
 
 fn expect_refusal(address: &str) {
@@ -91,10 +96,19 @@ fn expect_refusal(address: &str) {
 }
 
 #[test]
+fn unsecured_server_serves_its_own_user() {
+    on_unsecured_servers(expect_service);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn unsecured_server_serves_only_its_own_user() {
+    on_unsecured_servers(|address| as_other_user(address, expect_refusal));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
 fn secret_or_insecure_admits_another_user() {
-    if !is_root() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let [address] = real_addresses();
     let builder = || Server::builder(directory.path()).listen(&address).logger(log::to_trace());
@@ -105,4 +119,75 @@ fn secret_or_insecure_admits_another_user() {
     drop(server);
     let _server = start_one(builder().secret(secret()));
     as_other_user(&address, |address| assert_eq!(client::<Words>(&[address]).call(add("other")), Ok(2)));
+}
+
+/// Set in the process that runs inside the user namespace.
+const IN_NAMESPACE: &str = "QUORATE_TEST_IN_NAMESPACE";
+
+/// Runs a default, an `insecure` and a secured server until stdin is closed, and prints their addresses.
+fn serve_in_namespace() {
+    assert_eq!(rustix::process::geteuid().as_raw(), 65_534);
+    let cluster = TestCluster::start(3, Words::default()).unwrap();
+    assert_eq!(cluster.client().with_timeout(timeout()).call(add("own")), Ok(1));
+    let data = tempfile::tempdir().unwrap();
+    let builder =
+        |name| Server::builder(data.path().join(name)).listen("127.0.0.1:0").logger(log::to_trace());
+    let insecure = start_one(builder("insecure").insecure());
+    let secured = start_one(builder("secured").secret(secret()));
+    let addresses = [cluster.server(0), &insecure, &secured].map(|server| server.address().unwrap());
+    println!("\nlistening {}", addresses.join(" "));
+    io::stdin().read_to_end(&mut Vec::new()).unwrap();
+}
+
+/// In a user namespace, all unmapped users appear as 65534.
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_with_the_overflow_id_serves_only_its_own_process() {
+    if env::var_os(IN_NAMESPACE).is_some() {
+        return serve_in_namespace();
+    }
+    let name = thread::current().name().unwrap().to_owned();
+    let mut unshare = process::Command::new("unshare");
+    unshare.arg("--map-user=65534").arg(env::current_exe().unwrap()).env(IN_NAMESPACE, "1");
+    unshare.args([&name, "--exact", "--ignored", "--nocapture"]);
+    let mut child = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let line = lines.find(|line| line.starts_with("listening")).expect("the servers did not start");
+    let words: Vec<_> = line.split(' ').collect();
+
+    as_other_user(words[1], |address| {
+        let result = Client::<Words>::new([address]).with_timeout(timeout()).call(add("other"));
+        assert!(matches!(result, Err(CallError::Unauthenticated(_))), "{result:?}");
+    });
+    expect_service(words[2]);
+    assert_eq!(client::<Words>(&[words[3]]).call(add("own")), Ok(1));
+    drop(child.stdin.take());
+    assert!(child.wait().unwrap().success());
+}
+
+/// Makes netlink sockets unavailable to this thread and the threads that it starts.
+fn disable_netlink() {
+    let family = libc::AF_NETLINK.try_into().unwrap();
+    let is_netlink = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, family).unwrap();
+    let rules = BTreeMap::from([(libc::SYS_socket, vec![SeccompRule::new(vec![is_netlink]).unwrap()])]);
+    let fail = SeccompAction::Errno(libc::EAFNOSUPPORT.cast_unsigned());
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, fail, env::consts::ARCH.try_into().unwrap());
+    seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+}
+
+#[test]
+fn server_that_cannot_look_up_users_warns_once() {
+    in_own_process(|| {
+        disable_netlink();
+        let directory = tempfile::tempdir().unwrap();
+        let server =
+            start_one(Server::builder(directory.path()).listen("127.0.0.1:0").logger(log::to_trace()));
+        for _ in 0..3 {
+            expect_service(&server.address().unwrap());
+        }
+        let mut warnings = server.server_status().events;
+        warnings.retain(|event| event.text.contains("every user of this machine"));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert_contains(&warnings[0].text, "a secret");
+    });
 }
