@@ -33,7 +33,8 @@ const GROUPS: u32 = 10_000;
 const ENTRIES_PER_GROUP: u64 = 368;
 
 fn main() {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    // Cargo appends `--bench`.
+    let arguments: Vec<_> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["write-and-die", directory] => write_and_die(Path::new(directory)),
         ["reopen", directory] => reopen(Path::new(directory)),

@@ -96,3 +96,33 @@ fn server_that_was_taken_over_returns_and_hands_over_its_group() {
             .unwrap();
     });
 }
+
+/// Follows the guide: all servers have the same configuration, at every start.
+#[test]
+fn take_over_may_be_passed_to_every_server() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let builder = |address: &String| server::<Words>(address).cluster(&addresses).take_over();
+        let start_all = || start(addresses.each_ref().map(builder)).map(Result::unwrap);
+        assert_eq!(start_all()[0].call(add("a")), Ok(1));
+
+        let [first, second, third] = start_all();
+        assert_eq!(third.call(add("a")), Ok(2));
+        drop(third);
+        lose_directory(&directory(&addresses[2]));
+        let replacement = start_one(builder(&addresses[2]));
+        first.admin().promote(&addresses[2]).wait(TIMEOUT).unwrap();
+        assert_eq!(replacement.call(add("a")), Ok(3));
+
+        // A majority without data neither outvotes the survivor nor creates a new cluster.
+        drop((second, replacement));
+        let lost = [&addresses[1], &addresses[2]];
+        for address in lost {
+            lose_directory(&directory(address));
+            sleep(SECOND);
+        }
+        for started in start(lost.map(|address| builder(address).timeout(30 * SECOND))) {
+            assert!(matches!(started, Err(ServerError::TimedOut { .. })), "{started:?}");
+        }
+    });
+}
