@@ -16,8 +16,6 @@ mod progress;
 mod reporter;
 mod watchdog;
 
-pub(crate) use self::{
-    event_log::EventLog,
-    reporter::{Observation, Reporter},
-    watchdog::Watchdog,
-};
+#[cfg(feature = "dashboard")]
+pub(crate) use self::reporter::Observation;
+pub(crate) use self::{event_log::EventLog, reporter::Reporter, watchdog::Watchdog};
