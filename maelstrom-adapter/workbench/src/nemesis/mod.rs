@@ -168,7 +168,7 @@ impl Nemesis {
     /// Returns the delay from injecting or healing `fault` to the schedule's next step. For `None`, returns
     /// the delay until the next fault starts.
     // Deviation: Maelstrom picks a delay between zero and twice the interval. Our range has the same mean,
-    // but no fault is too brief to matter.
+    // but a smaller maximum, so that a short run has faults.
     fn pause(&mut self, fault: Option<&Fault>) -> Duration {
         let is_short = fault.is_some_and(|fault| match self.fault_mode {
             // A short delay kills a node during startup, or restarts it before its peers notice that it was

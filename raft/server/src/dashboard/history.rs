@@ -2,7 +2,13 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::{admin::ClusterStatus, cluster::monitoring::Observation, node::Durations, util::millis};
+use crate::{
+    NodeId,
+    admin::{ClusterStatus, ServerStatus},
+    cluster::monitoring::Observation,
+    node::Durations,
+    util::millis,
+};
 
 /// The minimum interval between points.
 const STEP: Duration = Duration::from_secs(5);
@@ -31,8 +37,8 @@ impl History {
         if now.at < before.at + STEP {
             return;
         }
-        let is_known = are_comparable(&before.status, &now.status);
-        let values = if is_known { activity(before, &now) } else { [None; 4] };
+        let values =
+            if are_counts_complete(&before.status, &now.status) { activity(before, &now) } else { [None; 4] };
         self.points.retain(|(end, _)| end.abs_diff(clock_ms) < HOUR_MS);
         self.points.push_back((clock_ms, values));
         self.last = Some(now);
@@ -40,21 +46,33 @@ impl History {
 }
 
 /// Returns whether the difference between two statuses' counters covers the activity between them. A server that stops
-/// or restarts takes its counts with it, and an unreachable leader hides its own.
-fn are_comparable(before: &ClusterStatus, now: &ClusterStatus) -> bool {
-    let mut pairs = before.servers.values().zip(now.servers.values());
+/// or restarts takes its counts with it, and an unreachable leader hides its own. Idle servers do not matter.
+fn are_counts_complete(before: &ClusterStatus, now: &ClusterStatus) -> bool {
+    let is_idle = |server: &ServerStatus| server.totals.commands == 0 && server.totals.queries == 0;
+    let mut all = before.servers.values().chain(now.servers.values());
     now.leader.is_some()
-        && before.servers.keys().eq(now.servers.keys())
-        // Servers do not respond at the same moment of each collection, so allow for less than a full step.
-        && pairs.all(|(earlier, later)| later.uptime_ms >= earlier.uptime_ms + millis(STEP / 2))
+        && all.all(|server| is_idle(server) || same_process(server.id, before, now).is_some())
 }
 
-/// Returns the values of a [`Point`], given two comparable statuses.
+/// Returns both statuses of a server, if it has responded twice without a restart in between.
+fn same_process<'a>(
+    id: NodeId,
+    before: &'a ClusterStatus,
+    now: &'a ClusterStatus,
+) -> Option<[&'a ServerStatus; 2]> {
+    let earlier = before.servers.get(&id)?;
+    let later = now.servers.get(&id)?;
+    // Servers do not respond at the same moment of each collection, so allow for less than a full step.
+    (later.uptime_ms >= earlier.uptime_ms + millis(STEP / 2)).then_some([earlier, later])
+}
+
+/// Returns the values of a [`Point`].
 fn activity(before: &Observation, now: &Observation) -> [Option<f64>; 4] {
     let mut commands = 0;
     let mut queries = 0;
     let mut times = Durations::default();
-    for (earlier, later) in before.status.servers.values().zip(now.status.servers.values()) {
+    for id in now.status.servers.keys() {
+        let Some([earlier, later]) = same_process(*id, &before.status, &now.status) else { continue };
         commands += later.totals.commands.saturating_sub(earlier.totals.commands);
         queries += later.totals.queries.saturating_sub(earlier.totals.queries);
         let buckets = later.totals.command_times.since(&earlier.totals.command_times).buckets;
@@ -75,7 +93,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{NodeId, admin::ServerStatus, env::Instant};
+    use crate::env::Instant;
 
     /// The step, the leader, and each responding server's ID, uptime in seconds and command count.
     type Sample<'a> = (u32, u64, &'a [(u64, u64, u64)]);
@@ -86,7 +104,8 @@ mod tests {
         for &(step, leader, servers) in samples {
             let mut status = ClusterStatus::default();
             for &(id, uptime, commands) in servers {
-                let mut server = ServerStatus { uptime_ms: 1_000 * uptime, ..ServerStatus::default() };
+                let mut server =
+                    ServerStatus { id: NodeId(id), uptime_ms: 1_000 * uptime, ..ServerStatus::default() };
                 server.totals.commands = commands;
                 status.servers.insert(NodeId(id), server);
                 if id == leader {
@@ -115,6 +134,17 @@ mod tests {
             (5, 1, &[(2, 6, 5)]),
         ]);
         assert_eq!(rates, [Some(10.0), None, Some(10.0), None, None]);
+    }
+
+    #[test]
+    fn restarts_of_an_idle_follower_leave_no_gap() {
+        let rates = rates(&[
+            (0, 1, &[(1, 10, 0), (2, 10, 0)]),
+            (1, 1, &[(1, 15, 50)]),
+            (2, 1, &[(1, 20, 100), (2, 4, 0)]),
+            (3, 1, &[(1, 25, 150), (2, 1, 0)]),
+        ]);
+        assert_eq!(rates, [Some(10.0); 3]);
     }
 
     #[test]

@@ -72,8 +72,8 @@ pub(super) struct CurrentServer<'a> {
     pub(super) liveness: Liveness,
     /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
-    /// Whether this server has answered a probe that followed those commands, which proves that they have arrived.
-    pub(super) has_received_commands: bool,
+    /// Whether commands are pending on this server, and it answers the probes that follow them in time.
+    pub(super) is_receiving_commands: bool,
     /// Whether this server has [lost](LeaderContact::Lost) its leader, and watches are waiting for changes there.
     pub(super) has_stuck_watches: bool,
 }
@@ -182,13 +182,13 @@ impl Observation<'_> {
         if saves_a_hop || is_lost { Some(Switch::Replica) } else { None }
     }
 
-    /// Returns whether the response of another address confirms that the current server leads, and the path to it works.
+    /// Returns whether the response of another address confirms that the current server leads, and commands reach it.
     /// Any switch would then only send the same leader a copy of each slow command.
     fn is_current_the_leader(&self) -> bool {
         let Some(current) = self.current else { return false };
         let is_confirmed = current.leads_as.is_some() && current.leads_as == self.topology.leader.as_deref();
-        let is_congested = current.has_stuck_commands && !current.has_received_commands;
-        current.address != self.source && is_confirmed && current.liveness == Liveness::Alive && !is_congested
+        let is_working = current.liveness == Liveness::Alive && current.is_receiving_commands;
+        current.address != self.source && is_confirmed && is_working
     }
 
     /// Returns whether the probed server might forward commands to a server other than `current`.

@@ -27,7 +27,6 @@ pub(super) struct Probe {
     pub(super) connection: Arc<Connection>,
     /// `None` if the group's ID was unknown. The probe then asks about the main group.
     pub(super) group: Option<GroupId>,
-    pub(super) sent_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,13 +35,15 @@ pub(super) enum ProbeKind {
     Immediate,
     /// The server responds once it knows a leader: `GroupRequest::AwaitLeader`.
     LongPoll,
+    /// Like `Immediate`, but only shows that the server has received the earlier requests. It causes no failover.
+    Receipt,
 }
 
 impl Probe {
     pub(super) fn request(&self) -> Request {
         let group = self.group.unwrap_or(GroupId::MAIN);
         match self.kind {
-            ProbeKind::Immediate => rpc::GetTopology(group).into(),
+            ProbeKind::Immediate | ProbeKind::Receipt => rpc::GetTopology(group).into(),
             ProbeKind::LongPoll => rpc::AwaitLeader(group).into(),
         }
     }

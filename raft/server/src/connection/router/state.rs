@@ -101,7 +101,7 @@ struct Current {
     role: Option<ServerRole>,
     /// See [`CurrentServer::leads_as`].
     leads_as: Option<String>,
-    /// When the last probe that this server has answered was sent.
+    /// When the unanswered [receipt probe](ProbeKind::Receipt) was sent.
     probed_at: Option<Instant>,
     leader_contact: LeaderContact,
     /// Time of the server's last response.
@@ -274,13 +274,14 @@ impl RouterState {
                 self.probe(address, ProbeKind::LongPoll, Attempt::Retry);
             }
         }
-        if let Some(current) = &self.current
+        if let Some(current) = &mut self.current
             && current.leads_as.is_some()
             && stalled.contains_key(&current.connection.address)
         {
             // Requests arrive in order, so the response tells a slow leader from a slow path to it.
+            current.probed_at.get_or_insert_with(Instant::now);
             let address = current.connection.address.clone();
-            self.probe(&address, ProbeKind::Immediate, Attempt::Retry);
+            self.probe(&address, ProbeKind::Receipt, Attempt::Retry);
         }
         if let Some(current) = &self.current
             && current.leader_contact != LeaderContact::Assumed
@@ -309,12 +310,7 @@ impl RouterState {
     fn probe(&mut self, address: &str, kind: ProbeKind, attempt: Attempt) {
         let is_new = self.probing.insert((kind, address.to_owned()));
         if is_new {
-            let probe = Probe {
-                kind,
-                connection: self.pool.to(address),
-                group: self.target.id(),
-                sent_at: Instant::now(),
-            };
+            let probe = Probe { kind, connection: self.pool.to(address), group: self.target.id() };
             self.actions.push(Action::Probe(probe, attempt));
         }
     }
@@ -322,6 +318,12 @@ impl RouterState {
     pub(super) fn on_probe(&mut self, probe: &Probe, outcome: Result<Topology, RpcError>) {
         let source = &probe.connection;
         self.probing.remove(&(probe.kind, source.address.clone()));
+        if probe.kind == ProbeKind::Receipt {
+            if let Some(current) = self.current_if(source) {
+                current.probed_at = None;
+            }
+            return;
+        }
         let leads = outcome.as_ref().is_ok_and(|topology| topology.leads);
         match outcome {
             Ok(topology) => {
@@ -346,7 +348,6 @@ impl RouterState {
         }
         if is_about_target {
             if let Some(current) = self.current_if(&probe.connection) {
-                current.probed_at = current.probed_at.max(Some(probe.sent_at));
                 current.leader_contact.update(&topology, probe.kind == ProbeKind::LongPoll);
             }
             self.fail_over(&probe.connection, topology);
@@ -430,20 +431,16 @@ impl RouterState {
         let current = self.current.as_ref()?;
         // The limit doubles with each reroute, because the commands themselves may be slow.
         let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
-        let is_stuck = |request: &&InFlight| {
-            request.is_command
-                && self.is_current(&request.connection)
-                && request.expected_at.elapsed() >= limit
-        };
-        let last_stuck = self.in_flight.values().filter(is_stuck).map(|request| request.expected_at).max();
+        let commands = self.in_flight.values().filter(|it| it.is_command && self.is_current(&it.connection));
+        let oldest_command = commands.map(|command| command.expected_at.elapsed()).max();
+        let is_congested = current.probed_at.is_some_and(|at| at.elapsed() >= PONG_INTERVAL);
         Some(CurrentServer {
             address: &current.connection.address,
             role: current.role,
             leads_as: current.leads_as.as_deref(),
             liveness: current.connection.liveness(),
-            has_stuck_commands: !current.has_responded_within(limit) && last_stuck.is_some(),
-            // A probe may overtake a command that is sent at the same time, but not one that is overdue.
-            has_received_commands: last_stuck.map(|sent_at| sent_at + PONG_INTERVAL) <= current.probed_at,
+            has_stuck_commands: !current.has_responded_within(limit) && oldest_command >= Some(limit),
+            is_receiving_commands: oldest_command.is_some() && !is_congested,
             has_stuck_watches: current.leader_contact == LeaderContact::Lost
                 && self.has_watches(&current.connection),
         })

@@ -59,6 +59,20 @@ fn command_leaves_a_congested_proxy() {
         let client = client::<Words>(&[proxy(50 * MILLISECOND)]);
         assert_eq!(client.call(add("a")), Ok(1));
         // The proxy would need 15 seconds.
-        takes_ms(0..2_000, || assert_eq!(client.call(add(&"x".repeat(300_000))), Ok(1)));
+        takes_ms(0..1_000, || assert_eq!(client.call(add(&"x".repeat(300_000))), Ok(1)));
+        // The proxy's late responses do not attract the client again.
+        sleep(20 * SECOND);
+        takes_ms(0..100, || assert_eq!(client.call(add(&"y".repeat(300_000))), Ok(1)));
+    });
+}
+
+#[test]
+fn reads_leave_a_slow_proxy() {
+    simulate(|| {
+        let _server = single_server();
+        let client = client::<Words>(&[proxy(2 * MILLISECOND)]);
+        let large = || assert_eq!(client.query(count(&"x".repeat(300_000))), Ok(0));
+        takes_ms(600..1_000, large);
+        takes_ms(0..100, large);
     });
 }
