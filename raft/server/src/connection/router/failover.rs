@@ -9,7 +9,8 @@
 //!   In-flight reads are not moved, because they may just be slow.
 //! - The client may be unable to reach the leader, or its proxy may be congested. After a longer delay,
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
-//! - Commands stay on a leader that is known to have received them, even if it has several addresses.
+//! - Commands stay on a leader that is known to have received them, even if it has several addresses. If
+//!   another of them responds before that is known, it is the faster path, and the client moves there.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
 //! A server that is partitioned from the majority still responds, and serves watches that need no leader, but they see
@@ -67,13 +68,12 @@ pub(super) struct CurrentServer<'a> {
     pub(super) address: &'a str,
     /// `None` until the server responds to a probe.
     pub(super) role: Option<ServerRole>,
-    /// The server's advertised address, if it has reported that it leads. Behind a proxy, this differs from `address`.
+    /// The server's advertised address, if a [receipt](super::probe::ProbeKind::Receipt) shows that it leads and has the
+    /// stalled requests. Behind a proxy, this differs from `address`.
     pub(super) leads_as: Option<&'a str>,
     pub(super) liveness: Liveness,
     /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
-    /// Whether commands are pending on this server, and it answers the probes that follow them in time.
-    pub(super) is_receiving_commands: bool,
     /// Whether this server has [lost](LeaderContact::Lost) its leader, and watches are waiting for changes there.
     pub(super) has_stuck_watches: bool,
 }
@@ -161,7 +161,7 @@ impl Observation<'_> {
 
     fn switch(&self) -> Option<Switch> {
         let prefers_leader = self.preference == Preference::Leader;
-        if self.is_current_the_leader() {
+        if self.confirms_current_leader() {
             return None;
         }
         if prefers_leader && self.topology.leads {
@@ -182,13 +182,11 @@ impl Observation<'_> {
         if saves_a_hop || is_lost { Some(Switch::Replica) } else { None }
     }
 
-    /// Returns whether the response of another address confirms that the current server leads, and commands reach it.
-    /// Any switch would then only send the same leader a copy of each slow command.
-    fn is_current_the_leader(&self) -> bool {
-        let Some(current) = self.current else { return false };
-        let is_confirmed = current.leads_as.is_some() && current.leads_as == self.topology.leader.as_deref();
-        let is_working = current.liveness == Liveness::Alive && current.is_receiving_commands;
-        current.address != self.source && is_confirmed && is_working
+    /// Returns whether another address names the leader that already has the stalled requests. Any switch would then only
+    /// send that leader a copy of each command.
+    fn confirms_current_leader(&self) -> bool {
+        let Some(CurrentServer { address, leads_as: Some(leader), .. }) = self.current else { return false };
+        address != self.source && self.topology.leader.as_deref() == Some(leader)
     }
 
     /// Returns whether the probed server might forward commands to a server other than `current`.

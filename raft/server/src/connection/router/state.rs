@@ -101,8 +101,6 @@ struct Current {
     role: Option<ServerRole>,
     /// See [`CurrentServer::leads_as`].
     leads_as: Option<String>,
-    /// When the unanswered [receipt probe](ProbeKind::Receipt) was sent.
-    probed_at: Option<Instant>,
     leader_contact: LeaderContact,
     /// Time of the server's last response.
     responded_at: Option<Instant>,
@@ -268,20 +266,12 @@ impl RouterState {
                 || self.is_current(&request.connection)
                 || request.connection.liveness() != Liveness::Alive
         });
+        self.request_receipt(&stalled);
         if !stalled.is_empty() {
             for address in self.candidates().iter().filter(|address| !stalled.contains_key(*address)) {
                 self.probe(address, ProbeKind::Immediate, Attempt::Retry);
                 self.probe(address, ProbeKind::LongPoll, Attempt::Retry);
             }
-        }
-        if let Some(current) = &mut self.current
-            && current.leads_as.is_some()
-            && stalled.contains_key(&current.connection.address)
-        {
-            // Requests arrive in order, so the response tells a slow leader from a slow path to it.
-            current.probed_at.get_or_insert_with(Instant::now);
-            let address = current.connection.address.clone();
-            self.probe(&address, ProbeKind::Receipt, Attempt::Retry);
         }
         if let Some(current) = &self.current
             && current.leader_contact != LeaderContact::Assumed
@@ -291,6 +281,19 @@ impl RouterState {
             self.probe(&address, ProbeKind::LongPoll, Attempt::Retry);
         }
         self.actions.push(Action::StartStallTimer);
+    }
+
+    /// Probes the current leader if it has stalled. Requests arrive in order, so the response tells a slow leader from a
+    /// slow path to it.
+    fn request_receipt(&mut self, stalled: &BTreeMap<String, Arc<Connection>>) {
+        let Some(current) = &mut self.current else { return };
+        let address = current.connection.address.clone();
+        if self.probing.contains(&(ProbeKind::Receipt, address.clone())) {
+            // The last receipt is overdue.
+            current.leads_as = None;
+        } else if current.role == Some(ServerRole::Leader) && stalled.contains_key(&address) {
+            self.probe(&address, ProbeKind::Receipt, Attempt::Retry);
+        }
     }
 
     fn has_watches(&self, connection: &Arc<Connection>) -> bool {
@@ -320,7 +323,10 @@ impl RouterState {
         self.probing.remove(&(probe.kind, source.address.clone()));
         if probe.kind == ProbeKind::Receipt {
             if let Some(current) = self.current_if(source) {
-                current.probed_at = None;
+                current.leads_as = match outcome {
+                    Ok(Topology { leads: true, leader, .. }) => leader,
+                    Ok(_) | Err(_) => None,
+                };
             }
             return;
         }
@@ -378,7 +384,6 @@ impl RouterState {
         }
         if let Some(current) = self.current_if(source) {
             current.role = Some(ServerRole::of(&topology));
-            current.leads_as = if topology.leads { topology.leader } else { None };
         }
         self.replicas = topology.replicas;
         for address in &failover.lost {
@@ -419,7 +424,6 @@ impl RouterState {
                 connection: Arc::clone(connection),
                 role: None,
                 leads_as: None,
-                probed_at: None,
                 leader_contact: LeaderContact::Assumed,
                 responded_at: None,
                 busy_since: None,
@@ -431,16 +435,17 @@ impl RouterState {
         let current = self.current.as_ref()?;
         // The limit doubles with each reroute, because the commands themselves may be slow.
         let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
-        let commands = self.in_flight.values().filter(|it| it.is_command && self.is_current(&it.connection));
-        let oldest_command = commands.map(|command| command.expected_at.elapsed()).max();
-        let is_congested = current.probed_at.is_some_and(|at| at.elapsed() >= PONG_INTERVAL);
+        let is_stuck = |request: &InFlight| {
+            request.is_command
+                && self.is_current(&request.connection)
+                && request.expected_at.elapsed() >= limit
+        };
         Some(CurrentServer {
             address: &current.connection.address,
             role: current.role,
             leads_as: current.leads_as.as_deref(),
             liveness: current.connection.liveness(),
-            has_stuck_commands: !current.has_responded_within(limit) && oldest_command >= Some(limit),
-            is_receiving_commands: oldest_command.is_some() && !is_congested,
+            has_stuck_commands: !current.has_responded_within(limit) && self.in_flight.values().any(is_stuck),
             has_stuck_watches: current.leader_contact == LeaderContact::Lost
                 && self.has_watches(&current.connection),
         })
@@ -459,6 +464,7 @@ impl RouterState {
         if let Some(current) = self.current_if(source) {
             let now = Instant::now();
             current.responded_at = Some(now);
+            current.leads_as = None;
             current.busy_since = if is_busy && is_read { current.busy_since.or(Some(now)) } else { None };
             if current.busy_since.is_some_and(|since| now >= since + STALL_TIMEOUT) {
                 problem = Some(ServerProblem::Rejected("server is busy"));

@@ -76,3 +76,15 @@ fn reads_leave_a_slow_proxy() {
         takes_ms(0..100, large);
     });
 }
+
+#[test]
+fn commands_leave_a_proxy_that_delays_each_only_briefly() {
+    simulate(|| {
+        let _server = single_server();
+        let client = client::<Words>(&[proxy(4 * MILLISECOND)]);
+        let large = || client.call(add(&"x".repeat(100_000))).unwrap();
+        large();
+        // The proxy would need 400 ms for each.
+        takes_ms(0..600, || assert!((2..=10).all(|count| large() == count)));
+    });
+}

@@ -7,8 +7,8 @@ use super::*;
 ///
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
 /// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
-/// there without a leader. `leads_as` is the address that it advertises, and `received` says that pending commands
-/// reach it. `old` is a previous server that still has requests in flight.
+/// there without a leader. `leads_as` is the leader's address in its receipt. `old` is a
+/// previous server that still has requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -51,14 +51,10 @@ const CASES: &str = "
     first  | follows c     | a follower alive                |
     first  | follows c     | a follower alive isolated       | switch Majority
     first  | leads         | a follower alive isolated       | switch Majority
-    leader | follows c     | a leader alive stuck received leads_as=c  |
-    leader | follows c     | a leader alive stuck leads_as=c           | switch Reroute, commands leave a, probe c
-    leader | follows c     | a leader alive stuck received leads_as=d  | switch Reroute, commands leave a, probe c
-    leader | follows c     | a leader silent stuck received leads_as=c | switch Reroute, all leave a, probe c
-    leader | leads         | a leader alive stalled leads_as=b         | switch Leader, commands leave a
-    leader | leads         | a leader alive stuck received leads_as=b  |
-    leader | leads         | a leader alive stuck leads_as=b           | switch Leader, commands leave a
-    leader | leads         | a leader silent stalled leads_as=b        | switch Leader, all leave a
+    leader | follows c     | a leader alive stuck leads_as=c |
+    leader | follows c     | a leader alive stuck leads_as=d | switch Reroute, commands leave a, probe c
+    leader | leads         | a leader alive stuck leads_as=b |
+    leader | leads         | a leader alive stuck leads_as=c | switch Leader, commands leave a
 ";
 
 fn topology(says: &str) -> Topology {
@@ -102,15 +98,8 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
         let role = Some(role(its_role));
         let has_stuck_watches = words.contains(&"isolated");
         let leads_as = value_of("leads_as=");
-        current = Some(CurrentServer {
-            address,
-            role,
-            leads_as,
-            liveness,
-            has_stuck_commands,
-            is_receiving_commands: words.contains(&"received"),
-            has_stuck_watches,
-        });
+        current =
+            Some(CurrentServer { address, role, leads_as, liveness, has_stuck_commands, has_stuck_watches });
         if has_stuck_commands || words.contains(&"stalled") {
             stalled.push((address, liveness));
         }
