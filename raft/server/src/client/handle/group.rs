@@ -276,10 +276,9 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not block. Up to 1,024 reads can be in flight, and the rest are
     /// queued locally.
     pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
-        match state::encode_query(query.borrow()) {
-            Ok(query) => self.reader().query::<S>(query),
-            Err(error) => Pending::new(CallError::Encoding(error)),
-        }
+        self.reader()
+            .query::<S>(query.borrow())
+            .unwrap_or_else(|error| Pending::new(CallError::Encoding(error)))
     }
 
     /// Like [`query`](Self::query), but returns only when the answer differs from `seen`. This lets the

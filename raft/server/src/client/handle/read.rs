@@ -6,6 +6,7 @@
 
 use std::{
     future::poll_fn,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::Pin,
@@ -47,9 +48,13 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Sends an encoded query.
-    pub(super) fn query<S: State>(&self, query: Bytes) -> Pending<S::Answer> {
-        self.send(self.request::<S>(Read::Query(query)), |answer| decode(&bytes_in(answer)?))
+    /// Sends a query.
+    pub(super) fn query<S: State>(&self, query: &S::Query) -> Result<Pending<S::Answer>, EncodingError> {
+        let read = Read::Query(state::encode_query(query)?);
+        // The discriminant of a type other than an enum is unspecified, which can affect only the batching.
+        let variant = BuildHasherDefault::<DefaultHasher>::new().hash_one(mem::discriminant(query));
+        let request = ReadRequest { variant: Some(variant), ..self.request::<S>(read) };
+        Ok(self.send(request, |answer| decode(&bytes_in(answer)?)))
     }
 
     /// Waits until the answer to an encoded query differs from `seen`, as this client's answer type sees it.
@@ -111,6 +116,7 @@ impl Reader<'_> {
     fn request<S: State>(&self, read: Read) -> ReadRequest {
         ReadRequest {
             read,
+            variant: None,
             closure: None,
             decode_change: None,
             subscriber: None,

@@ -2,11 +2,11 @@
 //!
 //! Batching saves a round trip per query, but expensive queries cause head-of-line blocking. A client does not know a
 //! query's cost in advance, so it starts with one read per request, and doubles that while the latency stays about the
-//! same, as in TCP slow start. That says nothing about the cost of another [kind of query](is_same_kind).
+//! same, as in TCP slow start.
 
 use std::time::Duration;
 
-use crate::protocol::{BATCH_MAX, Read};
+use crate::protocol::BATCH_MAX;
 
 /// A request may take this much longer than the fastest, plus a quarter for the network's jitter.
 const SLACK: Duration = Duration::from_micros(500);
@@ -44,20 +44,6 @@ impl ReadAhead {
     }
 }
 
-/// Returns whether two reads are queries with the same enum variant. Queries without a named variant count as one kind.
-pub(super) fn is_same_kind(one: &Read, other: &Read) -> bool {
-    matches!((one, other), (Read::Query(one), Read::Query(other)) if variant(one) == variant(other))
-}
-
-/// Returns the name of a variant with fields, which CBOR encodes as the text key of a map with one entry.
-fn variant(query: &[u8]) -> Option<&[u8]> {
-    match query {
-        [_format, 0xa1, head @ 0x60..=0x77, rest @ ..] => rest.get(..usize::from(head - 0x60)),
-        [_format, 0xa1, 0x78, length, rest @ ..] => rest.get(..usize::from(*length)),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,34 +56,6 @@ mod tests {
             ahead.on_answered(Duration::from_micros(100) + per_read * size.min(max), size <= max);
             size
         })
-    }
-
-    #[test]
-    fn queries_differ_in_kind_by_their_variant() {
-        #[derive(serde::Serialize, serde::Deserialize)]
-        enum Query {
-            Get(u64),
-            Sum { from: u64 },
-            ListEverythingThatBeginsWith(String),
-            Dump,
-        }
-        let list = |prefix: &str| Query::ListEverythingThatBeginsWith(prefix.to_owned());
-        let kinds = [
-            [Query::Get(1), Query::Get(1_000)],
-            [Query::Sum { from: 1 }, Query::Sum { from: 2 }],
-            [list("a"), list("bc")],
-            [Query::Dump, Query::Dump],
-        ];
-        let read = |query| Read::Query(crate::state::encode_query(query).unwrap());
-        for (kind, [one, _]) in kinds.iter().enumerate() {
-            for (other_kind, [_, other]) in kinds.iter().enumerate() {
-                assert_eq!(
-                    is_same_kind(&read(one), &read(other)),
-                    kind == other_kind,
-                    "{kind} and {other_kind}"
-                );
-            }
-        }
     }
 
     #[test]

@@ -17,7 +17,6 @@ use bytes::Bytes;
 
 use super::{
     fifo::{Ended, FifoTable, Released},
-    read_ahead::is_same_kind,
     retry::Attempts,
 };
 use crate::{
@@ -368,17 +367,16 @@ impl ReadTable {
     fn add_held(&mut self, batch: &mut ReadBatch, fifos: &mut FifoTable) {
         let mut bytes: usize = batch.reads.iter().map(|(_, request)| request.read.size()).sum();
         for position in 0..batch.reads.len() {
-            let first = Arc::clone(&batch.reads[position].1);
-            let Some(fifo) = fifo_of(&first) else { continue };
+            let first = &batch.reads[position].1;
+            let Some(fifo) = fifo_of(first) else { continue };
+            // The cost of a query says nothing about other variants.
+            let variant = first.variant;
             for held in fifos.begin_read_ahead(fifo).take(BATCH_MAX - batch.reads.len()) {
                 let Some(QueuedRead { request, mode: Mode::Batched, .. }) = self.prepare_held(&held) else {
                     break;
                 };
                 bytes += request.read.size();
-                if request.options != batch.options
-                    || !is_same_kind(&first.read, &request.read)
-                    || bytes > BATCH_BYTES
-                {
+                if request.options != batch.options || request.variant != variant || bytes > BATCH_BYTES {
                     break;
                 }
                 batch.reads.push((held.number, Arc::clone(request)));

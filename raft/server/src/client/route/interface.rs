@@ -66,6 +66,8 @@ pub(crate) type DecodeChange = dyn Fn(&[u8]) -> Option<Answer> + Send + Sync;
 pub(crate) struct ReadRequest {
     /// For a read closure, this requests the entire state.
     pub(crate) read: Read,
+    /// For a query, a hash that is equal for all queries of its enum variant.
+    pub(crate) variant: Option<u64>,
     /// The reference is weak and the caller owns the closure, so that its captured values are never dropped on an
     /// internal client thread.
     pub(crate) closure: Option<Weak<Closure>>,

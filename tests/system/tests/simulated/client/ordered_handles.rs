@@ -177,3 +177,43 @@ fn background_read_does_not_delay_the_reads_before_it() {
         assert_eq!(slow.wait(TIMEOUT), Ok(0));
     });
 }
+
+#[test]
+fn slow_query_does_not_delay_those_of_another_variant() {
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Reports;
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(tag = "type")]
+    enum Query {
+        Length,
+        Report,
+    }
+
+    impl quorate::Replicated for Reports {
+        type Command = ();
+        type Reply = ();
+        type Query = Query;
+        type Answer = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, query: Query) {
+            if matches!(query, Query::Report) {
+                sleep(SECOND);
+            }
+        }
+    }
+
+    simulate(|| {
+        let _servers = cluster_on_machines::<Reports>(|builder| builder);
+        let ordered = client::<Reports>(&ON_MACHINES).ordered();
+        ordered.call(()).unwrap();
+        let cheap: Vec<_> = (0..40).map(|_| ordered.query_async(Query::Length)).collect();
+        let mut slow = ordered.query_async(Query::Report);
+        for mut read in cheap {
+            assert_eq!(read.wait(SECOND / 2), Ok(()));
+        }
+        assert_eq!(slow.wait(TIMEOUT), Ok(()));
+    });
+}

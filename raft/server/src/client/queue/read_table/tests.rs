@@ -31,6 +31,7 @@ impl Handle {
         self.fifos.push(FIFO, self.last, kind);
         let request = ReadRequest {
             read: Read::Query(Bytes::new()),
+            variant: Some(0),
             closure: None,
             decode_change: None,
             subscriber: None,
