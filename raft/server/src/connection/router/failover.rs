@@ -9,8 +9,8 @@
 //!   In-flight reads are not moved, because they may just be slow.
 //! - The client may be unable to reach the leader, or its proxy may be congested. After a longer delay,
 //!   commands therefore move to any other server that knows a leader, and that server forwards them.
-//! - Commands stay on a leader that is known to have received them, even if it has several addresses. If
-//!   another of them responds before that is known, it is the faster path, and the client moves there.
+//! - Commands do not move between the addresses of a leader that is known to have received them. They try a follower
+//!   once, because it may apply them sooner.
 //! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
 //! A server that is partitioned from the majority still responds, and serves watches that need no leader, but they see
@@ -59,6 +59,8 @@ pub(super) struct Observation<'a> {
     pub(super) current: Option<CurrentServer<'a>>,
     /// The server from which commands were last [rerouted](Switch::Reroute).
     pub(super) avoided: Option<&'a str>,
+    /// Whether commands were rerouted since the last fast response.
+    pub(super) has_rerouted: bool,
     /// The servers whose responses are overdue.
     pub(super) stalled: &'a [(&'a str, Liveness)],
 }
@@ -161,7 +163,7 @@ impl Observation<'_> {
 
     fn switch(&self) -> Option<Switch> {
         let prefers_leader = self.preference == Preference::Leader;
-        if self.confirms_current_leader() {
+        if self.confirms_current_leader() && (self.topology.leads || self.has_rerouted) {
             return None;
         }
         if prefers_leader && self.topology.leads {
@@ -182,8 +184,8 @@ impl Observation<'_> {
         if saves_a_hop || is_lost { Some(Switch::Replica) } else { None }
     }
 
-    /// Returns whether another address names the leader that already has the stalled requests. Any switch would then only
-    /// send that leader a copy of each command.
+    /// Returns whether another address names the leader that already has the stalled requests. A switch would then add a
+    /// copy of each command to the log.
     fn confirms_current_leader(&self) -> bool {
         let Some(CurrentServer { address, leads_as: Some(leader), .. }) = self.current else { return false };
         address != self.source && self.topology.leader.as_deref() == Some(leader)

@@ -371,6 +371,7 @@ impl RouterState {
             topology: &topology,
             current: self.observe_current(),
             avoided: self.avoided.as_deref(),
+            has_rerouted: self.reroutes > 0,
             stalled: &liveness,
         };
         let failover = observation.decide();

@@ -51,8 +51,9 @@ const CASES: &str = "
     first  | follows c     | a follower alive                |
     first  | follows c     | a follower alive isolated       | switch Majority
     first  | leads         | a follower alive isolated       | switch Majority
-    leader | follows c     | a leader alive stuck leads_as=c |
-    leader | follows c     | a leader alive stuck leads_as=d | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader alive stuck leads_as=c | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader alive stuck leads_as=c rerouted |
+    leader | follows c     | a leader alive stuck leads_as=d rerouted | switch Reroute, commands leave a, probe c
     leader | leads         | a leader alive stuck leads_as=b |
     leader | leads         | a leader alive stuck leads_as=c | switch Leader, commands leave a
 ";
@@ -110,6 +111,7 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
         topology: &topology(says),
         current,
         avoided: value_of("avoids="),
+        has_rerouted: words.contains(&"rerouted"),
         stalled: &stalled,
     };
     observation.decide()
