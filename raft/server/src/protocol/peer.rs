@@ -19,8 +19,7 @@ pub(crate) enum PeerRequest {
     /// Exchanges bootstrap states and wall-clock times. `from` is the sender's address. Returns the
     /// receiver's state and time.
     Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
-    /// The join of a release before fa7e99a1, which cannot apply [ordered commands](crate::sessions#order). Always
-    /// [fails](super::Response::Failed).
+    /// Not served. Variants are encoded by position, so this one keeps its place.
     Join { new_member: NewMember, clock_ms: u64 },
     /// Announces the address of `server`, the sender. Returns an [`AnnounceReply`], unless the sender was
     /// [removed](super::Response::Removed).
@@ -62,7 +61,7 @@ pub(crate) enum PeerRequest {
     /// Announces that the group's removal is committed. The server responds once it has applied the removal
     /// and stopped its replica, or has given up waiting for that.
     StopRemoved(GroupId),
-    /// Returns `true`. Only servers of fa7e99a1 ask, before they join a cluster or accept ordered commands.
+    /// Not served, like [`Join`](Self::Join).
     AcceptsOrdered,
     /// Registers the sender in the member table. Returns its `MemberInfo`.
     JoinOrdered { new_member: NewMember, clock_ms: u64 },

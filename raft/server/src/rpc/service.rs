@@ -243,14 +243,10 @@ impl Dispatcher {
                 let state = BootstrapState::Created(members, self.metadata.initial_state.clone());
                 rpc::Bootstrap::encode(Ok((state, env::unix_millis())))
             }
-            PeerRequest::Join { .. } => Response::Failed(
-                "this release of Quorate is too old for the cluster; upgrade this server".to_owned(),
-            ),
             PeerRequest::JoinOrdered { new_member, clock_ms } => {
                 rpc::JoinOrdered::encode(self.registrar.serve_join(new_member, clock_ms).await)
             }
             PeerRequest::Versions(groups) => rpc::GetVersions::encode(Ok(self.versions.support(&groups))),
-            PeerRequest::AcceptsOrdered => Response::of(&true),
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => {
                 rpc::TransferLeader::encode(self.operations.transfer_from(group, to).await)

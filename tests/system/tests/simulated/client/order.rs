@@ -1,11 +1,6 @@
-//! Tests the order of a handle's requests, and what servers tell other releases about ordered commands.
+//! Tests the order of a handle's requests.
 
-use quorate::{
-    Consistency, Pending,
-    internals::{RawClient, Verdict, env::file_system},
-    log::OpenMode,
-    tcp::TcpOptions,
-};
+use quorate::{Consistency, Pending, internals::env::file_system, log::OpenMode};
 
 use super::*;
 
@@ -120,17 +115,6 @@ fn later_commands_run_after_one_is_rejected() {
     });
 }
 
-/// Sends an encoded request to the server at `address`, and returns the `Debug` form of its response.
-fn response_to(address: &str, request: &[u8]) -> String {
-    let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
-    let mut connection = RawClient::connect(address, &options, TIMEOUT).unwrap();
-    connection.send(0, request).unwrap();
-    match connection.receive().unwrap().1 {
-        Verdict::Served(response) => response,
-        verdict @ (Verdict::Forbidden(_) | Verdict::NotUnderstood) => panic!("{verdict:?}"),
-    }
-}
-
 #[test]
 fn order_holds_with_or_without_the_old_marker_while_a_member_is_down() {
     simulate(|| {
@@ -149,27 +133,5 @@ fn order_holds_with_or_without_the_old_marker_while_a_member_is_down() {
             ];
             assert_eq!(results(requests), [1, 2, 2]);
         }
-    });
-}
-
-#[test]
-fn order_support_is_confirmed_to_the_previous_release() {
-    const ACCEPTS_ORDERED: &[u8] = &[1, 3, 15];
-    simulate(|| {
-        let addresses: [_; 3] = addresses();
-        let _servers = cluster(&addresses);
-        assert_eq!(response_to(&addresses[0], ACCEPTS_ORDERED), r#"Value(b"true")"#);
-    });
-}
-
-#[test]
-fn join_is_rejected_from_a_release_without_ordered_commands() {
-    // The address `a:1` and directory ID 7 are followed by two flags and the clock.
-    const JOIN: &[u8] = &[1, 3, 1, 3, b'a', b':', b'1', 7, 0, 0, 0];
-    simulate(|| {
-        let addresses: [_; 3] = addresses();
-        let _servers = cluster(&addresses);
-        let response = response_to(&addresses[0], JOIN);
-        assert!(response.starts_with("Failed") && response.contains("upgrade this server"), "{response}");
     });
 }
