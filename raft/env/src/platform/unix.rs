@@ -169,7 +169,7 @@ pub(crate) fn register(registry: &mio::Registry, stream: &TcpStream, token: mio:
 #[cfg(feature = "signals")]
 mod signals {
     use std::{
-        io,
+        fs, io,
         sync::{
             Arc,
             atomic::{AtomicBool, Ordering},
@@ -190,8 +190,8 @@ mod signals {
     /// Tracks the listeners in this process.
     struct Listeners {
         count: usize,
-        /// While this flag is set, the signal handler terminates the process. This stands in for uninstalling
-        /// the handler, which is not possible. `None` until the handler is installed.
+        /// While this flag is set, a signal that originally had its default action terminates the process. This stands
+        /// in for uninstalling the handler, which is not possible. `None` until the handler is installed.
         should_exit: Option<Arc<AtomicBool>>,
     }
 
@@ -209,13 +209,17 @@ mod signals {
     impl SignalListener {
         pub(crate) fn new() -> io::Result<Self> {
             let mut listeners = LISTENERS.lock();
+            // Installing the handler changes the mask, so only the first listener sees the application's choice.
+            let overridden = overridden_signals();
+            let signals = Signals::new(SHUTDOWN_SIGNALS)?;
             if listeners.should_exit.is_none() {
-                let should_exit = listeners.should_exit.insert(Arc::new(AtomicBool::new(true)));
+                let should_exit = listeners.should_exit.insert(Arc::new(AtomicBool::new(false)));
                 for signal in SHUTDOWN_SIGNALS {
-                    flag::register_conditional_default(signal, Arc::clone(should_exit))?;
+                    if overridden & (1 << (signal - 1)) == 0 {
+                        flag::register_conditional_default(signal, Arc::clone(should_exit))?;
+                    }
                 }
             }
-            let signals = Signals::new(SHUTDOWN_SIGNALS)?;
             listeners.count += 1;
             listeners.update_flag();
             Ok(Self(signals))
@@ -237,6 +241,20 @@ mod signals {
             listeners.count -= 1;
             listeners.update_flag();
         }
+    }
+
+    /// Returns the signals that the process ignores or catches, with signal 1 in the lowest bit. The mask is empty
+    /// without Linux's `proc_pid_status(5)`, because `sigaction` has no safe wrapper.
+    fn overridden_signals() -> u128 {
+        let status = fs::read("/proc/self/status").unwrap_or_default();
+        let mut signals = 0;
+        // The process name need not be UTF-8.
+        for line in String::from_utf8_lossy(&status).lines() {
+            if let Some(("SigIgn" | "SigCgt", mask)) = line.split_once(':') {
+                signals |= u128::from_str_radix(mask.trim(), 16).unwrap_or_default();
+            }
+        }
+        signals
     }
 }
 

@@ -280,9 +280,16 @@ impl<R: State> Server<R> {
     /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this
     /// at the end of `main`. It also returns when the server stops for another reason.
     ///
-    /// Further signals are ignored during shutdown. After this call returns, SIGTERM and SIGINT terminate the
-    /// process, even if the application ignored them or installed its own handler. Such an application must
-    /// call `stop` instead.
+    /// Further signals are ignored during shutdown. A handler that the application installed earlier runs as well.
+    ///
+    /// After this call returns, each of the two signals acts as it did before the process's first call: it runs the
+    /// application's handler, is ignored, or terminates the process. There are three limits on Unix:
+    /// - Only Linux with `/proc` reveals how a signal acted. Elsewhere, both signals then terminate the process.
+    /// - A handler that `tokio` or `signal-hook` adds once the first call has begun does not prevent that termination.
+    /// - A handler that `sigaction` installs once the first call has begun replaces this method's handler, so no call
+    ///   receives that signal any more.
+    ///
+    /// Install your handlers first, or call `stop` instead of this method.
     ///
     /// # Errors
     /// [`ServerError::Stopped`] if the server stopped on its own, for example because of a disk failure. In

@@ -1,8 +1,13 @@
 //! Tests graceful shutdown on a signal.
 
-use std::{env, path::Path, process, thread};
+use std::{env, os::unix::process::ExitStatusExt as _, path::Path, process, thread};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
+use signal_hook::{
+    consts::{SIGINT, SIGTERM},
+    iterator::Signals,
+    low_level::raise,
+};
 
 use crate::support::*;
 
@@ -91,4 +96,68 @@ fn server_serves_during_the_drain_which_a_second_signal_ends() {
         assert!(server.wait().unwrap().success());
         assert_eq!(start_one(lone_server_in(&directory.path().join("data"))).query(count("drain")), Ok(1));
     }
+}
+
+/// Runs `application` in its own process, after the shell command `setup`. It must survive until it returns, and is
+/// then sent SIGTERM. Returns whether that terminated it.
+fn is_terminated_after(setup: &str, application: impl FnOnce(&Path)) -> bool {
+    if let Some(directory) = env::var_os(DIRECTORY) {
+        application(directory.as_ref());
+        std::fs::write(Path::new(&directory).join("survived"), "").unwrap();
+        raise(SIGTERM).unwrap();
+        process::exit(0);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let mut shell = process::Command::new("sh");
+    shell.args(["-c", &format!("{setup}\nexec \"$@\""), "sh"]).arg(env::current_exe().unwrap());
+    shell.args(["--exact", thread::current().name().unwrap()]).env(DIRECTORY, directory.path());
+    let output = shell.output().unwrap();
+    assert!(directory.path().join("survived").exists(), "{output:?}");
+    output.status.signal() == Some(SIGTERM)
+}
+
+/// Runs two servers in sequence, and stops each with SIGTERM.
+fn serve_twice(directory: &Path) {
+    for _ in 0..2 {
+        let server = start_one(lone_server_in(&directory.join("data")));
+        wait_until("the previous call's thread has exited", || !has_thread(getpid(), "quorate-signals"));
+        let sender = thread::spawn(|| {
+            wait_until("it waits for signals", || has_thread(getpid(), "quorate-signals"));
+            raise(SIGTERM).unwrap();
+        });
+        server.run_until_signal().unwrap();
+        sender.join().unwrap();
+    }
+}
+
+#[test]
+fn signal_without_a_handler_terminates_after_the_call() {
+    assert!(is_terminated_after("", serve_twice));
+}
+
+#[test]
+fn signal_with_a_handler_is_handled_after_the_call() {
+    assert!(!is_terminated_after("", |directory| {
+        let mut handler = Signals::new([SIGTERM, SIGINT]).unwrap();
+        serve_twice(directory);
+        assert_eq!(Vec::from_iter(handler.pending()), [SIGTERM]);
+        for signal in [SIGTERM, SIGINT] {
+            raise(signal).unwrap();
+            assert_eq!(Vec::from_iter(handler.pending()), [signal]);
+        }
+    }));
+}
+
+#[test]
+fn signal_that_was_ignored_is_ignored_after_the_call() {
+    assert!(!is_terminated_after("trap '' TERM", serve_twice));
+}
+
+/// A shell starts its background jobs like this.
+#[test]
+fn signal_terminates_after_the_call_if_only_the_other_was_ignored() {
+    assert!(is_terminated_after("trap '' INT", |directory| {
+        serve_twice(directory);
+        raise(SIGINT).unwrap();
+    }));
 }
