@@ -11,11 +11,12 @@ pub enum SocketOwner {
     Trusted,
     /// Any other user, with its ID.
     OtherUser(u32),
-    /// Another process with the ID that this user namespace gives to all unmapped users, this process's included.
+    /// The ID that this user namespace gives to all unmapped users, this process's included. The socket belongs to
+    /// another process, or `/proc` is not there to tell.
     Unmapped(u32),
     /// No socket on this machine matches the connection, for example because the kernel translates its addresses.
     NotFound,
-    /// The kernel lacks the lookup, or this process may not use it.
+    /// This process can use neither `sock_diag` nor `/proc/net/tcp`.
     Unavailable,
     /// The operating system does not reveal the owners of sockets.
     Unsupported,
@@ -28,7 +29,7 @@ pub enum SocketOwner {
 pub fn of_peer(stream: &TcpStream, listener: SocketAddr) -> io::Result<SocketOwner> {
     match &stream.0 {
         #[cfg(target_os = "linux")]
-        Socket::Real(stream) => crate::platform::sock_diag::peer_owner(stream, listener),
+        Socket::Real(stream) => crate::platform::socket_owner::peer_owner(stream, listener),
         #[cfg(not(target_os = "linux"))]
         Socket::Real(_) => {
             let _unused = listener;

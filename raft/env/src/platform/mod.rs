@@ -1,7 +1,7 @@
 //! Everything in the library that differs between operating systems. `unix` and `windows` export the same items.
 
 #[cfg(all(target_os = "linux", feature = "socket-owner"))]
-pub(crate) mod sock_diag;
+pub(crate) mod socket_owner;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]

@@ -69,8 +69,9 @@ fn warn_of_unchecked_users(logger: &Logger) {
     WARNING.call_once(|| {
         warn!(
             logger,
-            "every user of this machine can read and change all data, because `sock_diag` is unavailable to \
-             identify callers; configure a secret or TLS, or accept the risk with `insecure`"
+            "every user of this machine can read and change all data, because neither `sock_diag` nor \
+             `/proc/net/tcp` is available to identify callers; configure a secret or TLS, or accept the risk with \
+             `insecure`"
         );
     });
 }

@@ -17,7 +17,8 @@ pub(super) fn in_own_process(test: impl FnOnce()) {
     let mut child = Process::new(env::current_exe().unwrap());
     let temporary = tempfile::tempdir().unwrap();
     child.env(if cfg!(windows) { "TMP" } else { "TMPDIR" }, temporary.path());
-    let output = child.args([&name, "--exact", "--nocapture"]).env(CHILD, "1").output().unwrap();
+    let output =
+        child.args([&name, "--exact", "--include-ignored", "--nocapture"]).env(CHILD, "1").output().unwrap();
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "no test is called {name}");

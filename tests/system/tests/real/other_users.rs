@@ -6,7 +6,7 @@ use std::{
     env,
     io::{self, BufRead as _, BufReader, Read as _},
     net::{Shutdown, TcpListener, TcpStream},
-    os::unix::fs::fchown,
+    os::unix::fs::{chroot, fchown},
     process::{self, Stdio},
     thread,
 };
@@ -21,8 +21,15 @@ use crate::support::*;
 
 const OTHER_USER: u32 = 12_345;
 
+/// The ID of `nobody`. In a user namespace, all unmapped users appear under it.
+const NOBODY: u32 = 65_534;
+
 /// Runs `action` with an address that forwards to `target`, through sockets that belong to another user.
 fn as_other_user(target: &str, action: impl FnOnce(&str)) {
+    as_user(OTHER_USER, target, action);
+}
+
+fn as_user(user: u32, target: &str, action: impl FnOnce(&str)) {
     assert!(rustix::process::geteuid().is_root(), "this test must run as root");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -31,7 +38,7 @@ fn as_other_user(target: &str, action: impl FnOnce(&str)) {
     thread::spawn(move || {
         while let Ok((caller, _)) = proxy.accept() {
             let Ok(server) = TcpStream::connect(&target) else { break };
-            fchown(&server, Some(OTHER_USER), None).unwrap();
+            fchown(&server, Some(user), None).unwrap();
             forward(caller.try_clone().unwrap(), server.try_clone().unwrap());
             forward(server, caller);
         }
@@ -121,48 +128,104 @@ fn secret_or_insecure_admits_another_user() {
     as_other_user(&address, |address| assert_eq!(client::<Words>(&[address]).call(add("other")), Ok(2)));
 }
 
-/// Set in the process that runs inside the user namespace.
-const IN_NAMESPACE: &str = "QUORATE_TEST_IN_NAMESPACE";
+/// Set in the process that a test starts in a sandbox.
+const SANDBOX: &str = "QUORATE_TEST_SANDBOX";
 
-/// Runs a default, an `insecure` and a secured server until stdin is closed, and prints their addresses.
-fn serve_in_namespace() {
-    assert_eq!(rustix::process::geteuid().as_raw(), 65_534);
-    let cluster = TestCluster::start(3, Words::default()).unwrap();
-    assert_eq!(cluster.client().with_timeout(timeout()).call(add("own")), Ok(1));
-    let data = tempfile::tempdir().unwrap();
-    let builder =
-        |name| Server::builder(data.path().join(name)).listen("127.0.0.1:0").logger(log::to_trace());
-    let insecure = start_one(builder("insecure").insecure());
-    let secured = start_one(builder("secured").secret(secret()));
-    let addresses = [cluster.server(0), &insecure, &secured].map(|server| server.address().unwrap());
-    println!("\nlistening {}", addresses.join(" "));
-    io::stdin().read_to_end(&mut Vec::new()).unwrap();
-}
+/// Runs the rest of its command line as 65534 in a user namespace, with the capability to call `chroot`.
+const IN_NAMESPACE: &[&str] = &["unshare", "--map-user=65534", "--map-group=65534", "--keep-caps"];
 
-/// In a user namespace, all unmapped users appear as 65534.
-#[test]
-#[ignore = "needs root: run .ci/other-users"]
-fn server_with_the_overflow_id_serves_only_its_own_process() {
-    if env::var_os(IN_NAMESPACE).is_some() {
-        return serve_in_namespace();
+/// Runs the rest of its command line as the real `nobody`, with the capabilities to call `chroot` and use root's files.
+const AS_NOBODY: &[&str] = &[
+    "setpriv",
+    "--reuid=65534",
+    "--inh-caps=+sys_chroot,+dac_override",
+    "--ambient-caps=+sys_chroot,+dac_override",
+];
+
+/// Runs the current test again through `launcher`. That process calls `prepare`, and starts a default, an `insecure`
+/// and a secured server. This process calls `check` with the address of the first, and expects service from the others.
+fn in_sandbox(launcher: &[&str], prepare: fn(), check: fn(&str)) {
+    if env::var_os(SANDBOX).is_some() {
+        prepare();
+        return serve_until_stdin_closes();
     }
-    let name = thread::current().name().unwrap().to_owned();
-    let mut unshare = process::Command::new("unshare");
-    unshare.arg("--map-user=65534").arg(env::current_exe().unwrap()).env(IN_NAMESPACE, "1");
-    unshare.args([&name, "--exact", "--ignored", "--nocapture"]);
-    let mut child = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = process::Command::new(launcher[0]);
+    command.args(&launcher[1..]).arg(env::current_exe().unwrap());
+    command.args([thread::current().name().unwrap(), "--exact", "--ignored", "--nocapture"]);
+    command.env(SANDBOX, "1").env("TMPDIR", directory.path());
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     let line = lines.find(|line| line.starts_with("listening")).expect("the servers did not start");
     let words: Vec<_> = line.split(' ').collect();
 
-    as_other_user(words[1], |address| {
-        let result = Client::<Words>::new([address]).with_timeout(timeout()).call(add("other"));
-        assert!(matches!(result, Err(CallError::Unauthenticated(_))), "{result:?}");
-    });
+    check(words[1]);
     expect_service(words[2]);
     assert_eq!(client::<Words>(&[words[3]]).call(add("own")), Ok(1));
     drop(child.stdin.take());
     assert!(child.wait().unwrap().success());
+}
+
+fn serve_until_stdin_closes() {
+    let data = tempfile::tempdir().unwrap();
+    let builder =
+        |name| Server::builder(data.path().join(name)).listen("127.0.0.1:0").logger(log::to_trace());
+    let default = start_one(builder("default").logger(quorate::logging::discard()));
+    let insecure = start_one(builder("insecure").insecure());
+    let secured = start_one(builder("secured").secret(secret()));
+    let addresses = [&default, &insecure, &secured].map(|server| server.address().unwrap());
+    println!("\nlistening {}", addresses.join(" "));
+    io::stdin().read_to_end(&mut Vec::new()).unwrap();
+}
+
+/// Confines this process to its temporary directory, which has no `/proc`.
+fn hide_proc() {
+    let directory = env::temp_dir();
+    chroot(&directory).unwrap();
+    env::set_current_dir("/").unwrap();
+    std::fs::create_dir_all(directory).unwrap();
+}
+
+fn expect_working_cluster(cluster: &TestCluster<Words>) {
+    assert_eq!(cluster.client().with_timeout(timeout()).call(add("own")), Ok(1));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_with_the_overflow_id_serves_only_its_own_process() {
+    let prepare = || expect_working_cluster(&TestCluster::start(3, Words::default()).unwrap());
+    in_sandbox(IN_NAMESPACE, prepare, |address| as_other_user(address, expect_refusal));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_with_the_overflow_id_and_no_netlink_serves_only_its_own_process() {
+    let prepare = || {
+        disable_netlink();
+        expect_working_cluster(&TestCluster::start(3, Words::default()).unwrap());
+    };
+    in_sandbox(IN_NAMESPACE, prepare, |address| as_other_user(address, expect_refusal));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_with_the_overflow_id_and_no_proc_refuses_other_users() {
+    let prepare = || {
+        hide_proc();
+        expect_working_cluster(
+            &TestCluster::start_with(3, Words::default(), |builder| builder.insecure()).unwrap(),
+        );
+    };
+    in_sandbox(IN_NAMESPACE, prepare, |address| as_other_user(address, expect_refusal));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_of_the_real_nobody_without_proc_serves_only_its_own_user() {
+    in_sandbox(AS_NOBODY, hide_proc, |address| {
+        as_user(NOBODY, address, expect_service);
+        as_other_user(address, expect_refusal);
+    });
 }
 
 /// Makes netlink sockets unavailable to this thread and the threads that it starts.
@@ -176,9 +239,28 @@ fn disable_netlink() {
 }
 
 #[test]
+fn server_without_netlink_serves_its_own_user() {
+    in_own_process(|| {
+        disable_netlink();
+        on_unsecured_servers(expect_service);
+    });
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
+fn server_without_netlink_serves_only_its_own_user() {
+    in_own_process(|| {
+        disable_netlink();
+        on_unsecured_servers(|address| as_other_user(address, expect_refusal));
+    });
+}
+
+#[test]
+#[ignore = "needs root: run .ci/other-users"]
 fn server_that_cannot_look_up_users_warns_once() {
     in_own_process(|| {
         disable_netlink();
+        hide_proc();
         let directory = tempfile::tempdir().unwrap();
         let server =
             start_one(Server::builder(directory.path()).listen("127.0.0.1:0").logger(log::to_trace()));
