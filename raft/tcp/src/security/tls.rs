@@ -126,6 +126,8 @@ impl Tls {
     /// Parses PEM data: the cluster's CA certificates, the node's certificate with any intermediates, and the
     /// node's key. During a CA rotation, pass both the old and the new CA certificates.
     ///
+    /// The data may be UTF-8 or UTF-16, and may be indented. Lines that start with `#` are ignored.
+    ///
     /// # Errors
     /// Returns a [`TlsError`] if any of the data is not valid.
     pub fn from_pem(authority: &[u8], certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
@@ -356,17 +358,45 @@ fn unusable(reason: impl fmt::Display) -> TlsError {
     TlsError::Unusable(reason.to_string())
 }
 
+/// Reduces PEM data to lines that the parser recognizes. It would silently skip a section after any other `BEGIN` line.
+fn normalize(pem: &[u8]) -> String {
+    // PEM is ASCII. The other bytes are byte order marks, the padding of UTF-16 or comments, and each file of a
+    // concatenated bundle may have its own encoding.
+    let ascii: String =
+        pem.iter().filter(|byte| byte.is_ascii() && **byte != 0).map(|byte| char::from(*byte)).collect();
+    // A file without a final line break runs into the next one.
+    let ascii = ascii.replace("-----END CERTIFICATE-----", "-----END CERTIFICATE-----\n");
+    let lines = ascii.split(['\r', '\n']).map(str::trim).filter(|line| !line.starts_with('#'));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let invalid = |reason: &str| Err(TlsError::NotPem { what, reason: reason.to_owned() });
+    // A DER certificate starts with two nested sequence headers, which cannot occur in ASCII or UTF-8.
+    if pem.windows(6).any(|bytes| matches!(bytes, [0x30, 0x82, _, _, 0x30, 0x81 | 0x82])) {
+        return invalid(
+            "it contains binary DER; convert each such certificate with `openssl x509 -inform der -in FILE`",
+        );
+    }
+    let text = normalize(pem);
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let certificates = parsed.map_err(|error| not_pem(what, &error))?;
+    // The parser skips malformed sections and those of other types, which would drop certificates from a bundle.
+    let boundaries = text.matches("CERTIFICATE-----").count() + text.matches("PKCS7-----").count();
+    if boundaries != 2 * certificates.len() {
+        return invalid(
+            "a certificate is incomplete or has another format; each must be between the exact lines \
+             `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`",
+        );
+    }
     if certificates.is_empty() {
-        return Err(TlsError::NotPem { what, reason: "no certificate found".to_owned() });
+        return invalid("no certificate found");
     }
     Ok(certificates)
 }
 
 fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|error| not_pem("node's key", &error))
+    PrivateKeyDer::from_pem_slice(normalize(pem).as_bytes()).map_err(|error| not_pem("node's key", &error))
 }
 
 /// Describes a PEM error without the parser's message, which quotes the input. Any of the files may hold a key.
@@ -377,7 +407,9 @@ fn not_pem(what: &'static str, error: &pem::Error) -> TlsError {
             "a section lacks a `-----BEGIN` or `-----END` line of its own; copy the file again, with its line breaks"
         }
         pem::Error::Base64Decode(_) => "a section is not valid base64; copy the file again",
-        pem::Error::NoItemsFound => "no unencrypted private key found",
+        pem::Error::NoItemsFound => {
+            "no unencrypted private key found; convert an encrypted or DER key with `openssl pkey -in FILE`"
+        }
         _ => "a section cannot be read",
     };
     TlsError::NotPem { what, reason: reason.to_owned() }

@@ -5,6 +5,7 @@ use quorate::{
     tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use crate::support::{endpoints::*, *};
 
@@ -179,4 +180,101 @@ fn invalid_certificate_or_key_fails_to_load() {
     assert!(matches!(from_pem(ca, &other, &key), TlsError::Unusable(_)));
     let missing = Tls::from_pem_files("/no/such/file", "/no/such/file", "/no/such/file").unwrap_err();
     assert!(missing.to_string().contains("/no/such/file"), "{missing}");
+}
+
+/// Returns `pem` as editors, shells and configuration files save it.
+fn saved_forms(pem: &str) -> [(&'static str, Vec<u8>); 11] {
+    let utf16 = |text: &str, to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
+    let lines = |before: &str, after: &str| -> String {
+        pem.lines().map(|line| format!("{before}{line}{after}")).collect()
+    };
+    let windows = format!("\u{feff}{}", lines("", "\r\n"));
+    [
+        ("plain", pem.into()),
+        ("UTF-16LE", utf16(&windows, u16::to_le_bytes)),
+        ("UTF-16BE", utf16(&windows, u16::to_be_bytes)),
+        ("UTF-16 without a mark", utf16(pem, u16::to_le_bytes)),
+        ("byte order mark", windows.into()),
+        ("spaces", lines("  ", " \n").into()),
+        ("tabs", lines("\t", "\t\n").into()),
+        ("no-break spaces", lines("\u{a0}", "\u{a0}\n").into()),
+        ("CR", lines(" ", "\r").into()),
+        ("no final line break", pem.trim_end().into()),
+        ("Latin-1 comment", [b"# ge\xe4ndert\n", pem.as_bytes()].concat()),
+    ]
+}
+
+#[test]
+fn pem_loads_in_any_encoding_and_indentation() {
+    let authority = Authority::new();
+    let (certificate, key) = authority.issue(Tls::SERVER.to_owned());
+    let [authorities, certificates, keys] =
+        [&authority.certificate, &certificate, &key].map(|it| saved_forms(it));
+    for (index, (form, authority)) in authorities.iter().enumerate() {
+        let loaded = Tls::from_pem(authority, &certificates[index].1, &keys[index].1);
+        assert!(loaded.is_ok(), "{form}: {loaded:?}");
+    }
+}
+
+/// Returns whether `bundle` contains the certificate of `authority`.
+fn is_in_bundle(authority: &Authority, bundle: &[u8]) -> Result<bool, TlsError> {
+    let (certificate, key) = authority.issue(Tls::SERVER.to_owned());
+    let load = |bundle| Tls::from_pem(bundle, certificate.as_bytes(), key.as_bytes());
+    // A renewal fails if the new CAs do not verify the certificate.
+    Ok(load(authority.certificate.as_bytes())?.renew(&load(bundle)?).is_ok())
+}
+
+#[test]
+fn pem_bundle_keeps_the_certificates_of_all_its_files() {
+    let old = Authority::new();
+    let new = Authority::new();
+    for (old_form, old_file) in saved_forms(&old.certificate) {
+        for (new_form, new_file) in saved_forms(&new.certificate) {
+            let bundle = [&old_file[..], &new_file].concat();
+            for authority in [&old, &new] {
+                assert!(is_in_bundle(authority, &bundle).unwrap(), "{old_form}, then {new_form}");
+            }
+        }
+    }
+}
+
+#[test]
+fn pem_bundle_omits_a_certificate_that_is_commented_out() {
+    let old = Authority::new();
+    let new = Authority::new();
+    let comment: String = old.certificate.lines().map(|line| format!(" # {line}\n")).collect();
+    let bundle = comment + &new.certificate;
+    assert!(!is_in_bundle(&old, bundle.as_bytes()).unwrap());
+    assert!(is_in_bundle(&new, bundle.as_bytes()).unwrap());
+}
+
+#[test]
+fn pem_bundle_with_an_unreadable_certificate_is_rejected() {
+    let old = Authority::new();
+    let new = Authority::new().certificate;
+    let unreadable = [
+        format!("authority: {new}"),
+        new[1..].to_owned(),
+        new.split_once('\n').unwrap().1.to_owned(),
+        new.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
+        new.replace("CERTIFICATE", "PKCS7"),
+    ];
+    for file in unreadable {
+        let error = is_in_bundle(&old, [&old.certificate[..], &file].concat().as_bytes()).unwrap_err();
+        assert_contains(&error, "`-----BEGIN CERTIFICATE-----`");
+    }
+}
+
+#[test]
+fn der_is_rejected_with_its_name() {
+    let authority = Authority::new();
+    let pem = authority.certificate.as_bytes();
+    let der = CertificateDer::from_pem_slice(pem).unwrap();
+    for bundle in [der.to_vec(), [pem, &der].concat(), [&der, pem].concat()] {
+        assert_contains(&is_in_bundle(&authority, &bundle).unwrap_err(), "DER");
+    }
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::default().signed_by(&key, &authority.issuer).unwrap().pem();
+    assert_contains(&Tls::from_pem(pem, certificate.as_bytes(), &key.serialize_der()).unwrap_err(), "DER");
+    Tls::from_pem(pem, certificate.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
 }
