@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # Without the history, the checks against earlier releases are skipped.
           fetch-depth: 0
@@ -32,8 +32,9 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup default stable
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+        shell: bash
       - run: cargo run
       - run: cargo test --no-fail-fast
 
@@ -49,7 +50,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup default stable
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+        shell: bash
       - run: .ci/portability ${{ matrix.check }}
         shell: bash

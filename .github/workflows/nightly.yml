@@ -14,7 +14,7 @@ jobs:
   nightly:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # Without the history, the checks against earlier releases are skipped.
           fetch-depth: 0
@@ -31,7 +31,7 @@ jobs:
         env:
           # Ubuntu's AppArmor rules allow the sandbox of the runner's Chrome, but not that of its Chromium.
           QUORATE_CHROMIUM: /usr/bin/google-chrome
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: failed-runs
