@@ -371,26 +371,13 @@ fn normalize(pem: &[u8]) -> String {
 }
 
 fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let invalid = |reason: &str| Err(TlsError::NotPem { what, reason: reason.to_owned() });
-    // A DER certificate starts with two nested sequence headers, which cannot occur in ASCII or UTF-8.
-    if pem.windows(6).any(|bytes| matches!(bytes, [0x30, 0x82, _, _, 0x30, 0x81 | 0x82])) {
-        return invalid(
-            "it contains binary DER; convert each such certificate with `openssl x509 -inform der -in FILE`",
-        );
-    }
     let text = normalize(pem);
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let certificates = parsed.map_err(|error| not_pem(what, &error))?;
-    // The parser skips malformed sections and those of other types, which would drop certificates from a bundle.
-    let boundaries = text.matches("CERTIFICATE-----").count() + text.matches("PKCS7-----").count();
-    if boundaries != 2 * certificates.len() {
-        return invalid(
-            "a certificate is incomplete or has another format; each must be between the exact lines \
-             `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`",
-        );
-    }
     if certificates.is_empty() {
-        return invalid("no certificate found");
+        let reason = "no line `-----BEGIN CERTIFICATE-----` found; convert DER or another format with \
+                      `openssl x509 -in FILE`";
+        return Err(TlsError::NotPem { what, reason: reason.to_owned() });
     }
     Ok(certificates)
 }

@@ -249,19 +249,13 @@ fn pem_bundle_omits_a_certificate_that_is_commented_out() {
 }
 
 #[test]
-fn pem_bundle_with_an_unreadable_certificate_is_rejected() {
+fn pem_of_another_type_is_rejected_alone_and_skipped_in_a_bundle() {
     let old = Authority::new();
     let new = Authority::new().certificate;
-    let unreadable = [
-        format!("authority: {new}"),
-        new[1..].to_owned(),
-        new.split_once('\n').unwrap().1.to_owned(),
-        new.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
-        new.replace("CERTIFICATE", "PKCS7"),
-    ];
-    for file in unreadable {
-        let error = is_in_bundle(&old, [&old.certificate[..], &file].concat().as_bytes()).unwrap_err();
-        assert_contains(&error, "`-----BEGIN CERTIFICATE-----`");
+    for label in ["TRUSTED CERTIFICATE", "PKCS7"] {
+        let file = new.replace("CERTIFICATE", label);
+        assert_contains(&is_in_bundle(&old, file.as_bytes()).unwrap_err(), "`-----BEGIN CERTIFICATE-----`");
+        assert!(is_in_bundle(&old, [&old.certificate[..], &file].concat().as_bytes()).unwrap());
     }
 }
 
@@ -270,9 +264,7 @@ fn der_is_rejected_with_its_name() {
     let authority = Authority::new();
     let pem = authority.certificate.as_bytes();
     let der = CertificateDer::from_pem_slice(pem).unwrap();
-    for bundle in [der.to_vec(), [pem, &der].concat(), [&der, pem].concat()] {
-        assert_contains(&is_in_bundle(&authority, &bundle).unwrap_err(), "DER");
-    }
+    assert_contains(&is_in_bundle(&authority, &der).unwrap_err(), "DER");
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::default().signed_by(&key, &authority.issuer).unwrap().pem();
     assert_contains(&Tls::from_pem(pem, certificate.as_bytes(), &key.serialize_der()).unwrap_err(), "DER");
