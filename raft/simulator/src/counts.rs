@@ -86,6 +86,7 @@ counts! {
     GreedyClients = "greedy clients that caused session evictions",
     Pipelines = "request pipelines completed in time",
     Bursts = "bursts of commands whose cost was checked",
+    BackupsBesideBursts = "backups that succeeded beside a burst",
     EntriesOutOfOrder = "committed entries rejected as out of order",
     OrderedRequests = "requests checked on ordered handles",
     Comparisons = "groups whose digests were compared",

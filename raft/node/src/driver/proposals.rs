@@ -133,6 +133,10 @@ impl Proposals {
             return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
+        self.enqueue(proposal, context);
+    }
+
+    fn enqueue(&mut self, proposal: Proposal, context: &Context) {
         self.queue.push_back((proposal, context.now() + context.leader_timeout()));
     }
 
@@ -296,10 +300,29 @@ impl Proposals {
         let until = context.now() + ticks;
         let report_by = context.now() + ticks / 2;
         self.pause = Some(Pause { until, client: Some(client), report_by });
+        if ticks > 0 {
+            self.requeue_held(context);
+        }
         self.check_pause(raw, context.now());
         if ticks == 0 {
             self.pause = None;
         }
+    }
+
+    /// Returns this node's held commands to the front of the queue, where they wait out a pause. Forwarded ones stay,
+    /// because their follower does not report before they are decided.
+    fn requeue_held(&mut self, context: &Context) {
+        let later = std::mem::take(&mut self.queue);
+        let mut held = std::mem::replace(&mut self.held, FairQueue::new());
+        while let Some(commands) = held.pop() {
+            match commands {
+                Commands::Own(proposal) => self.enqueue(proposal, context),
+                Commands::Forwarded(envelope) => {
+                    self.held.push(envelope.from.0, Commands::Forwarded(envelope));
+                }
+            }
+        }
+        self.queue.extend(later);
     }
 
     /// Responds to the pause request when due, and lifts the pause when it expires.

@@ -26,6 +26,10 @@ pub struct Burst {
     pub is_blocking: bool,
     /// Whether all servers but one are upgraded first. Only an upgraded server can send unsupported commands.
     pub upgrades: bool,
+    /// Whether an operator takes a backup meanwhile. The network is then slower, and the client sends further commands
+    /// until the backup has ended.
+    #[serde(default)]
+    pub backs_up: bool,
     /// The fault to inject into the leader before the first command. The calls then time out.
     pub fault: Option<Fault>,
 }
@@ -41,6 +45,9 @@ impl fmt::Display for Burst {
         }
         if self.unsupported > 0 {
             write!(f, ", with {} unsupported", self.unsupported)?;
+        }
+        if self.backs_up {
+            f.write_str(", beside a backup")?;
         }
         if let Some(fault) = self.fault {
             write!(f, ", with {fault:?} on the leader")?;

@@ -367,6 +367,7 @@ fn draw_bursts(profile: Profile, plan: &mut Plan) -> Vec<Planned> {
         nodes.max_pending_requests = 200;
     }
     let fault = [Fault::Pause, Fault::Pause, Fault::Isolate(Direction::Both)][random.index(3)];
+    let backs_up = draw_backup_beside_burst(plan);
     let draw = |fault: Option<Fault>| {
         let counts = if fault.is_some() { [1, 3, 200] } else { [400, 1_400, 1_400] };
         let count = counts[random.index(3)];
@@ -379,11 +380,23 @@ fn draw_bursts(profile: Profile, plan: &mut Plan) -> Vec<Planned> {
             unsupported: [0, 0, 1, 3][random.index(4)],
             is_blocking: random.per_mille(500),
             upgrades: fault.is_none() && random.per_mille(600),
+            backs_up: fault.is_none() && backs_up,
             fault,
         };
         Planned::new(plan.fault_phase, Action::Burst(burst))
     };
     [None, Some(fault)].map(draw).into()
+}
+
+/// Returns whether a backup is taken during the burst. If so, adds named groups, without which it would pause nothing.
+fn draw_backup_beside_burst(plan: &mut Plan) -> bool {
+    let mut random = Random::new(plan.seed, "backup beside a burst");
+    let backs_up = random.per_mille(600);
+    if backs_up {
+        let count = plan.groups.len().max([1, 1, 1, 12][random.index(4)]);
+        plan.groups.resize(count, GroupSettings { voters: Vec::new(), keeps_guard: false, is_needed: false });
+    }
+    backs_up
 }
 
 fn draw_processors(seed: u64) -> usize {

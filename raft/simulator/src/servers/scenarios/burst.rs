@@ -1,16 +1,17 @@
 //! One client keeps a deep pipeline of commands in flight on the main group.
 //!
-//! Without a fault, the log entries that are rejected as out of order must stay within [a bound](waste_max). With a
-//! fault, the client gives up on its commands and then reads, and the [history](crate::servers::history) checks that
-//! none takes effect after the read.
+//! Without a fault, the log entries that are rejected as out of order must stay within [a bound](waste_max), and a
+//! backup must succeed. With a fault, the client gives up on its commands and then reads, and the
+//! [history](crate::servers::history) checks that none takes effect after the read.
 
 use std::{
     collections::VecDeque,
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use quorate::{CallError, Consistency, GroupId, internals::sessions::SessionOptions};
+use quorate::{CallError, Consistency, GroupId, admin::AdminError, internals::sessions::SessionOptions};
 
 use super::inject;
 use crate::{
@@ -40,6 +41,12 @@ const SPACING: usize = 64;
 /// Short enough for a burst to end soon, even if each command needs its own round trip.
 const LATENCY: Duration = Duration::from_millis(2);
 
+/// Long enough for a small byte limit to keep commands waiting for seconds, and thus through a backup's pause.
+const BACKUP_LATENCY: Duration = Duration::from_millis(120);
+
+/// The bytes that must reach a follower in one such round trip, for a batch of commands to commit within the pause.
+const BACKUP_WINDOW_BYTES_MIN: usize = 4_000;
+
 /// Long enough for the client to give up on the leader, and to read from its successor.
 const FAULT_TIME: Duration = Duration::from_secs(8);
 
@@ -54,6 +61,10 @@ const UNSUPPORTED_TIMEOUT: Duration = Duration::from_secs(2);
 struct Signals {
     has_session: OnceLock<()>,
     may_send: OnceLock<()>,
+    /// Set once the backup, if any, has ended.
+    may_end: OnceLock<()>,
+    /// The number of supported commands that the client has sent.
+    sent: OnceLock<usize>,
 }
 
 pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
@@ -74,8 +85,9 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
     let has_begun = || signals.has_session.get().is_some() || task.is_finished();
     cluster.expect(|_| (!has_begun()).then(|| "a bursting client has no session".to_owned()))?;
 
+    let latency = latency(&cluster.context.plan, burst);
     let network =
-        NetworkConditions { delay_min: LATENCY / 2, delay_max: LATENCY, ..NetworkConditions::fair() };
+        NetworkConditions { delay_min: latency / 2, delay_max: latency, ..NetworkConditions::fair() };
     cluster.hosts.add_fault(0, Fault::DegradeNetwork(network), UNTIL_ENDED);
     let leader = cluster.context.lock().checker.leader(GroupId::MAIN);
     let wasted_before = cluster.context.lock().counts.of(Count::EntriesOutOfOrder);
@@ -83,6 +95,8 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
         inject(cluster, 0, Target::Leader, fault, FAULT_TIME)?;
     }
     signals.may_send.get_or_init(|| ());
+    let backup = if burst.backs_up { back_up(cluster)? } else { Ok(()) };
+    signals.may_end.get_or_init(|| ());
     cluster.expect(|_| (!task.is_finished()).then(|| format!("a burst of {burst} has not completed")))?;
     if let Some(Err(error)) = task.join() {
         return Err(cluster.context.violate(0, PROGRESS, format!("a burst of {burst} failed: {error}")));
@@ -93,9 +107,27 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
     cluster.hosts.end_network_faults();
     let has_same_leader = cluster.context.lock().checker.leader(GroupId::MAIN) == leader;
     if burst.fault.is_none() && has_same_leader {
-        check_cost(cluster, burst, wasted_before)?;
+        let count = signals.sent.get().copied().unwrap_or_default();
+        check_cost(cluster, Burst { count, ..burst }, wasted_before, backup)?;
     }
     Ok(())
+}
+
+/// Returns the longest network delay during `burst`, which causes no election.
+fn latency(plan: &Plan, burst: Burst) -> Duration {
+    let nodes = &plan.nodes;
+    let window = nodes.max_inflight_bytes.min(nodes.max_inflight_messages * nodes.max_message_bytes);
+    if !burst.backs_up || window < BACKUP_WINDOW_BYTES_MIN {
+        return LATENCY;
+    }
+    (nodes.tick * nodes.election_ticks / 4).clamp(LATENCY, BACKUP_LATENCY)
+}
+
+fn back_up(cluster: &mut ServerCluster) -> Step<Result<(), AdminError>> {
+    let task = cluster
+        .operators
+        .start_admin(&cluster.hosts, |admin| admin.backup_to(io::sink()).wait(Duration::MAX));
+    cluster.await_admin(task, "a backup beside a burst")
 }
 
 /// Removes every other cause of rejected commands: faults, other clients and leadership transfers.
@@ -115,8 +147,16 @@ fn prepare(cluster: &mut ServerCluster, upgrades: bool) -> Step {
     cluster.run_for(Duration::from_secs(1))
 }
 
-fn check_cost(cluster: &ServerCluster, burst: Burst, wasted_before: u64) -> Step {
+fn check_cost(
+    cluster: &ServerCluster,
+    burst: Burst,
+    wasted_before: u64,
+    backup: Result<(), AdminError>,
+) -> Step {
     let context = &cluster.context;
+    if let Err(error) = backup {
+        return Err(context.violate(0, COST, format!("the backup failed ({error}), for {burst}")));
+    }
     let wasted = context.lock().counts.of(Count::EntriesOutOfOrder) - wasted_before;
     let max = waste_max(&context.plan, burst);
     if wasted > max as u64 {
@@ -124,6 +164,9 @@ fn check_cost(cluster: &ServerCluster, burst: Burst, wasted_before: u64) -> Step
         return Err(context.violate(0, COST, message));
     }
     context.count(Count::Bursts);
+    if burst.backs_up {
+        context.count(Count::BackupsBesideBursts);
+    }
     Ok(())
 }
 
@@ -148,7 +191,7 @@ fn run_client(caller: &Caller, burst: Burst, signals: &Signals) -> Result<View, 
     }
     let mut handles: Vec<_> = (0..burst.ordered_handles).map(|_| caller.ordered()).collect();
     handles.push(caller.clone());
-    send_commands(&handles, burst)?;
+    send_commands(&handles, burst, signals)?;
     for handle in &handles[..burst.ordered_handles] {
         view = handle.send(Request::Query(Consistency::Linearizable, Query::Get))?;
     }
@@ -160,7 +203,7 @@ fn run_client(caller: &Caller, burst: Burst, signals: &Signals) -> Result<View, 
 }
 
 /// Sends the commands through the handles in turn. Without a fault, the supported ones must not be rejected.
-fn send_commands(handles: &[Caller], burst: Burst) -> Result<(), CallError> {
+fn send_commands(handles: &[Caller], burst: Burst, signals: &Signals) -> Result<(), CallError> {
     let timeout = match burst.fault {
         Some(_) => FAULT_TIMEOUT / u32::try_from(burst.count.max(1)).unwrap_or(u32::MAX),
         None => Duration::MAX,
@@ -175,7 +218,11 @@ fn send_commands(handles: &[Caller], burst: Burst) -> Result<(), CallError> {
     };
     let mut calls = VecDeque::new();
     let mut threads = Vec::new();
-    for (position, handle) in (0..burst.count).zip(handles.iter().cycle()) {
+    for (position, handle) in handles.iter().cycle().enumerate() {
+        if position >= burst.count && signals.may_end.get().is_some() {
+            signals.sent.get_or_init(|| position);
+            break;
+        }
         // The unsupported commands come early, so that many others follow them.
         if position % SPACING == SPACING / 2 && position / SPACING < burst.unsupported {
             let handle = handle.with_timeout(timeout.min(UNSUPPORTED_TIMEOUT));

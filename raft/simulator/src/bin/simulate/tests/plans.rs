@@ -31,6 +31,8 @@ macro_rules! stored {
 }
 
 stored! {
+    /// Commands keep waiting for room at the leader. A backup must be able to pause them.
+    backup_pauses_commands_that_wait_for_room,
     /// A remote client pipelines more than `max_uncommitted_bytes`. No entry may be rejected as out of order.
     burst_exceeds_the_byte_limit,
     /// A caller blocks with an unsupported command beside a pipeline. It must not cost entries.
