@@ -19,7 +19,7 @@ pub use crate::{
     node::{host::HostExt, stop_without_waiting, validate::check_settings},
     options::Overrides,
     request::{batch::Outcomes, ticket::Completion},
-    state_machine::extension::{Checks, Report, Setup},
+    state_machine::extension::{Checks, EncodingBudget, Report, Setup},
     status::failure::{Failure, FailureCause, Method},
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, QuiesceNotice, ServerHeartbeat},
 };

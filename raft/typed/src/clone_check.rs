@@ -1,7 +1,7 @@
 //! Takes snapshots of a state that may share mutable data with its clones.
 //!
 //! A small state is encoded on the state machine's thread, where no command can change it. A large one is encoded from
-//! a clone, unless a clone was ever seen to change.
+//! a clone, unless a clone was ever seen to change. So is a small one, once a backup has used up its [`EncodingBudget`].
 
 use std::{
     any::type_name,
@@ -18,6 +18,7 @@ use quorate_env::{
     logging::default_logger,
     util::{panics::panic_message, tap::Tap},
 };
+use quorate_node::internals::EncodingBudget;
 use serde::Serialize;
 use slog::{Logger, error};
 
@@ -75,6 +76,11 @@ impl CloneCheck {
 
     /// Returns a function that writes the current `state`, or fails if it cannot do so faithfully.
     pub fn snapshot<R: Replicated>(&self, state: &R) -> WriteSnapshotFn {
+        self.export(state, &EncodingBudget::unlimited())
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but encodes a small state at once only if `budget` allows.
+    pub fn export<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> WriteSnapshotFn {
         if self.progress.has_found_shared_data.load(Ordering::Relaxed) {
             let encoded = Encoded::new(state, usize::MAX);
             return Box::new(move |output| match &encoded {
@@ -82,9 +88,7 @@ impl CloneCheck {
                 Err(error) => Err(describe::<R>(io::Error::other(error.clone()).into())),
             });
         }
-        // The state may have outgrown its last snapshot. If this fails, the clone is written instead.
-        let is_large = self.progress.is_large.load(Ordering::Relaxed);
-        let encoded = if is_large { None } else { Encoded::new(state, SMALL_STATE_BYTES_MAX).ok() };
+        let encoded = self.encode_if_small(state, budget);
         let check = self.clone();
         let clone = state.clone();
         // On any other thread, the next command could come first, and its change would go unnoticed.
@@ -116,6 +120,17 @@ impl CloneCheck {
             }
             written.map_err(describe::<R>)
         })
+    }
+
+    fn encode_if_small<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> Option<Encoded<R>> {
+        let max_bytes = budget.remaining().min(SMALL_STATE_BYTES_MAX);
+        if max_bytes == 0 || self.progress.is_large.load(Ordering::Relaxed) {
+            return None;
+        }
+        // The state may have outgrown its last snapshot. The failed attempt has then taken time too.
+        let encoded = Encoded::new(state, max_bytes).ok();
+        budget.spend(encoded.as_ref().map_or(max_bytes, |encoded| encoded.bytes.len()));
+        encoded
     }
 
     /// Decodes a snapshot.
@@ -235,7 +250,7 @@ mod tests {
         sync::Mutex,
     };
 
-    use serde::Serializer;
+    use serde::{Deserialize, Serializer};
 
     use super::*;
 
@@ -275,6 +290,40 @@ mod tests {
         let samples = [state(0, 9_000, 0), state(1, 9_000, 0), state(0, 9_001, 0), state(0, 9_000, 1)];
         assert_eq!(BTreeSet::from(samples).len(), 4);
         assert_eq!(state(0, 9_000, 0), samples[0]);
+    }
+
+    #[test]
+    fn export_beyond_the_budget_finds_shared_data_and_is_exact_from_then_on() {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        #[serde(from = "u8")]
+        struct Shared(InArc<Mutex<u8>>);
+        impl From<u8> for Shared {
+            fn from(number: u8) -> Self {
+                Self(InArc(Arc::new(Mutex::new(number))))
+            }
+        }
+        impl Replicated for Shared {
+            type Command = ();
+            type Reply = ();
+            type Query = ();
+            type Answer = ();
+
+            fn apply(&mut self, (): ()) {
+                *self.0.0.lock().unwrap() += 1;
+            }
+
+            fn query(&self, (): ()) {}
+        }
+        let check = CloneCheck::new(&quorate_env::logging::discard());
+        let mut state = Shared::default();
+        let mut export_before_a_command = || {
+            let write = check.export(&state, &EncodingBudget::new(0));
+            state.apply(());
+            let mut bytes = Vec::new();
+            write(&mut bytes).map(|()| crate::decode::<u8>(&bytes).unwrap())
+        };
+        assert!(export_before_a_command().unwrap_err().to_string().contains(SHARED_DATA));
+        assert_eq!(export_before_a_command().unwrap(), 1);
     }
 
     #[test]

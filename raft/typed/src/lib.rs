@@ -54,8 +54,9 @@
 //!
 //! # Large states
 //! To take a snapshot, the library clones the state on the state machine's thread, while no commands are applied. A
-//! state within 1 MiB is encoded there too, unless its last snapshot was larger. Otherwise, the clone is encoded on
-//! another thread. [Verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state.
+//! state within 1 MiB is encoded there too, unless its last snapshot was larger, or a backup has already encoded
+//! 16 MiB on that server. Otherwise, the clone is encoded on another thread.
+//! [Verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state.
 //! `docs/guide/operations.md` says how much memory to allow. Three kinds of types need more:
 //!
 //! - If a type deserializes from a borrowed string, as `SmolStr` does, its strings are in memory once more while a
@@ -192,10 +193,11 @@ pub mod internals {
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 ///
 /// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a state
-/// above 1 MiB is snapshotted from a clone. Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library
-/// logs an error, fails any snapshot of that clone, and encodes later ones while commands wait. It can miss a change that
-/// happens just before a clone is encoded, past the first 1,024 elements of a collection or the first 4,096 of the state.
-/// A restart would then apply that command again.
+/// above 1 MiB is snapshotted from a clone. A backup also clones smaller ones, once it has encoded 16 MiB of them.
+/// Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library logs an error, fails any snapshot of that
+/// clone, and encodes later ones while commands wait. It can miss a change that happens just before a clone is encoded,
+/// past the first 1,024 elements of a collection or the first 4,096 of the state. A restart would then apply that command
+/// again.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",

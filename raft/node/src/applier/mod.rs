@@ -43,7 +43,7 @@ use crate::{
         outcome::{Outcome, RejectionReason, UnknownReason},
     },
     snapshotter::{SnapshotPlan, SnapshotTask},
-    state_machine::extension::Report,
+    state_machine::extension::{EncodingBudget, Report},
     status::failure::Failure,
     util::{
         checked_write::checked_write, oneshot::WakeUp, panics::panic_message,
@@ -61,7 +61,7 @@ pub(crate) enum ApplyJob {
     /// Answer a query ahead of earlier jobs, because the state is already fresh enough for it.
     AnswerFirst(AnyQuery, Waiter),
     /// Start exporting the current state, which covers the log up to `last`, to a client.
-    Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
+    Export { last: EntryId, membership: Box<Membership>, budget: EncodingBudget, waiter: Waiter },
     /// Replace the state with a snapshot, usually the leader's, that covers the log up to `last`.
     Restore { last: EntryId, data: SnapshotData },
     /// Start a snapshot of the current state. If the snapshot is a checkpoint marker, an earlier `Sync` job
@@ -345,7 +345,7 @@ impl<S: StateMachine> Applier<S> {
                 self.waiters.lock().queries.push_back((query, waiter));
                 self.end_batch(report)?;
             }
-            ApplyJob::Export { last, membership, waiter } => {
+            ApplyJob::Export { last, membership, budget, waiter } => {
                 self.waiters.lock().current = Some(waiter);
                 self.begin(Call::Snapshot, report)?;
                 let outcome = match self.failure().map(|failure| failure.index) {
@@ -354,7 +354,7 @@ impl<S: StateMachine> Applier<S> {
                         last,
                         membership: *membership,
                         epoch: self.report().epoch,
-                        write: self.copy(last, true)?,
+                        write: self.copy(last, Some(&budget))?,
                     }),
                 };
                 report.answers += 1;
@@ -429,19 +429,23 @@ impl<S: StateMachine> Applier<S> {
             let sync = self.syncer.as_ref().and_then(|syncer| syncer.latest.clone());
             return Ok(checkpoint_marker(plan.last.index, self.last_seen, sync));
         }
-        self.copy(plan.last, false)
+        self.copy(plan.last, None)
     }
 
     /// Returns a copy of the current state, which covers the log up to `last`. An on-disk state machine is
-    /// synced first, so that its files contain the complete state.
-    fn copy(&mut self, last: EntryId, is_export: bool) -> Result<WriteSnapshotFn, StopReason> {
+    /// synced first, so that its files contain the complete state. `export` is `None` for a snapshot.
+    fn copy(
+        &mut self,
+        last: EntryId,
+        export: Option<&EncodingBudget>,
+    ) -> Result<WriteSnapshotFn, StopReason> {
         if last < self.applied_id {
             // The log lost entries that the leader has not retransmitted yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine is ahead of the log"))));
         }
         self.wait_for_sync()?;
         self.sync()?;
-        let export = if is_export { self.state_machine.extension().and_then(|it| it.export()) } else { None };
+        let export = export.and_then(|budget| self.state_machine.extension()?.export(budget));
         let write = export.unwrap_or_else(|| self.state_machine.snapshot());
         Ok(Box::new(move |output| checked_write(output, &write)))
     }

@@ -14,6 +14,7 @@ use crate::{
         consistency::Consistency,
         outcome::{Outcome, RejectionReason},
     },
+    state_machine::extension::EncodingBudget,
 };
 
 /// A client's query or [export](crate::Handle::export) request.
@@ -27,7 +28,7 @@ pub(crate) enum ReadKind {
     Query(AnyQuery),
     /// A query that runs ahead of the applier's queued jobs.
     UrgentQuery(AnyQuery),
-    Export,
+    Export(EncodingBudget),
 }
 
 struct WaitingRead {
@@ -155,7 +156,7 @@ impl Reads {
             && *stage.key() <= Stage::At(last.index)
         {
             for waiting in stage.remove() {
-                if awaits_restore && matches!(waiting.read.kind, ReadKind::Export) {
+                if awaits_restore && matches!(waiting.read.kind, ReadKind::Export(_)) {
                     self.stages.entry(Stage::At(last.index.next())).or_default().push(waiting);
                     continue;
                 }
@@ -165,9 +166,12 @@ impl Reads {
                 dispatch.jobs.push(match kind {
                     ReadKind::Query(query) => ApplyJob::Answer(query, waiter),
                     ReadKind::UrgentQuery(query) => ApplyJob::AnswerFirst(query, waiter),
-                    ReadKind::Export => {
-                        ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter }
-                    }
+                    ReadKind::Export(budget) => ApplyJob::Export {
+                        last,
+                        membership: Box::new(raw.membership().clone()),
+                        budget,
+                        waiter,
+                    },
                 });
             }
         }

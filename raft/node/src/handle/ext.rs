@@ -10,6 +10,7 @@ use crate::{
     consensus::{LogIndex, Membership, NodeId, Term},
     driver::{proposals::Proposal, reads::ReadKind},
     error::StopReason,
+    export::Export,
     main_loop::event::{Control, Event, Request},
     metrics::{Encoder, node::Totals},
     request::{
@@ -18,7 +19,7 @@ use crate::{
         outcome::Outcome,
         ticket::{Completion, Ticket},
     },
-    state_machine::StateMachine,
+    state_machine::{StateMachine, extension::EncodingBudget},
 };
 
 /// Node operations for the other Quorate crates.
@@ -45,6 +46,9 @@ pub trait HandleExt<S> {
     fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
     where
         S: StateMachine;
+
+    /// Like a linearizable [`export`](Handle::export), but passes `budget` to the state machine.
+    fn export_within(&self, budget: EncodingBudget) -> Ticket<Export>;
 
     /// Counts `count` queries with this outcome in the metrics.
     fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize);
@@ -146,6 +150,10 @@ impl<S> HandleExt<S> for Handle<S> {
         S: StateMachine,
     {
         self.read(ReadKind::UrgentQuery(Box::new(query)), Consistency::Local)
+    }
+
+    fn export_within(&self, budget: EncodingBudget) -> Ticket<Export> {
+        self.read(ReadKind::Export(budget), Consistency::Linearizable)
     }
 
     fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize) {

@@ -31,7 +31,7 @@ use crate::{
         outcome::Outcome,
         ticket::{Completion, Ticket},
     },
-    state_machine::StateMachine,
+    state_machine::{StateMachine, extension::EncodingBudget},
     status::NodeStatus,
     transport::Inbox,
 };
@@ -143,7 +143,7 @@ impl<S> Handle<S> {
     /// An export costs the node as much as starting a snapshot ([`StateMachine::snapshot`]). The node writes
     /// nothing to disk and does not change its log. The caller's thread [writes](Export::write) the copy.
     pub fn export(&self, consistency: Consistency) -> Ticket<Export> {
-        self.read(ReadKind::Export, consistency)
+        self.read(ReadKind::Export(EncodingBudget::unlimited()), consistency)
     }
 
     /// Takes a snapshot of this node's state and compacts its log. Once the snapshot is durable, the ticket

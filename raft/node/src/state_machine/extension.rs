@@ -6,7 +6,13 @@
 //! replicating, voting and processing membership changes. It takes no snapshots, so the log retains the
 //! entries for the next start.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use slog::Logger;
@@ -65,8 +71,38 @@ pub trait Extension {
     /// Starts an export, for state machines that verify exports more thoroughly than snapshots. With `None`
     /// (the default), the export is written like a snapshot.
     #[doc(hidden)]
-    fn export(&self) -> Option<WriteSnapshotFn> {
+    fn export(&self, _budget: &EncodingBudget) -> Option<WriteSnapshotFn> {
         None
+    }
+}
+
+/// The bytes that exports may still encode on their state machines' threads, where commands wait meanwhile. Clones share
+/// the budget, so that it can cover the exports of many nodes.
+#[derive(Clone, Debug)]
+pub struct EncodingBudget(Arc<AtomicUsize>);
+
+impl EncodingBudget {
+    /// Creates a budget of `bytes`.
+    #[must_use]
+    pub fn new(bytes: usize) -> Self {
+        Self(Arc::new(AtomicUsize::new(bytes)))
+    }
+
+    /// Creates a budget that no state exhausts.
+    #[must_use]
+    pub fn unlimited() -> Self {
+        Self::new(usize::MAX)
+    }
+
+    /// Returns the bytes that are left.
+    #[must_use]
+    pub fn remaining(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Deducts `bytes`, or all that are left.
+    pub fn spend(&self, bytes: usize) {
+        self.0.update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.saturating_sub(bytes));
     }
 }
 

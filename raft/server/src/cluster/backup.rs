@@ -33,7 +33,10 @@ use crate::{
     group::GroupId,
     health::Kind,
     metadata::ServerId,
-    node::{Consistency, Export, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
+    node::{
+        Export, Outcome, RejectionReason, Ticket,
+        internals::{EncodingBudget, HandleExt as _},
+    },
     protocol::{PeerRequest, rpc},
     replica::Replicas,
     services::{COPY_TIMEOUT, MetadataStore, PAUSE_MAX, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Services},
@@ -43,6 +46,9 @@ use crate::{
 
 /// Backoff between attempts to take a consistent cut.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(2) };
+
+/// The total size of the small states that a server encodes while commands are paused. It clones the others.
+const ENCODED_BYTES_MAX: usize = 16 << 20;
 
 /// Takes backups, and exports local states for backups that other servers coordinate.
 pub(crate) struct Backups {
@@ -388,10 +394,11 @@ impl Backups {
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
+        let budget = EncodingBudget::new(ENCODED_BYTES_MAX);
         let mut tickets = Vec::new();
         for group in groups {
             let replica = self.replicas.get(*group).ok_or(CutError::NoReplica)?;
-            tickets.push((replica.node.export(Consistency::Linearizable), replica));
+            tickets.push((replica.node.export_within(budget.clone()), replica));
         }
         let mut end = sleep(COPY_TIMEOUT);
         let mut exports = Vec::new();

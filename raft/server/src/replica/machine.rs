@@ -32,7 +32,7 @@ use crate::{
     group::GroupId,
     node::{
         Extension, Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
-        internals::{LogClock, Report, Setup, Timestamp},
+        internals::{EncodingBudget, LogClock, Report, Setup, Timestamp},
     },
     sessions::{
         FormatError, SessionCommand, SessionRejection, SessionResponse, SessionTable, SessionUsage,
@@ -195,9 +195,9 @@ impl ReplicaMachine {
         Ok(())
     }
 
-    fn copy(&self, is_backup: bool) -> WriteSnapshotFn {
+    /// Returns a function that writes the sessions and the library's own state, followed by the application's.
+    fn with_header(&self, write_state: WriteSnapshotFn) -> WriteSnapshotFn {
         let header = SnapshotHeader { system: self.state.system, sessions: self.sessions.contents() };
-        let write_state = self.state.user.snapshot(is_backup);
         Box::new(move |output| -> io::Result<()> {
             header.write(output)?;
             write_state(output)
@@ -221,7 +221,7 @@ impl StateMachine for ReplicaMachine {
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        self.copy(false)
+        self.with_header(self.state.user.snapshot())
     }
 
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
@@ -320,8 +320,8 @@ impl Extension for ReplicaMachine {
         Ok(true)
     }
 
-    fn export(&self) -> Option<WriteSnapshotFn> {
-        Some(self.copy(true))
+    fn export(&self, budget: &EncodingBudget) -> Option<WriteSnapshotFn> {
+        Some(self.with_header(self.state.user.export(budget)))
     }
 
     fn failure(&self) -> Option<&Arc<Failure>> {

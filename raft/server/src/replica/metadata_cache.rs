@@ -107,7 +107,7 @@ impl UserState for Arc<MetadataCache> {
         Err("the metadata does not support views".into())
     }
 
-    fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let bytes = codec::encode(&*MetadataCache::snapshot(self));
         Box::new(move |output| output.write_all(&bytes))
     }

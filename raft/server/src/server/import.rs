@@ -195,7 +195,7 @@ impl ImportedGroup {
             database.sync()?;
         }
         let write_header = initial_snapshot(system, None);
-        let write_state = state.snapshot(false);
+        let write_state = state.snapshot();
         cluster.add_group(id, FIRST_ENTRY, move |output| {
             write_header(output)?;
             write_state(output)

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{SyncFn, UnknownCommand, typed::internals::CloneCheck},
+    node::{SyncFn, UnknownCommand, internals::EncodingBudget, typed::internals::CloneCheck},
     sessions::Reply,
 };
 
@@ -112,7 +112,12 @@ pub trait UserState: Send {
     /// in-memory state machine, or the last commit of an on-disk one.
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
 
-    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
+    fn snapshot(&self) -> WriteSnapshotFn;
+
+    /// Copies the state for a backup or a repair.
+    fn export(&self, _budget: &EncodingBudget) -> WriteSnapshotFn {
+        self.snapshot()
+    }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
 
@@ -239,8 +244,12 @@ impl<R: Replicated> UserState for InMemory<R> {
         Ok(Box::new(self.state.clone()))
     }
 
-    fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
+    fn snapshot(&self) -> WriteSnapshotFn {
         self.clone_check.snapshot(&self.state)
+    }
+
+    fn export(&self, budget: &EncodingBudget) -> WriteSnapshotFn {
+        self.clone_check.export(&self.state, budget)
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{SyncFn, UnknownCommand},
+    node::{SyncFn, UnknownCommand, internals::EncodingBudget},
     sessions::Reply,
     util::resource_errors::wait_for_descriptor,
 };
@@ -578,14 +578,18 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         Some(self)
     }
 
-    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let snapshot = self.state.as_ref().map_or_else(|| Err(NOT_OPEN.into()), D::snapshot);
         let snapshot = snapshot.map_err(|error| error.to_string());
         let has_metadata = !self.journal.is_empty();
-        let write: WriteSnapshotFn = Box::new(move |output| {
+        Box::new(move |output| {
             snapshot.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.write(output, has_metadata)
-        });
-        if !is_backup || !D::VERIFY_BACKUPS {
+        })
+    }
+
+    fn export(&self, _budget: &EncodingBudget) -> WriteSnapshotFn {
+        let write = self.snapshot();
+        if !D::VERIFY_BACKUPS {
             return write;
         }
         let open = self.open.clone();

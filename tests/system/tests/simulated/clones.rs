@@ -303,3 +303,57 @@ fn large_state_is_serialized_once_while_commands_wait_and_its_order_may_vary() {
         }
     });
 }
+
+/// Counts in [`SERIALIZATIONS`] how often it is serialized while commands wait.
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+struct Tenant {
+    data: String,
+    /// Whether this is the value that applies commands, rather than a copy.
+    #[serde(skip)]
+    is_live: bool,
+}
+
+impl Clone for Tenant {
+    fn clone(&self) -> Self {
+        Self { data: self.data.clone(), is_live: false }
+    }
+}
+
+impl Serialize for Tenant {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        SERIALIZATIONS.set(SERIALIZATIONS.get() + u32::from(self.is_live));
+        self.data.serialize(serializer)
+    }
+}
+
+impl Replicated for Tenant {
+    type Command = usize;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+    const VERIFY_SNAPSHOTS: bool = false;
+
+    fn apply(&mut self, bytes: usize) {
+        *self = Self { data: "x".repeat(bytes), is_live: true };
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn backup_encodes_16_mib_at_most_while_commands_wait() {
+    // The largest states have outgrown their last snapshots, so each attempt to encode one is wasted.
+    for (bytes, encoded) in [(1_000, 24..=24), (1_000_000, 16..=17), (2_200_000, 16..=16)] {
+        simulate(|| {
+            let server = lone_server().start(Tenant::default()).unwrap();
+            let names: Vec<_> = (0..24).map(|number| format!("tenant-{number}")).collect();
+            for group in server.group(&names[0]).and(&names[1..]).start_all(|_| Tenant::default()).unwrap() {
+                group.call(bytes).unwrap();
+            }
+            SERIALIZATIONS.set(0);
+            server.admin().backup_to(io::sink()).wait(TIMEOUT).unwrap();
+            assert!(encoded.contains(&SERIALIZATIONS.get()), "{} states of {bytes}", SERIALIZATIONS.get());
+        });
+    }
+}

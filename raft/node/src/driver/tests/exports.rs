@@ -5,12 +5,16 @@ use super::{
     membership::{add_voter, text},
     *,
 };
-use crate::Export;
+use crate::{Export, internals::EncodingBudget};
 
 impl Cluster {
     fn export(&mut self, id: usize) -> Ticket<Export> {
         let ((waiter, ticket), driver) = (one(), self.node(id));
-        let read = Read { kind: ReadKind::Export, consistency: Consistency::Linearizable, waiter };
+        let read = Read {
+            kind: ReadKind::Export(EncodingBudget::unlimited()),
+            consistency: Consistency::Linearizable,
+            waiter,
+        };
         driver.reads.admit(read, driver.raw.leader(), &mut driver.context);
         ticket
     }
