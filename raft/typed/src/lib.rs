@@ -81,10 +81,11 @@
 //! **The encoding never changes a value.** The library decodes each value right after encoding it, and compares the
 //! result with the original. It rejects a value if:
 //!
-//! - it is a new command or a query that would take more than 320 MiB when decoded, or has more than 1,250,000 lists,
-//!   maps and structs inside `tag`, `untagged`, `flatten` or a `Value`. The memory is estimated from the sizes of its
-//!   types. A non-empty map counts as at least 512 bytes, and a non-empty B-tree as at least 11 elements. The limit
-//!   keeps a small request from exhausting a server's memory;
+//! - it is a new command or a query that would take more than 320 MiB when decoded, has more than 250,000 non-empty
+//!   maps, not counting structs, or has more than 1,250,000 lists, maps and structs inside `tag`, `untagged`, `flatten`
+//!   or a `Value`. The memory is estimated from the sizes of its types. A non-empty map counts as at least 512 bytes,
+//!   and a non-empty B-tree as at least 11 elements. These limits protect a server's memory, except from the types that
+//!   `docs/guide/limits.md` names;
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's

@@ -178,7 +178,14 @@ impl<'de> Deserializer<'de> {
         if let Some(residue) = self.input.residue() {
             residue.begin_container(is_map);
         }
-        Ok(Elements { deserializer: self, left, collection: None, key_bytes: 0, entry: Mark::default() })
+        Ok(Elements {
+            deserializer: self,
+            left,
+            collection: None,
+            key_bytes: 0,
+            entry: Mark::default(),
+            is_first: true,
+        })
     }
 
     /// Like [`item`](Self::item), for an item that the type may drop.
@@ -491,6 +498,8 @@ struct Elements<'d, 'de> {
     key_bytes: usize,
     /// Where the current map entry starts in the residue.
     entry: Mark,
+    /// Whether no map key has been read yet.
+    is_first: bool,
 }
 
 impl Elements<'_, '_> {
@@ -557,6 +566,10 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
         self.deserializer.may_be_field = false;
         let key = self.deserializer.copied(|deserializer| deserializer.part(seed))?;
         self.key_bytes = size_of::<S::Value>();
+        if self.is_first && !self.deserializer.may_be_field {
+            self.deserializer.limits.charge(Budget::Maps, 1)?;
+        }
+        self.is_first = false;
         if self.deserializer.may_be_field && !self.collection.as_ref().is_some_and(Collection::is_standard) {
             self.collection = None;
         }

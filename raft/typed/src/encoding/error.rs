@@ -46,8 +46,9 @@ pub enum EncodingError {
     TooDeep,
     /// A new command or query [would take too much memory](crate#which-types).
     #[error(
-        "the request would take more than 320 MiB when decoded, or has more than 1,250,000 lists, maps and structs \
-         inside `tag`, `untagged`, `flatten` or a `Value`; split it, or send it as text or bytes"
+        "the request would take more than 320 MiB when decoded, or has more than 250,000 maps, or more than \
+         1,250,000 lists, maps and structs inside `tag`, `untagged`, `flatten` or a `Value`; split it, or send it as \
+         text or bytes"
     )]
     TooComplex,
     /// The value's `Serialize` implementation failed with this message.

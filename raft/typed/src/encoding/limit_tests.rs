@@ -89,6 +89,23 @@ fn small_maps_and_sets_are_refused_before_they_are_built() {
     assert_refused_early::<Vec<HashMap<u8, Patch>>>(&rows(b"", 70_000, b"\xa1\x00\xa0"));
 }
 
+#[test]
+fn maps_are_counted_but_structs_are_not() {
+    #[derive(Serialize, Deserialize)]
+    struct Point {
+        x: u8,
+    }
+    let too_complex = Some(EncodingError::TooComplex);
+    let peak = allocation_counter::measure(|| {
+        assert_eq!(decode_query::<Value>(&rows(b"", 640_000, POINT)).err(), too_complex);
+    });
+    assert!(peak.bytes_max < 200 << 20, "{} bytes", peak.bytes_max);
+    let tagged = rows(TAG, 250_001, POINT);
+    assert_eq!(decode_query::<Tagged<Value>>(&tagged).err(), too_complex);
+    assert!(decode_new_command::<Tagged<Vec<Point>>>(&tagged).is_ok());
+    assert!(decode_command::<Tagged<Value>>(&tagged).is_ok());
+}
+
 /// Can be decoded from `{}`, but is encoded with 64 fields, which take 4 kB in serde's buffer.
 #[derive(Deserialize)]
 struct Wide {}

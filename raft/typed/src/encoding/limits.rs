@@ -12,8 +12,12 @@ use super::error::{EncodingError, Error};
 /// without the text, which takes no more than it does in the encoding.
 const MEMORY_BYTES_MAX: u32 = 320 << 20;
 
+/// The number of non-empty maps in a request, not counting structs. [`MEMORY_BYTES_MAX`] alone would admit 440 MB of
+/// small maps in a `serde_json::Value`, and would build that much before it refuses more.
+const MAPS_MAX: u32 = 250_000;
+
 /// The estimate for a non-empty map whose layout is unknown. One in a `serde_json::Value` takes over 600 bytes.
-pub(super) const MAP_BYTES: usize = 512;
+const MAP_BYTES: usize = 512;
 
 /// The size of an item in the buffer that serde uses for `tag`, `untagged` and `flatten`. Elements of lists are free up
 /// to this size, because each needs at least a byte of input.
@@ -33,11 +37,13 @@ pub(super) enum Level {
     Wrapper,
 }
 
-/// The two amounts that are limited in a request.
+/// The amounts that are limited in a request.
 #[derive(Clone, Copy)]
 pub(super) enum Budget {
     /// See [`MEMORY_BYTES_MAX`].
     Memory,
+    /// See [`MAPS_MAX`].
+    Maps,
     /// See [`UNTYPED_MAX`].
     Untyped,
 }
@@ -48,7 +54,7 @@ pub(super) struct Limits {
     /// The number of levels of each kind that may still be entered.
     levels: [u16; 2],
     /// What is left of each [`Budget`], or `None` if there is no limit.
-    pub(super) budgets: Option<[u32; 2]>,
+    pub(super) budgets: Option<[u32; 3]>,
     is_too_deep: bool,
     is_too_complex: bool,
 }
@@ -62,7 +68,8 @@ impl Limits {
     pub(super) const VALUE: Self =
         Self { levels: [128, 256], budgets: None, is_too_deep: false, is_too_complex: false };
 
-    pub(super) const QUERY: Self = Self { budgets: Some([MEMORY_BYTES_MAX, UNTYPED_MAX]), ..Self::VALUE };
+    pub(super) const QUERY: Self =
+        Self { budgets: Some([MEMORY_BYTES_MAX, MAPS_MAX, UNTYPED_MAX]), ..Self::VALUE };
 
     /// The limits for a command that is not in the log yet. They leave room for the containers in which a
     /// state stores the command's data, because a state that is too deep cannot be snapshotted.

@@ -12,7 +12,7 @@ use serde::ser::{self, Serialize};
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,
     error::{EncodingError, Error},
-    limits::{Budget, Level, Limits, MAP_BYTES},
+    limits::{Budget, Level, Limits},
 };
 
 /// Spare buffer capacity, reserved initially and after a long string, to avoid frequent reallocation.
@@ -264,10 +264,10 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Container<'s, 'a>, Error> {
-        // The decoder cannot tell maps from structs inside `tag`, `untagged` and `flatten`, so they are charged here
+        // The decoder cannot tell maps from structs inside `tag`, `untagged` and `flatten`, so they are counted here
         // too. A struct with a flattened field is a map of unknown length.
         if length.is_some_and(|length| length > 0) {
-            self.limits.charge(Budget::Memory, MAP_BYTES)?;
+            self.limits.charge(Budget::Maps, 1)?;
         }
         self.begin(major::MAP, length)
     }
