@@ -26,6 +26,7 @@ mod probe;
 mod request_tests;
 mod residue;
 mod serializer;
+mod shorten;
 mod snapshot;
 #[cfg(test)]
 mod tests;

@@ -99,7 +99,9 @@
 //! accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself round-trips
 //! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
 //! replica would otherwise diverge. If a value has both such a difference and `tag`, `untagged`, `flatten` or a `Value`,
-//! proving that the type read it takes several more decodings.
+//! proving that the type read it takes a few more passes over the value, and two or more decodings of a shortened copy
+//! for each field that differs. A custom decoder may then get values that its type never writes, and should reject them
+//! with an error.
 //!
 //! | rejected value | consequence |
 //! |---|---|

@@ -112,8 +112,8 @@ pub(super) fn shape<T: Serialize>(value: &T) -> Result<(Fingerprint<T>, u64), Er
 /// The second part of a [`shape`] covers this many bytes of one string, which is enough to tell it from a default.
 const SHAPE_PREFIX: usize = 64;
 
-/// Returns the [`text_hash`] of each field name and variant name in a `value` that was just decoded. An encoding does
-/// not tell those from the keys of collections.
+/// Returns the [`text_hash`] of each field name and variant name in a `value` that was just decoded, and the
+/// [`tuple_hash`] of each tuple. An encoding does not tell structs and tuples from collections.
 pub(super) fn field_names<T: Serialize>(value: &T) -> BTreeSet<u64> {
     let mut hasher = Hasher::<true> { lists_names: true, ..Hasher::new(Limits::NONE) };
     // A name that is missing after an error only makes its site coarser.
@@ -125,6 +125,11 @@ pub(super) fn field_names<T: Serialize>(value: &T) -> BTreeSet<u64> {
 #[inline]
 pub(super) fn text_hash(text: impl AsRef<[u8]>) -> u64 {
     mix_bytes::<true>(mix::<true>(START, Kind::Text as u64), text)
+}
+
+/// Stands for the unnamed fields of a tuple or an array with this length, among the [`field_names`].
+pub(super) fn tuple_hash(length: usize) -> u64 {
+    mix::<true>(START ^ Kind::Tuple as u64, length as u64)
 }
 
 /// Like [`fingerprint`], but covers only the length and the start of large collections and strings. This takes bounded
@@ -369,6 +374,14 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
         }
     }
 
+    #[inline]
+    fn note_tuple(&mut self, length: usize) -> &mut Self {
+        if self.lists_names {
+            self.layout.insert(tuple_hash(length));
+        }
+        self
+    }
+
     fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.limits.enter(Level::Wrapper)?;
         value.serialize(&mut *self)?;
@@ -533,12 +546,12 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.detail(Kind::Text, type_name::<T>()).serialize_str(&value.to_string())
     }
 
-    fn serialize_tuple(self, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
-        self.detail(Kind::Tuple, []).begin()
+    fn serialize_tuple(self, length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.note_tuple(length).detail(Kind::Tuple, []).begin()
     }
 
-    fn serialize_tuple_struct(self, name: &str, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
-        self.detail(Kind::Tuple, name).begin()
+    fn serialize_tuple_struct(self, name: &str, length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.note_tuple(length).detail(Kind::Tuple, name).begin()
     }
 
     fn serialize_tuple_variant(

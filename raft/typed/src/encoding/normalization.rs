@@ -11,12 +11,13 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    digest::{field_names, fingerprint},
+    digest::{Fingerprint, field_names, fingerprint},
     error::{EncodingError, reason},
     input::Input,
     keys::{for_each_key, for_each_key_by_site, hash},
     limits::Limits,
-    probe::Prober,
+    probe::{Prober, try_fingerprint},
+    shorten::shorten,
     to_vec,
 };
 
@@ -41,16 +42,45 @@ pub(super) fn require_read<T: Serialize + DeserializeOwned>(
     for (encoded, sign) in encodings {
         for_each_key(encoded, |key| *surplus.entry(hash(key.path.hash, key.data)).or_default() += sign)?;
     }
-    let mut probed = BTreeSet::new();
-    let mut ignored = None;
     for (encoded, sign) in encodings {
-        let prober = Prober::new(encoded, expected);
+        let mut sites = BTreeSet::new();
+        let mut changed = BTreeSet::new();
         for_each_key_by_site(Input::Slice(encoded), &fields, |key| {
             let has_changed = surplus[&hash(key.path.hash, key.data)].signum() == sign;
-            if has_changed && probed.insert((sign, key.path.site, key.content)) && prober.is_ignored(key) {
-                ignored.get_or_insert_with(|| reason(format_args!("decoding ignores `{}`", key.path.name())));
+            if has_changed && sites.insert((key.path.site, key.content)) {
+                changed.insert(key.value.start);
             }
         })?;
+        if !changed.is_empty() && !reads_when_shortened::<T>(encoded, &changed, &fields)? {
+            probe(encoded, expected, &changed)?;
+        }
     }
+    Ok(())
+}
+
+/// Returns whether a shortened copy of `encoded` shows that the type reads the values at these `positions`. The type may
+/// reject such a copy or treat it differently, so only probes of the whole can refuse a value.
+fn reads_when_shortened<T: Serialize + DeserializeOwned>(
+    encoded: &[u8],
+    positions: &BTreeSet<usize>,
+    fields: &BTreeSet<u64>,
+) -> Result<bool, EncodingError> {
+    let (copy, positions) = shorten(encoded, positions, fields)?;
+    Ok(try_fingerprint::<T>(&copy).is_some_and(|expected| probe(&copy, expected, &positions).is_ok()))
+}
+
+/// Fails if the type ignores the value of a key at one of these `positions`.
+fn probe<T: Serialize + DeserializeOwned>(
+    encoded: &[u8],
+    expected: Fingerprint<T>,
+    positions: &BTreeSet<usize>,
+) -> Result<(), EncodingError> {
+    let prober = Prober::new(encoded, expected);
+    let mut ignored = None;
+    for_each_key(encoded, |key| {
+        if ignored.is_none() && positions.contains(&key.value.start) && prober.is_ignored(key) {
+            ignored = Some(reason(format_args!("decoding ignores `{}`", key.path.name())));
+        }
+    })?;
     ignored.map_or(Ok(()), |reason| Err(EncodingError::RoundTripMismatch(reason)))
 }

@@ -1,13 +1,15 @@
 //! Tests types that change the content of a float or a string when they are decoded.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, HashSet},
-    io,
+    io, panic,
     time::Duration,
 };
 
 use proptest::prelude::*;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::*;
 
@@ -181,6 +183,107 @@ fn entries_of_a_map_share_their_probes() {
         allocation_counter::measure(|| assert!(is_sent(&answer))).count_total
     };
     assert!(cost("-0.00") < 4 * cost("0.00"));
+}
+
+thread_local! {
+    static PANICS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Is rounded, and expects nothing but the numbers that it writes.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "Value")]
+struct Strict(f64);
+
+impl From<Value> for Strict {
+    fn from(value: Value) -> Self {
+        let Some(number) = value.as_f64() else {
+            PANICS.set(PANICS.get() + 1);
+            panic::resume_unwind(Box::new("not a number"));
+        };
+        Self(number.round())
+    }
+}
+
+#[test]
+fn decoder_of_a_field_or_a_map_entry_gets_no_invented_value() {
+    #[derive(Serialize, Deserialize)]
+    struct Payment {
+        amount: Strict,
+    }
+    assert_eq!(refusal(&Payment { amount: Strict(0.4) }), None);
+    assert_eq!(refusal(&BTreeMap::from([("ann".to_owned(), Strict(0.4))])), None);
+    assert_eq!(PANICS.get(), 0);
+}
+
+#[test]
+fn decoder_that_panics_on_a_probe_reads_its_value() {
+    /// Takes the only entry of a map, whatever its name.
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "BTreeMap<String, Value>")]
+    struct Only {
+        amount: Strict,
+    }
+    impl From<BTreeMap<String, Value>> for Only {
+        fn from(entries: BTreeMap<String, Value>) -> Self {
+            Self { amount: entries.into_values().next().unwrap_or_default().into() }
+        }
+    }
+    assert_eq!(refusal(&Only { amount: Strict(0.4) }), None);
+    assert!(PANICS.get() > 0);
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Report<T> {
+    Rows { rows: T },
+}
+
+#[test]
+fn probes_of_many_fields_do_not_decode_every_row() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Three<T> {
+        a: T,
+        b: T,
+        c: T,
+    }
+    type Row = Three<Three<Three<Amount>>>;
+    fn three<T: Clone>(value: T) -> Three<T> {
+        Three { a: value.clone(), b: value.clone(), c: value }
+    }
+    fn check<T: Serialize + DeserializeOwned>(arrange: fn(Row) -> T) {
+        let cost = |amount: &str| {
+            let answer = Report::Rows { rows: arrange(three(three(three(Amount(amount.to_owned()))))) };
+            allocation_counter::measure(|| assert!(is_sent(&answer))).count_total
+        };
+        assert!(cost("-0.00") < 2 * cost("0.00"), "{} and {}", cost("-0.00"), cost("0.00"));
+    }
+    check(|row| vec![row; 400]);
+    check(|row| vec![vec![(7, row); 20]; 20]);
+    check(|row| BTreeMap::from_iter((0..400).map(|key| (key.to_string(), row.clone()))));
+}
+
+#[test]
+fn ignored_value_is_found_anywhere_in_a_long_list() {
+    /// Cannot be decoded with fewer elements.
+    #[derive(Serialize, Deserialize)]
+    #[serde(try_from = "Vec<Step>")]
+    struct Hundred(Vec<Step>);
+    impl TryFrom<Vec<Step>> for Hundred {
+        type Error = usize;
+
+        fn try_from(steps: Vec<Step>) -> Result<Self, usize> {
+            if steps.len() == 100 { Ok(Self(steps)) } else { Err(steps.len()) }
+        }
+    }
+    let payments = vec![Step::Pay { id: Amount("-0.00".to_owned()) }; 100];
+    assert_eq!(refusal(&Hundred(payments.clone())), None);
+    for position in [0, 50, 99] {
+        let mut steps = payments.clone();
+        steps[position] = Step::Create(user("u1"));
+        assert_eq!(refusal(&Report::Rows { rows: steps.clone() }), ignores("id"));
+        assert_eq!(refusal(&BTreeMap::from_iter((0_u8..).zip(steps.clone()))), ignores("id"));
+        assert_eq!(refusal(&Hundred(steps)), ignores("id"));
+    }
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! Tests whether a type reads a key, by decoding a value in which that key's entry is changed.
 
-use std::{cell::OnceCell, ops::Range};
+use std::{
+    cell::OnceCell,
+    ops::Range,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use cbor4ii::core::types::Map;
 use serde::{Serialize, de::DeserializeOwned};
@@ -43,11 +47,12 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
         Self { encoded, expected, is_repeatable: OnceCell::new() }
     }
 
-    /// Returns whether the type ignores the value of `key`. Most types disprove that with the first probe.
+    /// Returns whether the type ignores the value of `key`. A decoder may expect only what its type encodes, so the
+    /// probes that invent no value come first. They settle the fields of derived structs, and the entries of maps.
     pub(super) fn is_ignored(&self, key: &Key<'_>) -> bool {
-        decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_ok()
-            && !self.is_field(key)
+        !self.is_field(key)
             && self.ignores_any_value(key)
+            && try_decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_some()
     }
 
     /// Returns whether the type rejects a second copy of `key`. A derived struct does so for exactly the fields that it
@@ -62,7 +67,7 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
             let head = [LONG_MAP].into_iter().chain((length as u64 + 1).to_be_bytes());
             bytes.splice(key.map_start..self.encoded.len() - entries.len(), head);
         }
-        decode::<T>(&bytes).is_err()
+        try_decode::<T>(&bytes).is_none()
     }
 
     /// Returns whether the result is the same with bytes in place of the value of `key`.
@@ -75,7 +80,7 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     pub(super) fn ignores_any_value(&self, key: &Key<'_>) -> bool {
         let with_value = |value| self.replace(key.value.clone(), value);
         if !self.is_repeatable.get_or_init(|| self.decodes_the_same(self.encoded)) {
-            return decode::<T>(&with_value(PROBE)).is_ok();
+            return try_decode::<T>(&with_value(PROBE)).is_some();
         }
         // An entry that a duplicate key overwrites accepts any value too, but shows once it has a name of its own.
         self.decodes_the_same(&self.replace(key.start..key.value.start, OTHER_NAME))
@@ -87,6 +92,17 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     }
 
     fn decodes_the_same(&self, bytes: &[u8]) -> bool {
-        decode::<T>(bytes).is_ok_and(|value| fingerprint(&value).ok() == Some(self.expected))
+        try_fingerprint(bytes) == Some(self.expected)
     }
+}
+
+/// Decodes bytes that the type did not write. A panic counts as a rejection.
+fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(|| decode(bytes).ok())).ok()?
+}
+
+/// Returns the fingerprint of what [`try_decode`] returns.
+pub(super) fn try_fingerprint<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<Fingerprint<T>> {
+    let value = try_decode::<T>(bytes)?;
+    catch_unwind(AssertUnwindSafe(|| fingerprint(&value).ok())).ok()?
 }
