@@ -193,7 +193,8 @@ impl Admin {
     }
 
     /// Returns the cluster's named groups in creation order, each as reported by its leader. An application
-    /// can use this to find busy servers and [move](ReplicaAdmin::move_to) groups off them.
+    /// can use this to find busy servers and [move](ReplicaAdmin::move_to) groups off them. Without a quorum, this
+    /// returns the groups that one server knows, which may be outdated.
     ///
     /// # Errors
     /// [`AdminError`] if no server can handle the request.

@@ -222,7 +222,9 @@ impl Dispatcher {
                 )
             }
             AdminRequest::Groups { after } => {
-                rpc::ListGroups::encode(Ok(reporter.group_statuses(after, GROUPS_MAX)))
+                let is_first_page = after == GroupId::MAIN;
+                let synced = if is_first_page { metadata.sync_for_listing().await } else { Ok(()) };
+                rpc::ListGroups::encode(synced.map(|()| reporter.group_statuses(after, GROUPS_MAX)))
             }
             AdminRequest::FindServer(server) => rpc::FindServer::encode(metadata.find_server(&server).await),
             AdminRequest::Digest(group) => {

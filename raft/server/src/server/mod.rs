@@ -68,11 +68,11 @@ use crate::{
     cluster::monitoring::Reporter,
     connection::ConnectionPool,
     consensus::NodeId,
-    env::{signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
+    env::{Instant, signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,
     logging,
     metrics::Metrics,
-    node::{Consistency, StopReason},
+    node::{Consistency, RejectionReason, StopReason},
     replica::Replicas,
     services::MetadataStore,
     state::State,
@@ -203,7 +203,7 @@ impl<R: State> Server<R> {
     }
 
     /// Returns the cluster's [groups](Self::group) in creation order, as known to this server. Does not
-    /// block.
+    /// block. After a restart, call [`wait_ready`](Self::wait_ready) first, or groups may be missing.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupStatus> {
         self.reporter.group_statuses(GroupId::MAIN, usize::MAX)
@@ -226,16 +226,23 @@ impl<R: State> Server<R> {
     }
 
     /// Waits up to `timeout` until this server can serve the main group: a majority follows a leader, and this
-    /// server's replica has applied everything that was committed before the call. [`start`](ServerBuilder::start)
-    /// waits for neither after a restart, so call this before a front end opens its port.
+    /// server's replica has applied everything that was committed before the call. The server then also lists all
+    /// [`groups`](Self::groups) that existed at that time. [`start`](ServerBuilder::start) waits for none of this
+    /// after a restart, so call this before a front end opens its port.
     ///
     /// # Errors
     /// [`CallError`] with the reason that the server is not ready. Call again to keep waiting, unless it has
     /// [stopped](Self::stop_reason). After a fatal error, [`CallError::ReadFailed`] names the cause.
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), CallError> {
+        let begin = Instant::now();
+        let sync_metadata = |()| {
+            let synced = self.metadata.sync_within(timeout.saturating_sub(begin.elapsed()));
+            let reason = self.metadata.require_leader().err().unwrap_or(RejectionReason::ReadTimeout);
+            synced.map_err(|_| CallError::rejected(reason))
+        };
         // Unlike a plain read, this never falls back on another server's replica.
         let mut ready = self.main.with_consistency(Consistency::Linearizable).wait_until_async(|_| Some(()));
-        ready.wait(timeout).map_err(|error| {
+        ready.wait(timeout).and_then(sync_metadata).map_err(|error| {
             let reason = match self.replicas.fatal_error() {
                 Some(reason) => reason,
                 // The main replica leaves only a server that is being removed, shortly before the server stops.

@@ -1,5 +1,7 @@
 //! Tests named groups: additional state machines on the same servers, each with its own leader.
 
+use std::time::Duration;
+
 use quorate::{
     GroupId, LeadershipChange, LocalGroup, NodeId, Server,
     admin::{AdminError, RejectionCause},
@@ -340,5 +342,45 @@ fn group_is_created_after_a_restart_while_a_server_is_dead() {
         let groups = start_group(&servers, "orders");
         assert_eq!(groups[0].call(add("a")), Ok(1));
         assert_eq!(groups[0].status().unwrap().core.membership.voters.nodes().count(), 3);
+    });
+}
+
+fn names(groups: Vec<quorate::admin::GroupStatus>) -> Vec<String> {
+    groups.into_iter().map(|group| group.name).collect()
+}
+
+#[test]
+fn restarted_server_lists_the_groups_that_were_created_meanwhile() {
+    for waits in [true, false] {
+        simulate_seeds(6, || {
+            let addresses = addresses::<3>();
+            let servers = cluster(&addresses);
+            servers[2].stop().unwrap();
+            let _groups = [&servers[0], &servers[1]].map(|server| start_on(server, "orders"));
+            let restarted = start_one(server(&addresses[2]));
+            if waits {
+                restarted.wait_ready(TIMEOUT).unwrap();
+                assert_eq!(names(restarted.groups()), ["orders"]);
+            }
+            assert_eq!(names(restarted.admin().groups().unwrap()), ["orders"]);
+        });
+    }
+}
+
+#[test]
+fn server_without_a_quorum_lists_the_groups_that_it_knows() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        drop(servers.each_ref().map(|server| start_on(server, "orders")));
+        sleep(SECOND);
+        let [first, ..] = { servers };
+        sleep(5 * SECOND);
+        assert_eq!(takes(Duration::ZERO..SECOND / 2, || names(first.admin().groups().unwrap())), ["orders"]);
+        drop(first);
+        let restarted = start_one(server(&addresses[0]));
+        for admin in [restarted.admin(), admin(&addresses)] {
+            assert_eq!(takes(Duration::ZERO..3 * SECOND, || names(admin.groups().unwrap())), ["orders"]);
+        }
     });
 }

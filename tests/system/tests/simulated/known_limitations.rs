@@ -1,4 +1,4 @@
-//! Demonstrates the first five limitations in `docs/guide/limits.md`. Each test shows the symptom and how it
+//! Demonstrates the first four limitations in `docs/guide/limits.md`. Each test shows the symptom and how it
 //! resolves. If a test fails because its limitation was fixed, update the guide.
 
 use quorate::{Consistency, client::CallError, tcp::Secret};
@@ -70,20 +70,5 @@ fn server_is_briefly_not_ready_after_restart() {
         let restarted = start_one(server(&addresses[2]));
         let is_ready = || restarted.server_status().readiness_failures().count() == 0;
         becomes_true(MILLISECOND..2 * SECOND, "it is ready", is_ready);
-    });
-}
-
-#[test]
-fn group_list_may_be_stale_after_restart() {
-    simulate(|| {
-        let addresses = addresses::<3>();
-        let servers = cluster(&addresses);
-        servers[2].stop().unwrap();
-        let _groups = [&servers[0], &servers[1]].map(|server| start_on(server, "orders"));
-        let restarted = start_one(server(&addresses[2]));
-        let lists_it = || restarted.groups().iter().any(|group| group.name == "orders");
-        assert!(!lists_it());
-        start_on(&restarted, "payments");
-        assert!(lists_it());
     });
 }
