@@ -51,7 +51,9 @@ pub trait GroupApi<S: State>: Sealed {
     ///
     /// # Errors
     /// [`CallError`].
-    fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>;
+    fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+    where
+        S::Answer: PartialEq;
 
     /// See [`Group::call_async`].
     fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply>;
@@ -60,7 +62,9 @@ pub trait GroupApi<S: State>: Sealed {
     fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer>;
 
     /// See [`Group::watch_async`].
-    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>;
+    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+    where
+        S::Answer: PartialEq;
 
     /// See [`Group::ordered`].
     #[must_use]
@@ -98,7 +102,10 @@ macro_rules! impl_group_api {
                 Group::<S>::query(self, query)
             }
 
-            fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+            fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+            where
+                S::Answer: PartialEq,
+            {
                 Group::<S>::watch(self, query, seen)
             }
 
@@ -110,7 +117,10 @@ macro_rules! impl_group_api {
                 Group::<S>::query_async(self, query)
             }
 
-            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+            where
+                S::Answer: PartialEq,
+            {
                 Group::<S>::watch_async(self, query, seen)
             }
 
@@ -158,7 +168,10 @@ macro_rules! forward_group_api {
                 T::query(self, query)
             }
 
-            fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+            fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+            where
+                S::Answer: PartialEq,
+            {
                 T::watch(self, query, seen)
             }
 
@@ -170,7 +183,10 @@ macro_rules! forward_group_api {
                 T::query_async(self, query)
             }
 
-            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+            fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+            where
+                S::Answer: PartialEq,
+            {
                 T::watch_async(self, query, seen)
             }
 

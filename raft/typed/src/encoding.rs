@@ -31,6 +31,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod unknown_fields;
+mod watch;
 
 use std::borrow::Borrow;
 
@@ -47,11 +48,7 @@ use self::{
     serializer::{Overflow, serialize},
     unknown_fields::{require_all_reappear, require_none_ignored},
 };
-pub use self::{
-    digest::{Digest, answer_hash},
-    error::EncodingError,
-    lost_fields::read_state,
-};
+pub use self::{digest::Digest, error::EncodingError, lost_fields::read_state, watch::SeenAnswer};
 pub(crate) use self::{
     digest::{Fingerprint, fingerprint, sample},
     snapshot::{WriteError, verify, write, write_verified},

@@ -186,7 +186,7 @@ pub mod internals {
     pub use crate::{
         clone_check::{CloneCheck, SHARED_DATA},
         encoding::{
-            answer_hash, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
+            SeenAnswer, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
             read_state,
         },
         verify::{SharedVerifier, write_and_verify},

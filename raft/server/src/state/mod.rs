@@ -22,7 +22,7 @@ pub(crate) use self::{
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::typed::internals::{
-    answer_hash, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
+    SeenAnswer, decode_forwarded_command, decode_query, encode_answer, encode_query, encode_within,
     write_and_verify,
 };
 pub use crate::node::{

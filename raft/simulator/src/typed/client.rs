@@ -16,6 +16,7 @@ use quorate::{
     Consistency, GroupApi, Pending,
     client::CallError,
     internals::{Sealed, Waitable, pending},
+    node::typed::internals::SeenAnswer,
     state::State,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -24,7 +25,7 @@ use super::erased::{decoded, encoded, encoded_command};
 use crate::simulation::fail;
 
 /// The release of the user's application that a client belongs to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Release {
     /// The release that the servers are [upgraded from](super::Typed::upgraded_from).
     Earlier,
@@ -60,7 +61,15 @@ pub(crate) struct UserHandle {
 pub(crate) enum UserRequest {
     Call(Bytes),
     Query { query: Bytes, consistency: Consistency },
-    Watch { query: Bytes, seen: Bytes, consistency: Consistency },
+    Watch { query: Bytes, seen: Bytes, consistency: Consistency, is_change: IsChange },
+}
+
+/// Returns whether a watch that has seen the first encoded answer would return the second.
+pub(crate) type IsChange = fn(&Bytes, &Bytes) -> bool;
+
+fn is_change<T: PartialEq + Serialize + DeserializeOwned>(seen: &Bytes, answer: &Bytes) -> bool {
+    let change = SeenAnswer::<T>::new(&decoded(seen)).and_then(|seen| seen.decode_change(answer));
+    !matches!(change, Ok(None))
 }
 
 /// The simulated thread behind a [`SimulatedClient`]. It handles encoded requests and replies.
@@ -122,9 +131,11 @@ impl<S: State> SimulatedClient<S> {
     /// # Errors
     /// Returns [`CallError::WaitTimedOut`] if the answer does not change in time. Otherwise fails like
     /// [`query`](Self::query).
-    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
-        let query = encoded(query.borrow());
-        self.send(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
+    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+    where
+        S::Answer: PartialEq,
+    {
+        self.send(self.watch_request(query.borrow(), seen))
     }
 
     /// Like [`call`](Self::call), but does not block.
@@ -138,9 +149,24 @@ impl<S: State> SimulatedClient<S> {
     }
 
     /// Like [`watch`](Self::watch), but does not block.
-    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
-        let query = encoded(query.borrow());
-        self.begin(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
+    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+    where
+        S::Answer: PartialEq,
+    {
+        self.begin(self.watch_request(query.borrow(), seen))
+    }
+
+    fn watch_request(&self, query: &S::Query, seen: &S::Answer) -> UserRequest
+    where
+        S::Answer: PartialEq,
+    {
+        let consistency = self.consistency;
+        UserRequest::Watch {
+            query: encoded(query),
+            seen: encoded(seen),
+            consistency,
+            is_change: is_change::<S::Answer>,
+        }
     }
 
     /// Returns a handle whose reads keep their place, like [`Group::ordered`](quorate::Group::ordered).
@@ -231,7 +257,10 @@ impl<S: State> GroupApi<S> for SimulatedClient<S> {
         Self::query(self, query)
     }
 
-    fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+    fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+    where
+        S::Answer: PartialEq,
+    {
         Self::watch(self, query, seen)
     }
 
@@ -243,7 +272,10 @@ impl<S: State> GroupApi<S> for SimulatedClient<S> {
         Self::query_async(self, query)
     }
 
-    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+    fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+    where
+        S::Answer: PartialEq,
+    {
         Self::watch_async(self, query, seen)
     }
 

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     LeadershipGuard, NodeId, Replicated,
-    node::typed::internals::{answer_hash, decode_query, encode_answer, read_state},
+    node::typed::internals::{decode_query, encode_answer, read_state},
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -194,8 +194,6 @@ pub(crate) trait AnyTypedWorkload {
     fn query_text(&self, query: &Bytes) -> String;
     fn answer_text(&self, answer: &Bytes) -> String;
     fn answer_digest(&self, answer: &Bytes) -> Result<state::Digest, EncodingError>;
-    /// Returns the hash that a watch uses to detect a changed answer.
-    fn answer_hash(&self, answer: &Bytes) -> Result<u64, EncodingError>;
 }
 
 struct InMemory<R>(R);
@@ -358,10 +356,6 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
 
     fn answer_digest(&self, answer: &Bytes) -> Result<state::Digest, EncodingError> {
         state::Digest::of(&state::decode::<<W::State as State>::Answer>(answer)?)
-    }
-
-    fn answer_hash(&self, answer: &Bytes) -> Result<u64, EncodingError> {
-        answer_hash(&state::decode::<<W::State as State>::Answer>(answer)?)
     }
 }
 

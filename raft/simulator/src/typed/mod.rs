@@ -83,7 +83,7 @@ use quorate::{FencingToken, LeadershipGuard, NodeId, state::State};
 
 use super::random::Random;
 pub use client::SimulatedClient;
-pub(crate) use client::{ClientThread, Release, UserHandle, UserRequest};
+pub(crate) use client::{ClientThread, IsChange, Release, UserHandle, UserRequest};
 pub(crate) use database::{AnyDatabase, AnyView, OpenDatabase};
 pub(crate) use erased::{AnyState, AnyTypedWorkload, Initial};
 pub use erased::{Typed, on_disk, typed};

@@ -30,6 +30,9 @@ const BIG_NEGATIVE_TAG: u64 = 3;
 /// The first byte of a tag whose number has four bytes, such as [`SOME_TAG`].
 const SOME_TAG_HEAD: u8 = 0xda;
 
+/// What a NaN is decoded as for a comparison: a number that most ranges allow, and that real data hardly contains.
+const NAN_SUBSTITUTE: f32 = f32::MIN_POSITIVE;
+
 /// Numbers and lengths below this are embedded in an item's first byte. Most are, so they have fast paths.
 pub(super) const SHORT_END: usize = 24;
 
@@ -45,6 +48,8 @@ pub(super) struct Deserializer<'de> {
     is_behind_pointer: bool,
     /// While an item is read without its type, the memory that was charged for the maps in serde's buffer.
     buffered_bytes: Option<u32>,
+    /// Whether a NaN is decoded as [`NAN_SUBSTITUTE`].
+    replaces_nan: bool,
 }
 
 impl<'de> Deserializer<'de> {
@@ -58,6 +63,7 @@ impl<'de> Deserializer<'de> {
             may_be_field: false,
             is_behind_pointer: false,
             buffered_bytes: None,
+            replaces_nan: false,
         };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
@@ -69,6 +75,11 @@ impl<'de> Deserializer<'de> {
     #[inline]
     pub(super) fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
+    }
+
+    /// Decodes each NaN as a number, so that the value can equal itself.
+    pub(super) fn without_nan(self) -> Self {
+        Self { replaces_nan: true, ..self }
     }
 
     /// Decodes a value that must span the rest of the input.
@@ -294,14 +305,20 @@ impl<'de> Deserializer<'de> {
             }
             (major::BYTES, _) => visit_bytes(self.take::<Bytes<_>>()?.0, visitor),
             (_, marker::FALSE | marker::TRUE) => visitor.visit_bool(self.take()?),
-            (_, marker::F32) => visitor.visit_f32(self.take()?),
-            (_, marker::F64) => visitor.visit_f64(self.take()?),
+            (_, marker::F32) => visitor.visit_f32(self.float(f32::is_nan)?),
+            (_, marker::F64) => visitor.visit_f64(self.float(f64::is_nan)?),
             (_, marker::NULL) => {
                 self.input.advance(1);
                 visitor.visit_unit()
             }
             _ => Err(Error::custom(format_args!("invalid initial byte {first:#04x}"))),
         }
+    }
+
+    #[inline]
+    fn float<F: Decode<'de> + From<f32> + Copy>(&mut self, is_nan: impl Fn(F) -> bool) -> Result<F, Error> {
+        let number = self.take()?;
+        if self.replaces_nan && is_nan(number) { Ok(NAN_SUBSTITUTE.into()) } else { Ok(number) }
     }
 
     fn tagged<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {

@@ -1,12 +1,10 @@
-//! Hashes any value that implements `Serialize`. There are three kinds of hashes:
+//! Hashes any value that implements `Serialize`. There are two kinds of hashes:
 //!
 //! - A [`Digest`] lets replicas detect that their states have diverged. It is compared across application
 //!   versions, so it ignores anything that can change without changing the state: type names, integer widths
 //!   and field order.
-//! - An [`answer_hash`] lets a watch tell whether an answer has changed. It is a digest for which element order
-//!   also matters in unknown collections, so that a watch does not miss a change.
-//! - A [`fingerprint`] lets one process check that a value round-trips. It covers everything that the value
-//!   passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
+//! - A [`fingerprint`] lets one process check that a value round-trips, or has changed. It covers everything that the
+//!   value passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
 //!   enum is decoded as a different variant, even though both have the same bytes. A [`shape`] and a [`sample`] are
 //!   fingerprints that cover less.
 //!
@@ -147,29 +145,9 @@ const SAMPLE_ELEMENTS: u32 = 4_096;
 /// A [`sample`] covers this many elements of one collection, and this many bytes of one string.
 const SAMPLE_PREFIX: u32 = 1_024;
 
-/// Returns a hash of `answer` that ignores only the order of maps and sets.
-///
-/// # Errors
-/// The same as for [`Digest::of`].
-pub fn answer_hash<T: Serialize>(answer: &T) -> Result<u64, EncodingError> {
-    let mut hasher = Hasher::<false> { is_ordered_by_default: true, ..Hasher::new(Limits::VALUE) };
-    Ok(hasher.hash_of(START, answer)?)
-}
-
-/// Returns a type's name without references and type parameters.
-fn path_of(type_name: &str) -> &str {
-    type_name.trim_start_matches('&').split('<').next().unwrap_or_default()
-}
-
-/// Returns whether `type_name` names a set, or an iterator over one.
-fn is_set(type_name: &str) -> bool {
-    let path = path_of(type_name);
-    path.ends_with("Set") || path.contains("::set::")
-}
-
 /// Returns whether `type_name` names a collection whose element order is chosen by the application.
 fn is_list(type_name: &str) -> bool {
-    let path = path_of(type_name);
+    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
     let name = path.rsplit("::").next().unwrap_or_default();
     path.starts_with('[')
         || matches!(name, "Vec" | "VecDeque" | "LinkedList" | "Vector" | "List" | "Queue" | "Stack")
@@ -237,8 +215,6 @@ struct Hasher<const IS_EXACT: bool> {
     layout: BTreeSet<u64>,
     /// Whether this collects the [`field_names`].
     lists_names: bool,
-    /// Whether element order matters in a sequence that is not known to be a list or a set.
-    is_ordered_by_default: bool,
     /// For a [`shape`], the sum of the hashes of the floats and strings.
     contents: Option<u64>,
     /// For a [`sample`], the number of elements that it may still cover.
@@ -264,17 +240,11 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
             hash: START,
             limits,
             layout: BTreeSet::new(),
-            is_ordered_by_default: false,
             lists_names: false,
             contents: None,
             sample_left: None,
             is_leaving: false,
         }
-    }
-
-    /// Returns whether element order matters in the collection with this type name.
-    fn is_ordered(&self, type_name: &str) -> bool {
-        if self.is_ordered_by_default { !is_set(type_name) } else { is_list(type_name) }
     }
 
     /// Returns the hash of `value` alone, seeded with `start`.
@@ -422,9 +392,6 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
 
     fn add_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.next_element()?;
-        if !IS_EXACT && self.hasher.is_ordered_by_default {
-            return self.add_ordered(value);
-        }
         self.add_unordered(START, value)
     }
 
@@ -531,7 +498,7 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
     /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same
     /// elements.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
-        let is_ordered = !IS_EXACT && self.is_ordered(type_name::<I>());
+        let is_ordered = !IS_EXACT && is_list(type_name::<I>());
         let elements = elements.into_iter();
         let mut list = self.detail(Kind::List, type_name::<I>()).length(elements.size_hint().1).begin()?;
         for element in elements {

@@ -286,7 +286,7 @@ impl<S: State> Group<S> {
     ///
     /// ```no_run
     /// # use quorate::{Client, Replicated, client::CallError};
-    /// # fn example<R: Replicated>(client: &Client<R>, temperature: &R::Query, show: fn(&R::Answer)) -> Result<(), CallError> {
+    /// # fn example<R: Replicated<Answer: PartialEq>>(client: &Client<R>, temperature: &R::Query, show: fn(&R::Answer)) -> Result<(), CallError> {
     /// let mut seen = client.query(temperature)?;
     /// loop {
     ///     show(&seen);
@@ -303,9 +303,10 @@ impl<S: State> Group<S> {
     /// you must see every change, [`subscribe`](crate::LocalGroup::subscribe) on a server, or keep a history in the
     /// state, as the `watch` example does.
     ///
-    /// Answers are compared as this client decodes them. Neither a field that only the server's version has nor
-    /// the order of a map or set counts as a change. The decoding runs on one of the library's threads and delays
-    /// other requests meanwhile, so keep watched answers small.
+    /// Answers are compared as this client decodes them, so a field that only the server's version has is no change.
+    /// Any other difference in their content is one. If only the order of elements differs, `==` decides: the order
+    /// of a list counts, and a set's does not. A NaN equals itself here. The comparison runs on one of the library's
+    /// threads and delays other requests meanwhile, so keep watched answers small.
     ///
     /// The server reruns the query after every state change, and every two seconds when idle. If equal answers have
     /// different encodings, such as a newly built `HashMap`, the client polls up to five times per second instead, so
@@ -318,13 +319,19 @@ impl<S: State> Group<S> {
     /// the loop above, and an outage is reported one to two timeouts after it starts. Replacing a hung leader takes
     /// about a second. With a timeout of less than a few seconds, therefore also retry on
     /// [`ReadTimedOut`](CallError::ReadTimedOut) and [`Unreachable`](CallError::Unreachable).
-    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError>
+    where
+        S::Answer: PartialEq,
+    {
         self.watch_async(query, seen).wait(self.timeout)
     }
 
     /// Like [`watch`](Self::watch), but does not block. While a watch waits for a change, it does not count against
     /// the limit of 1,024 reads in flight.
-    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer>
+    where
+        S::Answer: PartialEq,
+    {
         let watch =
             state::encode_query(query.borrow()).and_then(|query| self.reader().watch::<S>(query, seen));
         watch.unwrap_or_else(|error| Pending::new(CallError::Encoding(error)))

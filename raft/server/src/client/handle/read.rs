@@ -33,7 +33,7 @@ use crate::{
     consensus::LogIndex,
     protocol::{Read, ReadResult},
     replica::{ReadOptions, Subscriber},
-    state::{self, EncodingError, State},
+    state::{self, EncodingError, SeenAnswer, State},
     task::{block_on, block_on_timeout},
 };
 
@@ -59,20 +59,19 @@ impl Reader<'_> {
 
     /// Waits until the answer to an encoded query differs from `seen`, as this client's answer type sees it.
     ///
-    /// Servers compare encoded answers, which can differ although the decoded ones are equal: another version of the
-    /// application may have other fields, and a `HashMap` has no fixed order. The watch then waits again, for a change
-    /// from the server's encoding.
-    pub(super) fn watch<S: State>(
+    /// Servers compare encoded answers. If a different encoding is [no change](SeenAnswer::decode_change), the watch
+    /// waits again, for a change from that encoding.
+    pub(super) fn watch<S: State<Answer: PartialEq>>(
         &self,
         query: Bytes,
         seen: &S::Answer,
     ) -> Result<Pending<S::Answer>, EncodingError> {
-        let seen_hash = state::answer_hash(seen)?;
-        let seen = state::encode_answer::<S::Answer>(seen, usize::MAX)?.into();
+        let seen = SeenAnswer::new(seen)?;
+        let read = Read::Watch { query, seen: seen.encoded().clone() };
         let request = ReadRequest {
-            decode_change: Some(Arc::new(move |encoded| decode_change::<S::Answer>(encoded, seen_hash))),
+            decode_change: Some(Arc::new(move |encoded| decode_change(encoded, &seen))),
             waits: true,
-            ..self.request::<S>(Read::Watch { query, seen })
+            ..self.request::<S>(read)
         };
         Ok(self.send(request, |answer| value_in::<Result<S::Answer, CallError>>(answer)?))
     }
@@ -146,15 +145,12 @@ fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, CallError> {
     state::decode(encoded).map_err(CallError::AnswerNotDecoded)
 }
 
-/// Decodes the answer to a watch. Returns `None` if it has the hash of the answer that the caller has seen.
-fn decode_change<T: Serialize + DeserializeOwned + Send + 'static>(
+/// Decodes the answer to a watch. Returns `None` if it is no change.
+fn decode_change<T: PartialEq + Serialize + DeserializeOwned + Send + 'static>(
     encoded: &[u8],
-    seen_hash: u64,
+    seen: &SeenAnswer<T>,
 ) -> Option<Answer> {
-    let decode_if_changed = || -> Result<Option<T>, CallError> {
-        let answer = decode(encoded)?;
-        if state::answer_hash(&answer)? == seen_hash { Ok(None) } else { Ok(Some(answer)) }
-    };
+    let decode_if_changed = || seen.decode_change(encoded).map_err(CallError::AnswerNotDecoded);
     // This runs on an internal thread, so pass a panic on to the caller.
     match catch_unwind(AssertUnwindSafe(decode_if_changed)) {
         Ok(result) => Some(Answer::Value(Ok(Box::new(result.transpose()?)))),

@@ -298,7 +298,8 @@ fn ledger_request(caller: &Caller, release: Release, request: UserRequest) -> Re
             let version = programs::query_version(group, &query);
             Ok(Request::Query(consistency, Query::GetUser(version, query)))
         }
-        UserRequest::Watch { query, seen, consistency } => {
+        UserRequest::Watch { query, seen, consistency, is_change } => {
+            programs::register_watch(group, release, is_change);
             let version = programs::query_version(group, &query);
             Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen, group, release }))
         }

@@ -5,7 +5,7 @@
 //! maps to all state machine versions that the previous release supports, version 2 to the next state machine
 //! version, and version 3 to the rest.
 
-use std::{any::TypeId, ops::RangeInclusive, rc::Rc, time::Duration};
+use std::{any::TypeId, cell::RefCell, collections::BTreeMap, ops::RangeInclusive, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use quorate::state::EncodingError;
@@ -18,7 +18,7 @@ use crate::{
         ledger::{LATEST, View},
         names,
     },
-    typed::{AnyState, AnyTypedWorkload, Initial, Release, UserRequest},
+    typed::{AnyState, AnyTypedWorkload, Initial, IsChange, Release, UserRequest},
     violation::{BrokenGuarantee, Violation, ensure},
 };
 
@@ -26,6 +26,11 @@ use crate::{
 const UPGRADE_TIME: Duration = Duration::from_millis(100);
 
 const COMPATIBILITY: &str = "compatibility of programs";
+
+thread_local! {
+    /// How the watches of each group and release compare answers. Each watch sets its entry before it is sent.
+    static COMPARISONS: RefCell<BTreeMap<(usize, Release), IsChange>> = const { RefCell::new(BTreeMap::new()) };
+}
 
 /// Returns a group's workload for the given release.
 pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<Rc<dyn AnyTypedWorkload>> {
@@ -42,6 +47,12 @@ pub(in crate::servers) fn release_of(group: usize, state: TypeId) -> Option<Rele
     [Release::Latest, Release::Earlier].into_iter().find(|release| has_type(*release))
 }
 
+/// Records how a client of `release` compares answers. Only a watch knows that, because an answer type needs `PartialEq`
+/// for nothing else.
+pub(in crate::servers) fn register_watch(group: usize, release: Release, is_change: IsChange) {
+    COMPARISONS.with_borrow_mut(|comparisons| comparisons.insert((group, release), is_change));
+}
+
 /// Returns whether a client of `release` sees no difference between two answers.
 pub(in crate::servers) fn is_same_answer(
     group: usize,
@@ -49,9 +60,8 @@ pub(in crate::servers) fn is_same_answer(
     seen: &Bytes,
     answer: &Bytes,
 ) -> bool {
-    let has_same_hash =
-        |workload: Rc<dyn AnyTypedWorkload>| workload.answer_hash(seen) == workload.answer_hash(answer);
-    seen == answer || workload_of(group, release).is_some_and(has_same_hash)
+    let is_change = COMPARISONS.with_borrow(|comparisons| comparisons.get(&(group, release)).copied());
+    seen == answer || is_change.is_some_and(|is_change| !is_change(seen, answer))
 }
 
 /// Checks that the new release can decode a client's request.

@@ -201,25 +201,3 @@ fn digest_is_stable_across_releases() {
     assert_eq!(of(&value), 0x3ff0_4531_90d8_abbe);
     assert_eq!(of(&vec![5, 6]), 0xe7d4_14e1_03df_841e);
 }
-
-#[test]
-fn answer_hash_ignores_only_the_order_of_maps_and_sets() {
-    /// A list that serializes itself element by element, like `SmallVec`.
-    struct Elements([u8; 2]);
-
-    impl Serialize for Elements {
-        fn serialize<S: ser::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-            let mut list = serializer.serialize_seq(Some(2))?;
-            for element in self.0 {
-                list.serialize_element(&element)?;
-            }
-            list.end()
-        }
-    }
-
-    let unordered =
-        || -> HashMap<u32, HashSet<u32>> { (0..20).map(|key| (key, (0..key).collect())).collect() };
-    assert_eq!(answer_hash(&unordered()), answer_hash(&unordered()));
-    assert_ne!(answer_hash(&vec![1, 2]), answer_hash(&vec![2, 1]));
-    assert_ne!(answer_hash(&Elements([1, 2])), answer_hash(&Elements([2, 1])));
-}

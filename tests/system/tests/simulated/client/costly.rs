@@ -40,7 +40,7 @@ pub(super) enum Cost {
     Millis(u32),
 }
 
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Receipt {
     pub(super) commands: usize,
     pub(super) runs: usize,

@@ -23,6 +23,7 @@ mod thread_limit;
 mod throughput;
 mod types;
 mod waiting;
+mod watched_answers;
 
 use std::{ops::Range, time::Duration};
 
