@@ -26,8 +26,8 @@ pub struct Burst {
     pub is_blocking: bool,
     /// Whether all servers but one are upgraded first. Only an upgraded server can send unsupported commands.
     pub upgrades: bool,
-    /// Whether an operator takes a backup meanwhile. The network is then slower, and the client sends further commands
-    /// until the backup has ended.
+    /// Whether an operator takes a backup meanwhile. Until it has ended, the network is slower, and the client keeps
+    /// sending.
     #[serde(default)]
     pub backs_up: bool,
     /// The fault to inject into the leader before the first command. The calls then time out.

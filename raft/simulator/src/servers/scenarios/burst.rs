@@ -85,10 +85,8 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
     let has_begun = || signals.has_session.get().is_some() || task.is_finished();
     cluster.expect(|_| (!has_begun()).then(|| "a bursting client has no session".to_owned()))?;
 
-    let latency = latency(&cluster.context.plan, burst);
-    let network =
-        NetworkConditions { delay_min: latency / 2, delay_max: latency, ..NetworkConditions::fair() };
-    cluster.hosts.add_fault(0, Fault::DegradeNetwork(network), UNTIL_ENDED);
+    let latency = if burst.backs_up { backup_latency(&cluster.context.plan) } else { LATENCY };
+    set_latency(cluster, latency);
     let leader = cluster.context.lock().checker.leader(GroupId::MAIN);
     let wasted_before = cluster.context.lock().counts.of(Count::EntriesOutOfOrder);
     if let Some(fault) = burst.fault {
@@ -113,21 +111,31 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
     Ok(())
 }
 
-/// Returns the longest network delay during `burst`, which causes no election.
-fn latency(plan: &Plan, burst: Burst) -> Duration {
+fn set_latency(cluster: &mut ServerCluster, latency: Duration) {
+    let network =
+        NetworkConditions { delay_min: latency / 2, delay_max: latency, ..NetworkConditions::fair() };
+    cluster.hosts.add_fault(0, Fault::DegradeNetwork(network), UNTIL_ENDED);
+}
+
+/// Returns a network delay that causes no election, and lets the commands in flight commit within the pause.
+fn backup_latency(plan: &Plan) -> Duration {
     let nodes = &plan.nodes;
     let window = nodes.max_inflight_bytes.min(nodes.max_inflight_messages * nodes.max_message_bytes);
-    if !burst.backs_up || window < BACKUP_WINDOW_BYTES_MIN {
+    if window < BACKUP_WINDOW_BYTES_MIN {
         return LATENCY;
     }
     (nodes.tick * nodes.election_ticks / 4).clamp(LATENCY, BACKUP_LATENCY)
 }
 
+/// Takes a backup, and then lets the rest of the burst run at the usual speed.
 fn back_up(cluster: &mut ServerCluster) -> Step<Result<(), AdminError>> {
     let task = cluster
         .operators
         .start_admin(&cluster.hosts, |admin| admin.backup_to(io::sink()).wait(Duration::MAX));
-    cluster.await_admin(task, "a backup beside a burst")
+    let result = cluster.await_admin(task, "a backup beside a burst")?;
+    cluster.hosts.end_network_faults();
+    set_latency(cluster, LATENCY);
+    Ok(result)
 }
 
 /// Removes every other cause of rejected commands: faults, other clients and leadership transfers.
