@@ -123,14 +123,15 @@ impl CloneCheck {
     }
 
     fn encode_if_small<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> Option<Encoded<R>> {
-        let max_bytes = budget.remaining().min(SMALL_STATE_BYTES_MAX);
-        if max_bytes == 0 || self.progress.is_large.load(Ordering::Relaxed) {
+        if self.progress.is_large.load(Ordering::Relaxed) {
             return None;
         }
-        // The state may have outgrown its last snapshot. The failed attempt has then taken time too.
-        let encoded = Encoded::new(state, max_bytes).ok();
-        budget.spend(encoded.as_ref().map_or(max_bytes, |encoded| encoded.bytes.len()));
-        encoded
+        // The state may have outgrown its last snapshot. If this fails, the clone is written instead.
+        budget.encode(SMALL_STATE_BYTES_MAX, |max_bytes| {
+            let encoded = Encoded::new(state, max_bytes).ok()?;
+            let bytes = encoded.bytes.len();
+            Some((encoded, bytes))
+        })
     }
 
     /// Decodes a snapshot.
@@ -317,7 +318,7 @@ mod tests {
         let check = CloneCheck::new(&quorate_env::logging::discard());
         let mut state = Shared::default();
         let mut export_before_a_command = || {
-            let write = check.export(&state, &EncodingBudget::new(0));
+            let write = check.export(&state, &EncodingBudget::new(0, 1));
             state.apply(());
             let mut bytes = Vec::new();
             write(&mut bytes).map(|()| crate::decode::<u8>(&bytes).unwrap())

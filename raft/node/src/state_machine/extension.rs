@@ -9,7 +9,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -76,33 +76,52 @@ pub trait Extension {
     }
 }
 
-/// The bytes that exports may still encode on their state machines' threads, where commands wait meanwhile. Clones share
-/// the budget, so that it can cover the exports of many nodes.
+/// Limits what the exports of many nodes encode on their state machines' threads, where commands wait meanwhile. Clones
+/// share the budget.
 #[derive(Clone, Debug)]
-pub struct EncodingBudget(Arc<AtomicUsize>);
+pub struct EncodingBudget(Arc<BudgetState>);
+
+#[derive(Debug)]
+struct BudgetState {
+    /// The bytes that are left for states that turn out to be small enough.
+    useful: AtomicUsize,
+    /// The bytes that are left for failed attempts. They count apart, so that large states do not crowd out small ones.
+    wasted: AtomicUsize,
+    /// The limit for each attempt once `wasted` is used up.
+    share: usize,
+}
 
 impl EncodingBudget {
-    /// Creates a budget of `bytes`.
+    /// Creates a budget of `bytes` for this number of exports.
     #[must_use]
-    pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(AtomicUsize::new(bytes)))
+    pub fn new(bytes: usize, exports: usize) -> Self {
+        Self(Arc::new(BudgetState {
+            useful: bytes.into(),
+            wasted: bytes.into(),
+            share: bytes / exports.max(1),
+        }))
     }
 
     /// Creates a budget that no state exhausts.
     #[must_use]
     pub fn unlimited() -> Self {
-        Self::new(usize::MAX)
+        Self::new(usize::MAX, 1)
     }
 
-    /// Returns the bytes that are left.
-    #[must_use]
-    pub fn remaining(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    /// Deducts `bytes`, or all that are left.
-    pub fn spend(&self, bytes: usize) {
-        self.0.update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.saturating_sub(bytes));
+    /// Calls `encode` with a size limit of at most `max_bytes`, unless the budget is used up. It returns its result and
+    /// that result's size, or `None` if the state does not fit.
+    pub fn encode<T>(&self, max_bytes: usize, encode: impl FnOnce(usize) -> Option<(T, usize)>) -> Option<T> {
+        let BudgetState { useful, wasted, share } = &*self.0;
+        if useful.load(Relaxed) == 0 {
+            return None;
+        }
+        let max_bytes = if wasted.load(Relaxed) == 0 { max_bytes.min(*share) } else { max_bytes };
+        let Some((encoded, bytes)) = encode(max_bytes) else {
+            wasted.update(Relaxed, Relaxed, |left| left.saturating_sub(max_bytes));
+            return None;
+        };
+        useful.update(Relaxed, Relaxed, |left| left.saturating_sub(bytes));
+        Some(encoded)
     }
 }
 

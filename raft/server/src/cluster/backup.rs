@@ -394,7 +394,7 @@ impl Backups {
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
-        let budget = EncodingBudget::new(ENCODED_BYTES_MAX);
+        let budget = EncodingBudget::new(ENCODED_BYTES_MAX, groups.len());
         let mut tickets = Vec::new();
         for group in groups {
             let replica = self.replicas.get(*group).ok_or(CutError::NoReplica)?;

@@ -45,6 +45,7 @@ impl From<Shared> for u64 {
 thread_local! {
     static CLONES: Cell<u32> = const { Cell::new(0) };
     static SERIALIZATIONS: Cell<u32> = const { Cell::new(0) };
+    static ENCODED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A field that counts its clones, and fails in the way that it names.
@@ -304,11 +305,13 @@ fn large_state_is_serialized_once_while_commands_wait_and_its_order_may_vary() {
     });
 }
 
-/// Counts in [`SERIALIZATIONS`] how often it is serialized while commands wait.
+const ROW_BYTES: usize = 4_000;
+
+/// Adds its size to [`ENCODED_BYTES`] when it is encoded while commands wait.
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
 struct Tenant {
-    data: String,
+    rows: Vec<String>,
     /// Whether this is the value that applies commands, rather than a copy.
     #[serde(skip)]
     is_live: bool,
@@ -316,14 +319,15 @@ struct Tenant {
 
 impl Clone for Tenant {
     fn clone(&self) -> Self {
-        Self { data: self.data.clone(), is_live: false }
+        Self { rows: self.rows.clone(), is_live: false }
     }
 }
 
 impl Serialize for Tenant {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        SERIALIZATIONS.set(SERIALIZATIONS.get() + u32::from(self.is_live));
-        self.data.serialize(serializer)
+        let count =
+            |_: &&str| ENCODED_BYTES.set(ENCODED_BYTES.get() + if self.is_live { ROW_BYTES } else { 0 });
+        serializer.collect_seq(self.rows.iter().map(String::as_str).inspect(count))
     }
 }
 
@@ -335,25 +339,40 @@ impl Replicated for Tenant {
     const VERIFY_SNAPSHOTS: bool = false;
 
     fn apply(&mut self, bytes: usize) {
-        *self = Self { data: "x".repeat(bytes), is_live: true };
+        *self = Self { rows: vec!["x".repeat(ROW_BYTES); bytes / ROW_BYTES], is_live: true };
     }
 
     fn query(&self, (): ()) {}
 }
 
-#[test]
-fn backup_encodes_16_mib_at_most_while_commands_wait() {
-    // The largest states have outgrown their last snapshots, so each attempt to encode one is wasted.
-    for (bytes, encoded) in [(1_000, 24..=24), (1_000_000, 16..=17), (2_200_000, 16..=16)] {
-        simulate(|| {
-            let server = lone_server().start(Tenant::default()).unwrap();
-            let names: Vec<_> = (0..24).map(|number| format!("tenant-{number}")).collect();
-            for group in server.group(&names[0]).and(&names[1..]).start_all(|_| Tenant::default()).unwrap() {
-                group.call(bytes).unwrap();
-            }
-            SERIALIZATIONS.set(0);
-            server.admin().backup_to(io::sink()).wait(TIMEOUT).unwrap();
-            assert!(encoded.contains(&SERIALIZATIONS.get()), "{} states of {bytes}", SERIALIZATIONS.get());
-        });
+/// Takes a backup of groups with these sizes, and returns the bytes that it encodes while commands wait.
+fn encoded_by_backup(sizes: &[usize]) -> usize {
+    let server = lone_server().start(Tenant::default()).unwrap();
+    let names: Vec<_> = (0..sizes.len()).map(|number| format!("tenant-{number}")).collect();
+    let groups = server.group(&names[0]).and(&names[1..]).start_all(|_| Tenant::default()).unwrap();
+    for (group, bytes) in groups.iter().zip(sizes) {
+        group.call(bytes).unwrap();
     }
+    ENCODED_BYTES.set(0);
+    server.admin().backup_to(io::sink()).wait(TIMEOUT).unwrap();
+    ENCODED_BYTES.get()
+}
+
+#[test]
+fn backup_encodes_about_16_mib_of_small_states_while_commands_wait() {
+    simulate(|| assert_eq!(encoded_by_backup(&[40_000; 24]), 24 * 40_000));
+    simulate(|| assert_eq!(encoded_by_backup(&[1_000_000; 24]), 17 * 1_000_000));
+}
+
+/// The large states have outgrown their last snapshots, so each attempt to encode one is wasted.
+#[test]
+fn large_states_waste_bounded_time_in_a_backup_and_crowd_out_no_small_one() {
+    let encoded = |last| {
+        let bytes = Cell::new(0);
+        simulate(|| bytes.set(encoded_by_backup(&[&[2_200_000; 60][..], &[last]].concat())));
+        bytes.get()
+    };
+    let wasted = encoded(0);
+    assert!(wasted < 48 << 20, "{wasted} bytes");
+    assert_eq!(encoded(200_000) - wasted, 200_000);
 }
