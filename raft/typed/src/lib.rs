@@ -99,9 +99,9 @@
 //! accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself round-trips
 //! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
 //! replica would otherwise diverge. If a value has both such a difference and `tag`, `untagged`, `flatten` or a `Value`,
-//! proving that the type read it takes a few more passes over the value, and two or more decodings of a shortened copy
-//! for each field that differs. A custom decoder may then get values that its type never writes, and should reject them
-//! with an error.
+//! proving that the type read it takes two or more decodings for each field that differs. If many differ, these decode
+//! a copy with shortened collections. A custom decoder may thus get input that its type never writes. It should return
+//! an error then, because a panic is caught but still runs the panic hook.
 //!
 //! | rejected value | consequence |
 //! |---|---|

@@ -12,14 +12,42 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     digest::{Fingerprint, field_names, fingerprint},
-    error::{EncodingError, reason},
+    error::{EncodingError, Error, reason},
     input::Input,
-    keys::{for_each_key, for_each_key_by_site, hash},
+    keys::{Key, for_each_key, for_each_key_by_site, hash},
     limits::Limits,
-    probe::{Prober, try_fingerprint},
+    probe::{Prober, try_decode},
     shorten::shorten,
     to_vec,
 };
+
+/// Up to this many keys are probed in the whole value. A shortened copy would not pay for itself, and a type may not expect
+/// one.
+const WHOLE_PROBES_MAX: usize = 4;
+
+/// How much more often each path has each data in an original encoding than in the second one.
+#[cfg_attr(
+    not(test),
+    expect(clippy::disallowed_types, reason = "its hasher is fixed, and it is not iterated")
+)]
+struct Surplus(std::collections::HashMap<u64, i64, BuildHasherDefault<DefaultHasher>>);
+
+impl Surplus {
+    fn new(original: &[u8], reencoded: &[u8]) -> Result<Self, Error> {
+        let mut surplus = Self(Default::default());
+        for (encoded, sign) in [(original, 1), (reencoded, -1)] {
+            for_each_key(encoded, |key| {
+                *surplus.0.entry(hash(key.path.hash, key.data)).or_default() += sign;
+            })?;
+        }
+        Ok(surplus)
+    }
+
+    /// Returns 1 for a key of the original whose value has changed, and -1 for what it has changed to.
+    fn sign(&self, key: &Key<'_>) -> i64 {
+        self.0[&hash(key.path.hash, key.data)].signum()
+    }
+}
 
 /// Fails if `decoded` differs from its `original` encoding in a value that the type ignores.
 pub(super) fn require_read<T: Serialize + DeserializeOwned>(
@@ -33,25 +61,20 @@ pub(super) fn require_read<T: Serialize + DeserializeOwned>(
 
     // Two variants of a tagged enum may share a site, and only one of them read it. So probe a changed value in both
     // encodings, and empty values, which most defaults are, apart from others.
-    let encodings = [(original, 1), (&reencoded, -1)];
-    #[cfg_attr(
-        not(test),
-        expect(clippy::disallowed_types, reason = "its hasher is fixed, and it is not iterated")
-    )]
-    let mut surplus = std::collections::HashMap::<u64, i64, BuildHasherDefault<DefaultHasher>>::default();
-    for (encoded, sign) in encodings {
-        for_each_key(encoded, |key| *surplus.entry(hash(key.path.hash, key.data)).or_default() += sign)?;
-    }
-    for (encoded, sign) in encodings {
+    let surplus = Surplus::new(original, &reencoded)?;
+    let mut may_shorten = true;
+    for (encoded, sign) in [(original, 1), (&reencoded, -1)] {
         let mut sites = BTreeSet::new();
         let mut changed = BTreeSet::new();
         for_each_key_by_site(Input::Slice(encoded), &fields, |key| {
-            let has_changed = surplus[&hash(key.path.hash, key.data)].signum() == sign;
-            if has_changed && sites.insert((key.path.site, key.content)) {
+            if surplus.sign(key) == sign && sites.insert((key.path.site, key.content)) {
                 changed.insert(key.value.start);
             }
         })?;
-        if !changed.is_empty() && !reads_when_shortened::<T>(encoded, &changed, &fields)? {
+        may_shorten = may_shorten
+            && changed.len() > WHOLE_PROBES_MAX
+            && reads_when_shortened::<T>(encoded, &changed, &fields, sign == 1)?;
+        if !may_shorten {
             probe(encoded, expected, &changed)?;
         }
     }
@@ -64,9 +87,22 @@ fn reads_when_shortened<T: Serialize + DeserializeOwned>(
     encoded: &[u8],
     positions: &BTreeSet<usize>,
     fields: &BTreeSet<u64>,
+    is_original: bool,
 ) -> Result<bool, EncodingError> {
     let (copy, positions) = shorten(encoded, positions, fields)?;
-    Ok(try_fingerprint::<T>(&copy).is_some_and(|expected| probe(&copy, expected, &positions).is_ok()))
+    let Some(decoded) = try_decode::<T>(&copy) else { return Ok(false) };
+    if is_original {
+        // A shorter list may match another variant of an untagged enum, which keeps a value that the real one drops.
+        let surplus = Surplus::new(&copy, &to_vec(&decoded, usize::MAX, Limits::VALUE)?)?;
+        let mut are_changed = true;
+        for_each_key(&copy, |key| {
+            are_changed &= !positions.contains(&key.value.start) || surplus.sign(key) == 1;
+        })?;
+        if !are_changed {
+            return Ok(false);
+        }
+    }
+    Ok(probe(&copy, fingerprint(&decoded)?, &positions).is_ok())
 }
 
 /// Fails if the type ignores the value of a key at one of these `positions`.

@@ -205,30 +205,18 @@ impl From<Value> for Strict {
 }
 
 #[test]
-fn decoder_of_a_field_or_a_map_entry_gets_no_invented_value() {
+fn decoder_of_a_field_gets_no_invented_value() {
     #[derive(Serialize, Deserialize)]
     struct Payment {
         amount: Strict,
     }
     assert_eq!(refusal(&Payment { amount: Strict(0.4) }), None);
-    assert_eq!(refusal(&BTreeMap::from([("ann".to_owned(), Strict(0.4))])), None);
     assert_eq!(PANICS.get(), 0);
 }
 
 #[test]
 fn decoder_that_panics_on_a_probe_reads_its_value() {
-    /// Takes the only entry of a map, whatever its name.
-    #[derive(Serialize, Deserialize)]
-    #[serde(from = "BTreeMap<String, Value>")]
-    struct Only {
-        amount: Strict,
-    }
-    impl From<BTreeMap<String, Value>> for Only {
-        fn from(entries: BTreeMap<String, Value>) -> Self {
-            Self { amount: entries.into_values().next().unwrap_or_default().into() }
-        }
-    }
-    assert_eq!(refusal(&Only { amount: Strict(0.4) }), None);
+    assert_eq!(refusal(&BTreeMap::from([("ann".to_owned(), Strict(0.4))])), None);
     assert!(PANICS.get() > 0);
 }
 
@@ -238,21 +226,28 @@ enum Report<T> {
     Rows { rows: T },
 }
 
-#[test]
-fn probes_of_many_fields_do_not_decode_every_row() {
-    #[derive(Clone, Serialize, Deserialize)]
-    struct Three<T> {
-        a: T,
-        b: T,
-        c: T,
-    }
-    type Row = Three<Three<Three<Amount>>>;
+#[derive(Clone, Serialize, Deserialize)]
+struct Three<T> {
+    a: T,
+    b: T,
+    c: T,
+}
+
+/// Has enough sites to be probed in a shortened copy.
+type Row = Three<Three<Three<Amount>>>;
+
+fn row(amount: &str) -> Row {
     fn three<T: Clone>(value: T) -> Three<T> {
         Three { a: value.clone(), b: value.clone(), c: value }
     }
+    three(three(three(Amount(amount.to_owned()))))
+}
+
+#[test]
+fn probes_of_many_fields_do_not_decode_every_row() {
     fn check<T: Serialize + DeserializeOwned>(arrange: fn(Row) -> T) {
         let cost = |amount: &str| {
-            let answer = Report::Rows { rows: arrange(three(three(three(Amount(amount.to_owned()))))) };
+            let answer = Report::Rows { rows: arrange(row(amount)) };
             allocation_counter::measure(|| assert!(is_sent(&answer))).count_total
         };
         assert!(cost("-0.00") < 2 * cost("0.00"), "{} and {}", cost("-0.00"), cost("0.00"));
@@ -276,14 +271,34 @@ fn ignored_value_is_found_anywhere_in_a_long_list() {
         }
     }
     let payments = vec![Step::Pay { id: Amount("-0.00".to_owned()) }; 100];
-    assert_eq!(refusal(&Hundred(payments.clone())), None);
+    assert_eq!(refusal(&(row("-0.00"), Hundred(payments.clone()))), None);
     for position in [0, 50, 99] {
         let mut steps = payments.clone();
         steps[position] = Step::Create(user("u1"));
-        assert_eq!(refusal(&Report::Rows { rows: steps.clone() }), ignores("id"));
-        assert_eq!(refusal(&BTreeMap::from_iter((0_u8..).zip(steps.clone()))), ignores("id"));
-        assert_eq!(refusal(&Hundred(steps)), ignores("id"));
+        assert_eq!(refusal(&(row("-0.00"), Report::Rows { rows: steps.clone() })), ignores("id"));
+        assert_eq!(refusal(&(row("-0.00"), BTreeMap::from_iter((0_u8..).zip(steps.clone())))), ignores("id"));
+        assert_eq!(refusal(&(row("-0.00"), Hundred(steps))), ignores("id"));
     }
+}
+
+#[test]
+fn ignored_value_is_found_if_a_shorter_list_matches_another_variant() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Series {
+        Dense {
+            values: Vec<u32>,
+            unit: String,
+        },
+        Sparse {
+            values: Vec<Option<u32>>,
+            #[serde(skip_deserializing)]
+            unit: String,
+        },
+    }
+    let sparse = || Series::Sparse { values: vec![Some(1), Some(2), None], unit: "kg".to_owned() };
+    assert_eq!(refusal(&sparse()), ignores("unit"));
+    assert_eq!(refusal(&(row("-0.00"), sparse())), ignores("unit"));
 }
 
 #[test]

@@ -48,11 +48,11 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     }
 
     /// Returns whether the type ignores the value of `key`. A decoder may expect only what its type encodes, so the
-    /// probes that invent no value come first. They settle the fields of derived structs, and the entries of maps.
+    /// first probe invents no value. It settles the fields of derived structs, and the second one most other keys.
     pub(super) fn is_ignored(&self, key: &Key<'_>) -> bool {
         !self.is_field(key)
-            && self.ignores_any_value(key)
             && try_decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_some()
+            && self.ignores_any_value(key)
     }
 
     /// Returns whether the type rejects a second copy of `key`. A derived struct does so for exactly the fields that it
@@ -92,17 +92,11 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     }
 
     fn decodes_the_same(&self, bytes: &[u8]) -> bool {
-        try_fingerprint(bytes) == Some(self.expected)
+        try_decode::<T>(bytes).is_some_and(|value| fingerprint(&value).ok() == Some(self.expected))
     }
 }
 
 /// Decodes bytes that the type did not write. A panic counts as a rejection.
-fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub(super) fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     catch_unwind(AssertUnwindSafe(|| decode(bytes).ok())).ok()?
-}
-
-/// Returns the fingerprint of what [`try_decode`] returns.
-pub(super) fn try_fingerprint<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<Fingerprint<T>> {
-    let value = try_decode::<T>(bytes)?;
-    catch_unwind(AssertUnwindSafe(|| fingerprint(&value).ok())).ok()?
 }
