@@ -8,7 +8,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    EncodingError, Fingerprint, decode, deserializer::Deserializer, encode_answer, fingerprint, input::Input,
+    Digest, EncodingError, Fingerprint, decode, deserializer::Deserializer, encode_answer, fingerprint,
+    input::Input,
 };
 
 /// The answer that the caller of a watch has seen.
@@ -42,17 +43,26 @@ impl<T: PartialEq + Serialize + DeserializeOwned> SeenAnswer<T> {
         if fingerprint(&answer)? != self.content {
             return Ok(Some(answer));
         }
-        if answer == decode(&self.encoded)? || !self.is_reordered(encoded) {
+        let seen = decode::<T>(&self.encoded)?;
+        if answer == seen {
             return Ok(None);
         }
-        Ok(Some(answer))
+        let is_reordered = match self.compare_without_nan(encoded) {
+            Some(differs) => differs,
+            // The digest knows the order of the common list types.
+            None => Digest::of(&answer)?.value() != Digest::of(&seen)?.value(),
+        };
+        Ok(is_reordered.then_some(answer))
     }
 
-    /// Returns whether `==` tells the answers apart because of their order. It also does so if they contain a NaN, or if
-    /// no two values of the type are equal.
-    fn is_reordered(&self, encoded: &[u8]) -> bool {
-        let seen = decode_without_nan::<T>(&self.encoded);
-        seen != decode_without_nan(encoded) && seen == decode_without_nan(&self.encoded)
+    /// Returns whether the answers differ once each NaN is replaced with a number. Returns `None` if `==` cannot tell,
+    /// because even then the seen answer does not equal itself, as with a skipped field that holds the current time.
+    fn compare_without_nan(&self, encoded: &[u8]) -> Option<bool> {
+        let seen = decode_without_nan::<T>(&self.encoded)?;
+        if seen == decode_without_nan(encoded)? {
+            return Some(false);
+        }
+        (seen == decode_without_nan(&self.encoded)?).then_some(true)
     }
 }
 

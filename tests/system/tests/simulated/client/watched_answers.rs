@@ -87,13 +87,13 @@ fn watch_sees_content_that_eq_ignores() {
 }
 
 #[test]
-fn watch_waits_if_no_two_answers_are_equal() {
+fn watch_tells_sets_from_lists_if_no_two_answers_are_equal() {
     #[derive(Clone, Debug, Serialize, Deserialize)]
-    struct Unique(imbl::HashSet<u8>);
+    struct Unique(imbl::HashSet<u8>, Vec<u8>);
     impl PartialEq for Unique {
         fn eq(&self, other: &Self) -> bool {
             std::ptr::eq(self, other)
         }
     }
-    check(&Unique((0..40).collect()), &Unique((1..41).collect()));
+    check(&Unique((0..40).collect(), vec![1, 2]), &Unique((0..40).collect(), vec![2, 1]));
 }
