@@ -64,10 +64,11 @@ use crate::{
     client::{Client, ClientBuilder},
     connection::ConnectionPool,
     consensus::LogIndex,
+    consensus::NodeId,
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
     metadata::ServerId,
-    protocol::{AdminCommand, rpc},
+    protocol::{AdminCommand, GROUPS_MAX, rpc},
     state::State,
     task::{block_on, join_all},
 };
@@ -193,8 +194,10 @@ impl Admin {
     }
 
     /// Returns the cluster's named groups in creation order, each as reported by its leader. An application
-    /// can use this to find busy servers and [move](ReplicaAdmin::move_to) groups off them. Without a quorum, this
-    /// returns the groups that one server knows, which may be outdated.
+    /// can use this to find busy servers and [move](ReplicaAdmin::move_to) groups off them.
+    ///
+    /// The list comes from the most up-to-date server that responds, so it needs no quorum. Without one, it may be
+    /// outdated.
     ///
     /// # Errors
     /// [`AdminError`] if no server can handle the request.
@@ -203,22 +206,35 @@ impl Admin {
     }
 
     pub(crate) fn groups_in(&self, status: &ClusterStatus) -> Result<Vec<GroupStatus>, AdminError> {
+        let source = self.server_with_latest_metadata(status);
         let mut groups = BTreeMap::<GroupId, GroupStatus>::new();
         loop {
             let request = rpc::ListGroups(groups.keys().next_back().copied().unwrap_or(GroupId::MAIN));
-            let page = self.ask_any(&request)?;
-            if page.is_empty() {
-                return Ok(groups.into_values().collect());
-            }
+            let pages = block_on(self.ask_all(status.answering(), request.clone()));
+            let page = match source.and_then(|source| pages.get(&source)) {
+                Some(Ok(page)) => page.clone(),
+                Some(Err(_)) | None => self.ask_any(&request)?,
+            };
+            let is_last = page.len() < GROUPS_MAX;
             groups.extend(page.into_iter().map(|group| (group.id, group)));
-            for (server, page) in block_on(self.ask_all(status.answering(), request)) {
+            for (server, page) in pages {
                 for led in page.into_iter().flatten().filter(|group| group.leader == Some(server)) {
                     groups
                         .entry(led.id)
                         .and_modify(|group| (group.leader, group.applied) = (led.leader, led.applied));
                 }
             }
+            if is_last {
+                return Ok(groups.into_values().collect());
+            }
         }
+    }
+
+    /// Returns the responding server that has applied the most metadata. One that has just restarted may lack some.
+    fn server_with_latest_metadata(&self, status: &ClusterStatus) -> Option<NodeId> {
+        let replicas = block_on(self.ask_all(status.answering(), rpc::GetReplicaStatus(GroupId::METADATA)));
+        let latest = replicas.into_values().flatten().max_by_key(|replica| replica.applied);
+        latest.map(|replica| replica.server)
     }
 
     /// Returns a handle for the group called `name`, such as [`MAIN_GROUP`]. The name is resolved on each

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{group::GroupId, metadata::ServerId};
 
+/// The number of groups in a page, which keeps a response to a few hundred kilobytes. A shorter page is the last.
+pub(crate) const GROUPS_MAX: usize = 1_000;
+
 /// A request that requires the admin role. The reply types are in [`rpc`](super::rpc).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
@@ -11,7 +14,7 @@ pub(crate) enum AdminRequest {
     ServerStatus,
     /// Returns the `ReplicaStatus` of the group's replica on the server.
     ReplicaStatus(GroupId),
-    /// Returns a `GroupStatus` for up to 1,000 groups with IDs greater than `after`.
+    /// Returns a `GroupStatus` for up to [`GROUPS_MAX`] groups with IDs greater than `after`.
     Groups { after: GroupId },
     /// Resolves an address or an ID string, such as `n3`, to a `ServerId`.
     FindServer(String),

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use self::admin::RejectionCause;
 pub(crate) use self::{
-    admin::{AdminCommand, AdminRequest},
+    admin::{AdminCommand, AdminRequest, GROUPS_MAX},
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
     error::{ErrorResponse, RpcError},
     group::{GroupRequest, Read, ReadReply, ReadResult, Replies, Topology, reply_size},

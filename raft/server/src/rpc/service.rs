@@ -33,17 +33,14 @@ use crate::{
     health::{Conditions, Kind},
     metadata::ServerId,
     protocol::{
-        AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response, Rpc as _,
-        rpc,
+        AdminRequest, BootstrapState, ErrorResponse, GROUPS_MAX, GroupRequest, PeerRequest, Request,
+        Response, Rpc as _, rpc,
     },
     replica::{MetadataCache, Replicas, Runtime, Versions},
     services::MetadataStore,
     task::{BoxFuture, block_on},
     util::{blocking_pool::BlockingPool, oneshot},
 };
-
-/// The maximum number of groups per response, which keeps it to a few hundred kilobytes.
-const GROUPS_MAX: usize = 1_000;
 
 /// Serves requests from clients and other servers.
 pub(crate) struct RpcService {
@@ -222,9 +219,7 @@ impl Dispatcher {
                 )
             }
             AdminRequest::Groups { after } => {
-                let is_first_page = after == GroupId::MAIN;
-                let synced = if is_first_page { metadata.sync_for_listing().await } else { Ok(()) };
-                rpc::ListGroups::encode(synced.map(|()| reporter.group_statuses(after, GROUPS_MAX)))
+                rpc::ListGroups::encode(Ok(reporter.group_statuses(after, GROUPS_MAX)))
             }
             AdminRequest::FindServer(server) => rpc::FindServer::encode(metadata.find_server(&server).await),
             AdminRequest::Digest(group) => {

@@ -227,7 +227,7 @@ impl<R: State> Server<R> {
 
     /// Waits up to `timeout` until this server can serve the main group: a majority follows a leader, and this
     /// server's replica has applied everything that was committed before the call. The server then also lists all
-    /// [`groups`](Self::groups) that existed at that time. [`start`](ServerBuilder::start) waits for none of this
+    /// [`groups`](Self::groups) that were created while it was down. [`start`](ServerBuilder::start) waits for none of this
     /// after a restart, so call this before a front end opens its port.
     ///
     /// # Errors
@@ -235,24 +235,30 @@ impl<R: State> Server<R> {
     /// [stopped](Self::stop_reason). After a fatal error, [`CallError::ReadFailed`] names the cause.
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), CallError> {
         let begin = Instant::now();
-        let sync_metadata = |()| {
-            let synced = self.metadata.sync_within(timeout.saturating_sub(begin.elapsed()));
-            let reason = self.metadata.require_leader().err().unwrap_or(RejectionReason::ReadTimeout);
-            synced.map_err(|_| CallError::rejected(reason))
-        };
         // Unlike a plain read, this never falls back on another server's replica.
         let mut ready = self.main.with_consistency(Consistency::Linearizable).wait_until_async(|_| Some(()));
-        ready.wait(timeout).and_then(sync_metadata).map_err(|error| {
-            let reason = match self.replicas.fatal_error() {
-                Some(reason) => reason,
-                // The main replica leaves only a server that is being removed, shortly before the server stops.
-                None if error == CallError::NoLocalReplica => StopReason::Removed,
-                None => return error,
-            };
-            // The application may exit as soon as it sees the reason.
-            logging::flush();
-            CallError::ReadFailed(format!("the server has {reason}").into())
-        })
+        ready
+            .wait(timeout)
+            .and_then(|()| self.wait_for_metadata(timeout.saturating_sub(begin.elapsed())))
+            .map_err(|error| {
+                let reason = match self.replicas.fatal_error() {
+                    Some(reason) => reason,
+                    // The main replica leaves only a server that is being removed, shortly before the server stops.
+                    None if error == CallError::NoLocalReplica => StopReason::Removed,
+                    None => return error,
+                };
+                // The application may exit as soon as it sees the reason.
+                logging::flush();
+                CallError::ReadFailed(format!("the server has {reason}").into())
+            })
+    }
+
+    /// Waits until the metadata has been up to date once since startup.
+    fn wait_for_metadata(&self, timeout: Duration) -> Result<(), CallError> {
+        if self.metadata.has_synced() || self.metadata.sync_within(timeout).is_ok() {
+            return Ok(());
+        }
+        Err(CallError::rejected(self.metadata.require_leader().err().unwrap_or(RejectionReason::ReadTimeout)))
     }
 
     /// Returns why the server stopped on its own, or `None` while it is running.

@@ -233,19 +233,6 @@ impl MetadataStore {
         }
     }
 
-    /// Brings the metadata up to date before it is listed. A server without a leader lists what it knows, but one that
-    /// has a leader and has not caught up since it started fails.
-    pub(crate) async fn sync_for_listing(&self) -> Result<(), ErrorResponse> {
-        // A server that has just started may be about to hear from the leader.
-        if self.has_leader() || !self.has_synced() {
-            timeout(LOOKUP_TIMEOUT, self.sync()).await;
-        }
-        if self.has_leader() && !self.has_synced() {
-            return Err(RejectionReason::NoLeader.into());
-        }
-        Ok(())
-    }
-
     pub(crate) async fn find_server(&self, server: &str) -> Result<ServerId, ErrorResponse> {
         self.require_leader()?;
         if timeout(LOOKUP_TIMEOUT, self.sync()).await != Some(true) {

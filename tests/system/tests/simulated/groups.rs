@@ -10,6 +10,7 @@ use quorate::{
     log::{DiskLog, DiskOptions},
     server::ServerError,
 };
+use quorate_simulator::os::Link;
 
 use crate::support::*;
 
@@ -352,7 +353,7 @@ fn names(groups: Vec<quorate::admin::GroupStatus>) -> Vec<String> {
 #[test]
 fn restarted_server_lists_the_groups_that_were_created_meanwhile() {
     for waits in [true, false] {
-        simulate_seeds(6, || {
+        simulate_seeds(10, || {
             let addresses = addresses::<3>();
             let servers = cluster(&addresses);
             servers[2].stop().unwrap();
@@ -380,7 +381,19 @@ fn server_without_a_quorum_lists_the_groups_that_it_knows() {
         drop(first);
         let restarted = start_one(server(&addresses[0]));
         for admin in [restarted.admin(), admin(&addresses)] {
-            assert_eq!(takes(Duration::ZERO..3 * SECOND, || names(admin.groups().unwrap())), ["orders"]);
+            assert_eq!(takes(Duration::ZERO..SECOND / 2, || names(admin.groups().unwrap())), ["orders"]);
         }
+    });
+}
+
+#[test]
+fn server_that_has_caught_up_is_ready_after_one_round_trip() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        let leader = eventually("a server leads", || servers.iter().find(|server| server.run(leads)));
+        let latency = 40 * MILLISECOND;
+        os().set_default_link(Link { min_latency: latency, max_latency: latency, ..Link::default() });
+        sleep(SECOND);
+        leader.run(move |server| server.wait_ready(3 * latency)).unwrap();
     });
 }

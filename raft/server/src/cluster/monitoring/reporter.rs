@@ -192,6 +192,12 @@ impl Reporter {
         for member in &mut members {
             member.id = server_of(member.id);
         }
+        // A status can be a tick old, which is too coarse for an admin that looks for the latest metadata.
+        let applied = if replica.group == GroupId::METADATA {
+            replica.node.last_applied()
+        } else {
+            LogIndex(node.applied())
+        };
         ReplicaStatus {
             server: self.metadata.server.node_id(),
             role: node.role_of(core.id),
@@ -202,7 +208,7 @@ impl Reporter {
             known_state_version: replica.known_version(),
             last: core.last_index,
             committed: core.hard_state.commit,
-            applied: LogIndex(node.applied()),
+            applied,
             members,
             failure: node.failure.as_deref().cloned(),
             // Read the digests after `applied`, so that every digest up to the applied index is included.
