@@ -75,7 +75,7 @@ pub(super) fn require_read<T: Serialize + DeserializeOwned>(
             && changed.len() > WHOLE_PROBES_MAX
             && reads_when_shortened::<T>(encoded, &changed, &fields, sign == 1)?;
         if !may_shorten {
-            probe(encoded, expected, &changed)?;
+            probe(encoded, expected, &changed, &fields)?;
         }
     }
     Ok(())
@@ -102,7 +102,7 @@ fn reads_when_shortened<T: Serialize + DeserializeOwned>(
             return Ok(false);
         }
     }
-    Ok(probe(&copy, fingerprint(&decoded)?, &positions).is_ok())
+    Ok(probe(&copy, fingerprint(&decoded)?, &positions, fields).is_ok())
 }
 
 /// Fails if the type ignores the value of a key at one of these `positions`.
@@ -110,11 +110,12 @@ fn probe<T: Serialize + DeserializeOwned>(
     encoded: &[u8],
     expected: Fingerprint<T>,
     positions: &BTreeSet<usize>,
+    fields: &BTreeSet<u64>,
 ) -> Result<(), EncodingError> {
     let prober = Prober::new(encoded, expected);
     let mut ignored = None;
     for_each_key(encoded, |key| {
-        if ignored.is_none() && positions.contains(&key.value.start) && prober.is_ignored(key) {
+        if ignored.is_none() && positions.contains(&key.value.start) && prober.is_ignored(key, fields) {
             ignored = Some(reason(format_args!("decoding ignores `{}`", key.path.name())));
         }
     })?;
