@@ -51,13 +51,13 @@ impl<'a, T: Serialize + DeserializeOwned> Prober<'a, T> {
     /// Returns whether the type ignores the value of `key`. Most types disprove that with the first probe. For one of the
     /// [`fields`](super::digest::field_names), that probe invents no value, which its decoder might not expect.
     pub(super) fn is_ignored(&self, key: &Key<'_>, fields: &BTreeSet<u64>) -> bool {
-        let rejects_list = || try_decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_none();
-        let is_read = if fields.contains(&key.path.name_hash) {
-            self.is_field(key) || rejects_list()
-        } else {
-            rejects_list() || self.is_field(key)
-        };
-        !is_read && self.ignores_any_value(key)
+        let has_field_name = fields.contains(&key.path.name_hash);
+        if has_field_name && self.is_field(key) {
+            return false;
+        }
+        try_decode::<T>(&self.replace(key.value.clone(), JSON_PROBES[0])).is_some()
+            && (has_field_name || !self.is_field(key))
+            && self.ignores_any_value(key)
     }
 
     /// Returns whether the type rejects a second copy of `key`. A derived struct does so for exactly the fields that it
