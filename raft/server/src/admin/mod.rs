@@ -28,7 +28,7 @@
 //! # }
 //! ```
 //!
-//! A **server** is identified by its address or its ID, either as a [`NodeId`](crate::NodeId) or as a string
+//! A **server** is identified by its address or its ID, either as a [`NodeId`] or as a string
 //! such as `n3`. A **group** is identified by its name. The main group's name is [`MAIN_GROUP`].
 
 mod compaction;
