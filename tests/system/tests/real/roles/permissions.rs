@@ -56,6 +56,9 @@ const PEER_REQUESTS: Variants = &[
     ("join ordered", SERVER),
 ];
 
+/// The peer requests that only keep their places. They are forbidden like the others, but a server is not understood.
+const RETIRED: [&str; 2] = ["join", "accepts ordered"];
+
 const GROUP_REQUESTS: Variants = &[
     ("propose", NOBODY),
     ("read, with an empty batch", NOBODY),
@@ -126,8 +129,9 @@ impl Caller {
                 Some(needs) if *role < needs => *verdict == Verdict::Forbidden(needs),
                 _ => matches!(verdict, Verdict::Served(_)),
             };
+            let is_unknown = needs.is_none() || (RETIRED.contains(name) && *role == Role::Server);
             assert!(
-                verdicts.is_empty() == needs.is_none() && verdicts.iter().all(is_right),
+                verdicts.is_empty() == is_unknown && verdicts.iter().all(is_right),
                 "{name} ({:?}) from {role:?}: {verdicts:?}",
                 request(&variant(0))
             );
