@@ -100,8 +100,8 @@
 //! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
 //! replica would otherwise diverge. If a value has both such a difference and `tag`, `untagged`, `flatten` or a `Value`,
 //! proving that the type read it takes two or more decodings for each field that differs. If many differ, these decode
-//! a copy with shortened collections. A custom decoder may thus get input that its type never writes. It should return
-//! an error then, because a panic is caught but still runs the panic hook.
+//! a copy in which collections above 2 KiB are shortened. A custom decoder may thus get input that its type never
+//! writes. It should return an error then, because a panic is caught but still runs the panic hook.
 //!
 //! | rejected value | consequence |
 //! |---|---|

@@ -258,6 +258,26 @@ fn probes_of_many_fields_do_not_decode_every_row() {
 }
 
 #[test]
+fn decoder_never_sees_a_part_of_a_small_collection() {
+    thread_local! {
+        static FEWEST: Cell<usize> = const { Cell::new(usize::MAX) };
+    }
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(from = "Vec<u32>")]
+    struct Months(Vec<u32>);
+    impl From<Vec<u32>> for Months {
+        fn from(months: Vec<u32>) -> Self {
+            FEWEST.set(FEWEST.get().min(months.len()));
+            Self(months)
+        }
+    }
+    for count in [3, 400] {
+        assert!(is_sent(&Report::Rows { rows: vec![(row("-0.00"), Months(vec![7; 12])); count] }));
+        assert_eq!(FEWEST.get(), 12, "with {count} rows");
+    }
+}
+
+#[test]
 fn ignored_value_is_found_anywhere_in_a_long_list() {
     /// Cannot be decoded with fewer elements.
     #[derive(Serialize, Deserialize)]
@@ -296,7 +316,8 @@ fn ignored_value_is_found_if_a_shorter_list_matches_another_variant() {
             unit: String,
         },
     }
-    let sparse = || Series::Sparse { values: vec![Some(1), Some(2), None], unit: "kg".to_owned() };
+    let values = || (0..2_000).map(Some).chain([None]).collect();
+    let sparse = || Series::Sparse { values: values(), unit: "kg".to_owned() };
     assert_eq!(refusal(&sparse()), ignores("unit"));
     assert_eq!(refusal(&(row("-0.00"), sparse())), ignores("unit"));
 }

@@ -16,10 +16,14 @@ use super::{
 const OPEN_ARRAY: u8 = 0x9f;
 const OPEN_MAP: u8 = 0xbf;
 
+/// A collection of up to this size stays whole. It costs little, and a decoder may rely on its length, as with the months
+/// of a year.
+const WHOLE_BYTES_MAX: usize = 2 << 10;
+
 /// Returns a copy of `encoded`, and the new positions of the items that start at the `wanted` positions.
 ///
-/// A collection keeps its first element, and those that contain a wanted item. Structs and tuples, which are recognized
-/// by their [`field_names`](super::digest::field_names), stay whole.
+/// A large collection keeps its first element, and those that contain a wanted item. Structs and tuples, which are
+/// recognized by their [`field_names`](super::digest::field_names), stay whole.
 pub(super) fn shorten(
     encoded: &[u8],
     wanted: &BTreeSet<usize>,
@@ -84,6 +88,8 @@ impl Shortener<'_> {
         head: u8,
         copy_element: impl Fn(&mut Self, &mut Deserializer<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error> {
+        let original_start = self.position(items)?;
+        let copy_start = self.copy.len();
         self.copy.push(head);
         let first = self.copy.len();
         items.for_each_element(|items| {
@@ -96,6 +102,13 @@ impl Shortener<'_> {
             Ok(())
         })?;
         self.copy.push(marker::BREAK);
+        let original = original_start..self.position(items)?;
+        if original.len() <= WHOLE_BYTES_MAX {
+            self.found.split_off(&copy_start);
+            self.found.extend(self.wanted.range(original).map(|wanted| wanted - original_start + copy_start));
+            self.copy.truncate(copy_start);
+            self.copy_since(original_start, items)?;
+        }
         Ok(())
     }
 
