@@ -218,10 +218,14 @@ impl Admin {
             let is_last = page.len() < GROUPS_MAX;
             groups.extend(page.into_iter().map(|group| (group.id, group)));
             for (server, page) in pages {
-                for led in page.into_iter().flatten().filter(|group| group.leader == Some(server)) {
-                    groups
-                        .entry(led.id)
-                        .and_modify(|group| (group.leader, group.applied) = (led.leader, led.applied));
+                for reported in page.into_iter().flatten() {
+                    // A server that has just restarted may not run its replica yet.
+                    if let Some(group) = groups.get_mut(&reported.id)
+                        && (reported.leader == Some(server) || group.applied.is_none())
+                    {
+                        group.leader = reported.leader;
+                        group.applied = reported.applied;
+                    }
                 }
             }
             if is_last {

@@ -368,6 +368,29 @@ fn restarted_server_lists_the_groups_that_were_created_meanwhile() {
     }
 }
 
+/// Without a leader, any replica's index is better than none.
+#[test]
+fn leaderless_group_is_listed_with_an_applied_index_if_any_server_runs_it() {
+    for running in 0..3 {
+        simulate(|| {
+            let addresses = addresses::<3>();
+            let servers = cluster(&addresses);
+            drop(servers.each_ref().map(|server| start_on(server, "orders")));
+            sleep(SECOND);
+            let _restarted: Vec<_> = (0..3)
+                .filter(|other| *other != running)
+                .map(|other| {
+                    servers[other].stop().unwrap();
+                    start_one(server(&addresses[other]))
+                })
+                .collect();
+            sleep(5 * SECOND);
+            let groups = admin(&addresses).groups().unwrap();
+            assert!(groups[0].applied.is_some(), "{groups:?}");
+        });
+    }
+}
+
 #[test]
 fn server_without_a_quorum_lists_the_groups_that_it_knows() {
     simulate(|| {
