@@ -1,5 +1,7 @@
 //! Tests mutual TLS authentication between nodes.
 
+use std::{env, fs, process::Command};
+
 use quorate::{
     NodeId,
     tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
@@ -269,4 +271,41 @@ fn der_is_rejected_with_its_name() {
     let certificate = CertificateParams::default().signed_by(&key, &authority.issuer).unwrap().pem();
     assert_contains(&Tls::from_pem(pem, certificate.as_bytes(), &key.serialize_der()).unwrap_err(), "DER");
     Tls::from_pem(pem, certificate.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
+}
+
+/// Runs the `openssl` command that `error` recommends on a file with `contents`, and returns its output.
+fn convert(error: &TlsError, contents: &[u8]) -> Vec<u8> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, contents).unwrap();
+    let message = error.to_string();
+    let (_, advice) = message.split_once("`openssl ").unwrap();
+    let arguments = advice.strip_suffix(" FILE`").unwrap().split(' ');
+    let output = Command::new("openssl").args(arguments).arg(file.path()).output().unwrap();
+    assert!(output.status.success(), "{message}: {}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+#[test]
+fn files_load_after_the_conversion_that_their_error_recommends() {
+    let version = Command::new("openssl").arg("version").output();
+    // LibreSSL, which macOS installs under this name, does not detect DER.
+    if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL")) {
+        assert!(env::var_os("CI").is_none(), "cannot run OpenSSL; install it with .ci/tools");
+        println!("skipped: OpenSSL is not installed");
+        return;
+    }
+    let authority = Authority::new();
+    let pem = authority.certificate.as_bytes();
+    let der = CertificateDer::from_pem_slice(pem).unwrap().to_vec();
+    let trusted = authority.certificate.replace("CERTIFICATE", "TRUSTED CERTIFICATE").into_bytes();
+    for file in [der, trusted] {
+        let error = is_in_bundle(&authority, &file).unwrap_err();
+        assert!(is_in_bundle(&authority, &convert(&error, &file)).unwrap());
+    }
+
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::default().signed_by(&key, &authority.issuer).unwrap().pem();
+    let load = |key: &[u8]| Tls::from_pem(pem, certificate.as_bytes(), key);
+    let error = load(&key.serialize_der()).unwrap_err();
+    load(&convert(&error, &key.serialize_der())).unwrap();
 }

@@ -189,6 +189,35 @@ fn longer_request_timeout_helps_down_to_one_megabit() {
     }
 }
 
+/// The guide gives this advice, because a backup waits for the commands in flight. Without a limit, these need 30 s.
+#[test]
+fn lower_uncommitted_limit_keeps_a_backup_prompt_on_a_saturated_link() {
+    const BYTES_PER_SECOND: usize = 100_000;
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| {
+            builder.configure(|config| config.raft.max_uncommitted_bytes = BYTES_PER_SECOND / 2)
+        });
+        // With only one group, a backup needs no pause.
+        for server in &servers {
+            server.run(|server| drop(start_on(server, "orders")));
+        }
+        sleep(2 * SECOND);
+        throttle_servers(BYTES_PER_SECOND as u64);
+        let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+        // The clients start one by one, because a sudden load on a link that has just slowed causes an election.
+        for _ in 0..100 {
+            leader.spawn(|server| -> () {
+                let command = add(&"x".repeat(BYTES_PER_SECOND * 3 / 10));
+                loop {
+                    server.with_timeout(600 * SECOND).call(&command).unwrap();
+                }
+            });
+            sleep(100 * MILLISECOND);
+        }
+        leader.run(|server| server.admin().backup("/cluster.backup").wait(5 * SECOND)).unwrap();
+    });
+}
+
 #[test]
 fn slow_clone_is_reported_once() {
     simulate(|| {
