@@ -305,8 +305,10 @@ impl<S: State> Group<S> {
     ///
     /// Answers are compared as this client decodes them, so a field that only the server's version has is no change.
     /// Any other difference in their content is one. If only the order of elements differs, `==` decides: the order
-    /// of a list counts, and a set's does not. A NaN equals itself here. The comparison runs on one of the library's
-    /// threads and delays other requests meanwhile, so keep watched answers small.
+    /// of a list counts, and a set's does not. A NaN equals itself here. If two decoded copies of an answer are
+    /// never equal, as with a skipped timestamp, only the order of the common list types, such as `Vec`, counts. The
+    /// comparison runs on one of the library's threads and delays other requests meanwhile, so keep watched answers
+    /// small.
     ///
     /// The server reruns the query after every state change, and every two seconds when idle. If equal answers have
     /// different encodings, such as a newly built `HashMap`, the client polls up to five times per second instead, so
