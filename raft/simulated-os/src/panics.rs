@@ -6,7 +6,7 @@ use std::{
     sync::Once,
 };
 
-use quorate::internals::panic_message;
+use quorate_env::util::panics::panic_message;
 
 thread_local! {
     /// The message of the first panic in this thread, while `listen` is running.
@@ -16,7 +16,7 @@ thread_local! {
 
 /// Calls `run` and catches any panic. Returns a pair: the result of `run` (or its panic message), and the
 /// message and location of the first panic, even if `run` caught that panic itself.
-pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<String>) {
+pub fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<String>) {
     static HOOK: Once = Once::new();
     // The hook is process-wide, so it forwards panics outside of `listen` to the previous hook.
     HOOK.call_once(|| {
@@ -35,7 +35,7 @@ pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<S
 }
 
 /// Takes the message and location of the first panic that [`listen`] has recorded since the last call.
-pub(super) fn take() -> Option<String> {
+pub fn take() -> Option<String> {
     HEARD.take()
 }
 

@@ -29,14 +29,10 @@
 
 mod checker;
 mod counts;
-pub mod disk;
 mod failure;
 mod faults;
-pub mod os;
-mod panics;
 mod parallel;
 pub mod plan;
-mod random;
 mod servers;
 mod shrink;
 mod simulation;
@@ -48,7 +44,9 @@ mod violation;
 pub use counts::{Count, Counts};
 pub use failure::Failure;
 pub use faults::Faults;
-pub use random::Random;
+use quorate_simulated_os::panics;
+#[doc(inline)]
+pub use quorate_simulated_os::{Random, disk, os};
 pub use simulation::{Report, Simulation, run};
 pub use summary::CheckSummary;
 pub use typed::Leadership;

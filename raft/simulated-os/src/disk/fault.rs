@@ -2,8 +2,8 @@
 
 use std::io;
 
-/// The operations of a file system: the methods of [`FileSystem`](quorate::log::FileSystem) and
-/// [`File`](quorate::log::File).
+/// The operations of a file system: the methods of [`FileSystem`](quorate_env::FileSystem) and
+/// [`File`](quorate_env::File).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Operation {
     /// Creating directories.
@@ -91,7 +91,7 @@ impl Fault {
             }
             Self::IoError => io::Error::other("simulated input/output error"),
             Self::NoSpace => io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"),
-            Self::NoDescriptors => quorate::internals::env::out_of_descriptors_error(),
+            Self::NoDescriptors => quorate_env::out_of_descriptors_error(),
             Self::Interrupted | Self::Short => {
                 io::Error::new(io::ErrorKind::Interrupted, "a simulated signal interrupted the operation")
             }

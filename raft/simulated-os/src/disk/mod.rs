@@ -1,6 +1,6 @@
 //! An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption.
 //!
-//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem) and provides only the
+//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate_env::FileSystem) and provides only the
 //! guarantees that the trait requires. For each file, it keeps the **durable** bytes and the versions of each
 //! page (4 KiB) written since the last fsync. For each directory, it keeps the durable entries and all
 //! creations, renames and removals since the last fsync. After a power failure, an unsynced page may have its
@@ -28,6 +28,8 @@
 //!
 //! ```
 //! use std::{io, path::Path};
+//! # extern crate quorate_simulated_os as quorate_simulator;
+//! # mod quorate { pub use quorate_env as log; }
 //! use quorate::log::{FileSystem, OpenMode};
 //! use quorate_simulator::disk::{Fault, SimulatedFileSystem};
 //!
@@ -259,7 +261,8 @@ impl SimulatedFileSystem {
     }
 
     /// Simulates a misdirected write by replacing the page at `offset` with these bytes.
-    pub(crate) fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
         let new_byte = |at: u64, old| {
             let Ok(index) = usize::try_from(at - offset) else { return old };
             page.get(index).copied().unwrap_or(old)
@@ -289,7 +292,8 @@ impl SimulatedFileSystem {
     }
 
     /// Returns the files that still contain corruption.
-    pub(crate) fn corrupt_files(&self) -> Vec<PathBuf> {
+    #[doc(hidden)]
+    pub fn corrupt_files(&self) -> Vec<PathBuf> {
         let mut files = self.files();
         let machine = self.machine.lock();
         files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_corrupt()));
@@ -297,7 +301,8 @@ impl SimulatedFileSystem {
     }
 
     /// Reverts all remaining corruption, as if it had been a transient hardware fault.
-    pub(crate) fn undo_corruption(&self) {
+    #[doc(hidden)]
+    pub fn undo_corruption(&self) {
         let mut machine = self.machine.lock();
         for content in machine.files.values_mut() {
             content.undo_corruption();
@@ -306,7 +311,8 @@ impl SimulatedFileSystem {
 
     /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an
     /// operation.
-    pub(crate) fn write_back(&self, path: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn write_back(&self, path: &Path) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;
         machine.content(file)?.sync();

@@ -103,7 +103,7 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use quorate::log::{FileSystem as _, OpenMode};
+    use quorate_env::{FileSystem as _, OpenMode};
 
     use super::{super::SimulatedFileSystem, *};
 

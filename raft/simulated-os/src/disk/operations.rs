@@ -13,7 +13,7 @@ use super::{
     machine::{Machine, normal, not_found},
     names::{FileId, Target},
 };
-use quorate::log::{File, FileSystem, OpenMode};
+use quorate_env::{File, FileSystem, OpenMode};
 
 /// Executes an operation that cannot partially succeed, and applies any injected fault.
 fn perform<T>(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use quorate::log::{File, FileSystem, OpenMode};
+use quorate_env::{File, FileSystem, OpenMode};
 
 const LOG: &str = "/data/log";
 
@@ -327,7 +327,7 @@ fn descriptor_exhaustion_fails_open_but_not_files_that_are_open() {
     let file = files.open(path, OpenMode::CreateNew).unwrap();
     files.withhold_descriptors(true);
     let error = files.open(path, OpenMode::Read).err().unwrap();
-    assert!(quorate::internals::env::is_out_of_descriptors(&error), "{error}");
+    assert!(quorate_env::is_out_of_descriptors(&error), "{error}");
     assert!(files.list(Path::new("/")).is_err());
     files.sync_directory(Path::new("/")).unwrap();
     assert_eq!(file.write_at(b"a", 0).unwrap(), 1);

@@ -2,12 +2,8 @@
 
 use std::{any::Any, io, sync::Arc, time::Duration};
 
-use quorate::{
-    GroupId,
-    consensus::RawNode,
-    internals::env::{Env, Local, Network},
-    log::FileSystem,
-};
+use quorate_consensus::RawNode;
+use quorate_env::{Env, FileSystem, Local, Network, group::GroupId};
 
 use super::{
     Failure,

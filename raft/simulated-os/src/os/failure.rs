@@ -33,4 +33,4 @@ pub enum Failure {
     },
 }
 
-quorate::internals::debug_with_message!(Failure: Panic, Deadlock, Livelock, TimeLimit);
+quorate_consensus::debug_with_message!(Failure: Panic, Deadlock, Livelock, TimeLimit);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::log::{File, FileSystem, OpenMode};
+use quorate_env::{File, FileSystem, OpenMode};
 
 use super::{
     heap,

@@ -4,7 +4,8 @@
 use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate::{GroupId, consensus::RawNode};
+use quorate_consensus::RawNode;
+use quorate_env::group::GroupId;
 
 use super::{
     Link,
@@ -292,12 +293,14 @@ impl Process {
     }
 
     /// Registers `observer` to be called for each Raft node that the process starts.
-    pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
+    #[doc(hidden)]
+    pub fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
         kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));
     }
 
     /// Returns the process's peak [heap](super::heap) size in bytes.
-    pub(crate) fn peak_heap_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn peak_heap_bytes(&self) -> u64 {
         kernel::with(|kernel| kernel.processes[self.0].peak_heap_bytes.unsigned_abs())
     }
 

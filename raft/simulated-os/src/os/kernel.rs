@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use quorate::internals::env::Descriptor;
+use quorate_consensus::RawNode;
+use quorate_env::{Descriptor, group::GroupId};
 
 use super::{
     Config, Failure,
@@ -97,7 +98,7 @@ pub(super) struct ProcessState {
 }
 
 /// A callback invoked for each Raft node that a process starts.
-pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::consensus::RawNode)>;
+pub(super) type Observer = std::rc::Rc<dyn Fn(GroupId, &mut RawNode)>;
 
 /// Installs a new kernel on this OS thread. The caller becomes the simulation's main thread.
 pub(super) fn boot(config: Config) {

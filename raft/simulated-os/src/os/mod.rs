@@ -1,4 +1,4 @@
-//! A simulated operating system that runs the real [`Server`](quorate::Server) and its clients
+//! A simulated operating system that runs the real `Server` and its clients
 //! deterministically.
 //!
 //! It provides [machines](Machine) with clocks and disks, [processes](Process), threads and TCP. All threads
@@ -6,6 +6,7 @@
 //! which one runs next. When all are blocked, time jumps to the next timer. A test is ordinary blocking code:
 //!
 //! ```
+//! # extern crate quorate_simulated_os as quorate_simulator;
 //! use std::{io::Read, time::Duration};
 //! use quorate_simulator::os::{self, Config, net::{TcpListener, TcpStream}};
 //!
@@ -35,7 +36,8 @@ mod exit;
 mod failure;
 mod files;
 mod handles;
-pub(crate) mod heap;
+#[doc(hidden)]
+pub mod heap;
 mod kernel;
 mod scheduler;
 mod sockets;
@@ -44,7 +46,7 @@ mod threads;
 
 use std::time::Duration;
 
-pub use quorate::internals::env::{Instant, channel, file_system, fs, net, sync, thread::sleep};
+pub use quorate_env::{Instant, channel, file_system, fs, net, sync, thread::sleep};
 
 pub use self::{
     failure::Failure,
@@ -98,14 +100,14 @@ pub struct Outcome<T> {
 /// Panics if it is called inside a simulation.
 pub fn run<T>(config: Config, main: impl FnOnce(Os) -> T) -> Outcome<T> {
     kernel::boot(config);
-    quorate::internals::env::install(Some(&calls::Calls));
+    quorate_env::install(Some(&calls::Calls));
     let (returned, _) = panics::listen(|| {
         let returned = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| main(Os(()))));
         let returned = returned.map_err(|payload| scheduler::report_uncaught(&*payload));
         scheduler::shut_down();
         returned
     });
-    quorate::internals::env::install(None);
+    quorate_env::install(None);
     let kernel = kernel::take();
     let result = match (kernel.failure, returned) {
         (None, Ok(Ok(value))) => Ok(value),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use generator::{Generator, Gn};
-use quorate::internals::panic_message;
+use quorate_env::util::panics::panic_message;
 
 use super::{
     Failure, heap,

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::internals::env::{Descriptor, Network, net::Event};
+use quorate_env::{Descriptor, Network, net::Event};
 
 use super::{
     calls::Calls,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::internals::env::Descriptor;
+use quorate_env::Descriptor;
 
 use super::{
     kernel::{Kernel, Nanos, Timer, nanos},

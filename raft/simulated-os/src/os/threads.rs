@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::internals::env::{Descriptor, Local};
+use quorate_env::{Descriptor, Local};
 
 use super::{
     Failure,

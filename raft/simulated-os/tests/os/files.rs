@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, path::Path};
 
-use quorate_simulator::{
+use quorate_simulated_os::{
     disk::{Fault, Operation, Unsynced},
     os::{file_system, fs::File, sleep},
 };

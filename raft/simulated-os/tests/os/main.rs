@@ -8,7 +8,7 @@ mod threads;
 
 use std::time::Duration;
 
-use quorate_simulator::os::{self, Config, Machine, Os};
+use quorate_simulated_os::os::{self, Config, Machine, Os};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use quorate_simulator::{
+use quorate_simulated_os::{
     disk::Unsynced,
     os::{
         Link, Machine, Os, Process,

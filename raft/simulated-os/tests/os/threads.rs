@@ -9,8 +9,8 @@ use std::{
     },
 };
 
-use quorate::internals::env::{thread, unix_millis};
-use quorate_simulator::os::{
+use quorate_env::{thread, unix_millis};
+use quorate_simulated_os::os::{
     self, Config, Failure, Instant, Os,
     channel::{RecvTimeoutError, bounded},
     sleep, spawn,

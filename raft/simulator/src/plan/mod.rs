@@ -37,7 +37,7 @@ pub use profile::{Profile, UnknownProfile};
 pub use settings::NodeSettings;
 pub use validate::PlanError;
 
-use crate::random::Random;
+use crate::Random;
 
 /// A simulation's cluster configuration, environment and fault schedule.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

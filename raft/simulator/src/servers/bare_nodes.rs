@@ -35,7 +35,7 @@ use crate::{
     disk::{self, Unsynced},
     os::{self, Machine, Process},
     plan::{Action, AdminOp, Fault, PowerLoss, Target},
-    random::Random,
+    Random,
     violation::{BrokenGuarantee, Violation, ensure},
 };
 

@@ -27,7 +27,7 @@ use crate::{
     disk::{self, SimulatedFileSystem, Unsynced},
     os::{Machine, Process},
     plan::{Direction, Fault, PowerLoss, Target},
-    random::Random,
+    Random,
 };
 
 /// The initial port of each server. A server that changes its address takes the next port.

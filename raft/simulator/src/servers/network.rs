@@ -10,7 +10,7 @@ use crate::{
         net::{TcpListener, TcpStream},
     },
     plan::NetworkConditions,
-    random::Random,
+    Random,
 };
 
 /// Host numbers in the IP addresses of the machines that are not cluster members. The operators' machine has

@@ -81,7 +81,7 @@ use std::{error::Error, time::Duration};
 
 use quorate::{FencingToken, LeadershipGuard, NodeId, state::State};
 
-use super::random::Random;
+use super::Random;
 pub use client::SimulatedClient;
 pub(crate) use client::{ClientThread, IsChange, Release, UserHandle, UserRequest};
 pub(crate) use database::{AnyDatabase, AnyView, OpenDatabase};

@@ -7,7 +7,7 @@ use crate::{
         Action, AdminOp, Bug, Direction, Fault, HungRead, Impairment, LeaderLoss, NetworkConditions,
         Pipeline, PipelineRequests, Plan, Planned, PowerLoss, Target, Via, Waiting, drawing::around,
     },
-    random::Random,
+    Random,
 };
 
 const ISOLATE: Fault = Fault::Isolate(Direction::Both);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::around;
 use crate::{
     plan::{Direction, Fault, NetworkConditions, Plan, Planned, PowerLoss, Profile, Target},
-    random::Random,
+    Random,
 };
 
 /// The probability, in thousandths, that a seed enables a given fault.

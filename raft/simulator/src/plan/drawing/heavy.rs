@@ -10,7 +10,7 @@ use crate::{
         ClientBehavior, ClientProgram, ClientRoute, ClientSettings, DiskSettings, Fault, GroupSettings, Load,
         NetworkConditions, NodeSettings, Plan, Planned, Profile, SlowPart, Target,
     },
-    random::Random,
+    Random,
 };
 
 /// Per-command overhead in bytes.

@@ -25,7 +25,7 @@ use crate::{
         Direction, DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned,
         Profile, Target, Via,
     },
-    random::Random,
+    Random,
 };
 
 /// Initial cluster sizes to pick from. Repeated values are picked more often.

@@ -10,7 +10,7 @@ use quorate::{CallError, Change, FeedError, LogIndex, state::State};
 use crate::{
     counts::Count,
     os,
-    random::Random,
+    Random,
     servers::{
         api::Handle,
         ledger::{Command, Contents, Known, LATEST, Ledger, View},

@@ -10,7 +10,7 @@ use quorate::{
 use crate::{
     counts::Count,
     os,
-    random::Random,
+    Random,
     servers::{api, shared::Context},
     violation::ensure,
 };

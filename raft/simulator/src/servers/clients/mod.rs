@@ -31,7 +31,7 @@ use super::{
 use crate::{
     os::{self, Machine},
     plan::{ClientBehavior, ClientProgram, ClientRoute, Plan},
-    random::Random,
+    Random,
 };
 
 pub(super) use self::{

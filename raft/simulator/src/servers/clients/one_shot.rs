@@ -10,7 +10,7 @@ use crate::{
     disk::Unsynced,
     os::{Machine, Process, Task},
     plan::ClientRoute,
-    random::Random,
+    Random,
     servers::{
         Abort, Step,
         api::{self, Handle},

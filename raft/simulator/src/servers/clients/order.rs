@@ -7,7 +7,7 @@ use quorate::{CallError, Consistency, internals::env::Instant};
 use super::Caller;
 use crate::{
     counts::Count,
-    random::Random,
+    Random,
     servers::{
         api::Request,
         history::ORDER,

@@ -13,7 +13,7 @@ use super::{Client, POLL, user_request::UserPending};
 use crate::{
     os,
     plan::{Plan, Task},
-    random::Random,
+    Random,
     servers::{
         Step,
         api::Request,

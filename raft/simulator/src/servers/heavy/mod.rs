@@ -24,7 +24,7 @@ use crate::{
     counts::Count,
     os::{self, Link, Machine, Process, Task},
     plan::{Action, ClientRoute, Fault, Load, SlowPart, Target},
-    random::Random,
+    Random,
     servers::names,
     violation::Violation,
 };

@@ -22,7 +22,7 @@ use crate::{
     counts::Count,
     os::{self, Process},
     plan::{Bug, PowerLoss, Target},
-    random::Random,
+    Random,
     servers::{
         Step, TICK,
         clients::{Clients, OneShot},

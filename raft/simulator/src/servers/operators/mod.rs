@@ -32,7 +32,7 @@ use crate::{
     counts::Count,
     os::{Machine, Process, Task},
     plan::{AdminOp, Target, Via},
-    random::Random,
+    Random,
     servers::{api::Placement, shared::name_of},
 };
 

@@ -16,7 +16,7 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     plan::PowerLoss,
-    random::Random,
+    Random,
     servers::{
         Abort, Step,
         api::{Bootstrap, DIRECTORY},

@@ -8,7 +8,7 @@ use super::places::Defect;
 use crate::{
     counts::Count,
     plan::{PowerLoss, Target},
-    random::Random,
+    Random,
     servers::{
         Abort, Step,
         checks::{

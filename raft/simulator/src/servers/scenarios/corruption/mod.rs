@@ -25,7 +25,7 @@ use self::{
 use crate::{
     disk::Unsynced,
     plan::{Corruption, PowerLoss, Target},
-    random::Random,
+    Random,
     servers::{
         Step,
         checks::{
