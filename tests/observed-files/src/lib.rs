@@ -2,7 +2,7 @@
 //!
 //! Fsyncs are recorded but not executed. Unit tests cannot cut a real disk's power, so they cannot tell the
 //! difference, and on a busy disk they would spend most of their time in fsync. The tests in
-//! `raft/simulator/tests/durability` simulate power failures.
+//! `tests/simulation/tests/durability` simulate power failures.
 
 #![allow(
     missing_docs,

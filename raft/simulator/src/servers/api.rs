@@ -20,7 +20,7 @@ use super::{
     shared::{Context, group_name},
     workload::{self, on_disk::UserDatabase},
 };
-use crate::{plan::Plan, Random};
+use crate::{Random, plan::Plan};
 
 /// The data directory of every server.
 pub(super) const DIRECTORY: &str = "/data";

@@ -30,12 +30,12 @@ use super::{
     shared::Context,
 };
 use crate::{
+    Random,
     checker::Observer,
     counts::Count,
     disk::{self, Unsynced},
     os::{self, Machine, Process},
     plan::{Action, AdminOp, Fault, PowerLoss, Target},
-    Random,
     violation::{BrokenGuarantee, Violation, ensure},
 };
 

@@ -28,7 +28,7 @@ use super::{
     shared::{Context, ProbeKind},
     workload,
 };
-use crate::{counts::Count, os, Random, violation::Violation};
+use crate::{Random, counts::Count, os, violation::Violation};
 
 /// The time limit for all clients to complete a probe, assuming no earlier commands are still in flight.
 const PROBE_MAX: Duration = Duration::from_secs(60);

@@ -22,12 +22,12 @@ use super::{
     workload::{self, leadership},
 };
 use crate::{
+    Random,
     checker::Observer,
     counts::Count,
     disk::{self, SimulatedFileSystem, Unsynced},
     os::{Machine, Process},
     plan::{Direction, Fault, PowerLoss, Target},
-    Random,
 };
 
 /// The initial port of each server. A server that changes its address takes the next port.

@@ -4,13 +4,13 @@ use std::{io, net::Shutdown, sync::Arc, time::Duration};
 
 use super::{api, hosts::ip, shared::Context};
 use crate::{
+    Random,
     counts::Count,
     os::{
         self, Process,
         net::{TcpListener, TcpStream},
     },
     plan::NetworkConditions,
-    Random,
 };
 
 /// Host numbers in the IP addresses of the machines that are not cluster members. The operators' machine has

@@ -48,7 +48,7 @@ pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl Fn
         let command = || {
             let variables = format!("QUORATE_SEED={seed} QUORATE_OPERATION={operation}");
             format!(
-                "{variables} cargo test --profile simulation -p quorate-simulator --features command --test durability {test}"
+                "{variables} cargo test --profile simulation -p simulation-tests --features simulation --test durability {test}"
             )
         };
         replay::or_print_replay(command, || check(operation));

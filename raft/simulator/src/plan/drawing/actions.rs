@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::{
+    Random,
     plan::{
         Action, AdminOp, Bug, Direction, Fault, HungRead, Impairment, LeaderLoss, NetworkConditions,
         Pipeline, PipelineRequests, Plan, Planned, PowerLoss, Target, Via, Waiting, drawing::around,
     },
-    Random,
 };
 
 const ISOLATE: Fault = Fault::Isolate(Direction::Both);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::around;
 use crate::{
-    plan::{Direction, Fault, NetworkConditions, Plan, Planned, PowerLoss, Profile, Target},
     Random,
+    plan::{Direction, Fault, NetworkConditions, Plan, Planned, PowerLoss, Profile, Target},
 };
 
 /// The probability, in thousandths, that a seed enables a given fault.

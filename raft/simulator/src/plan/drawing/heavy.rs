@@ -6,11 +6,11 @@ use quorate::log::DiskOptions;
 
 use super::around;
 use crate::{
+    Random,
     plan::{
         ClientBehavior, ClientProgram, ClientRoute, ClientSettings, DiskSettings, Fault, GroupSettings, Load,
         NetworkConditions, NodeSettings, Plan, Planned, Profile, SlowPart, Target,
     },
-    Random,
 };
 
 /// Per-command overhead in bytes.

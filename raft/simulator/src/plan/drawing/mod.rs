@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use self::actions::{Drawing, Kind};
 use crate::{
+    Random,
     counts::Count,
     plan::{
         Action, AdminOp, Burst, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion,
         Direction, DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned,
         Profile, Target, Via,
     },
-    Random,
 };
 
 /// Initial cluster sizes to pick from. Repeated values are picked more often.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{plan::NodeSettings, Random};
+use crate::{Random, plan::NodeSettings};
 
 /// The probability, in thousandths, that a cluster keeps the default settings. Lease reads and the compaction
 /// threshold vary regardless.

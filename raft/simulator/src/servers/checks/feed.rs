@@ -8,9 +8,9 @@ use std::time::Duration;
 use quorate::{CallError, Change, FeedError, LogIndex, state::State};
 
 use crate::{
+    Random,
     counts::Count,
     os,
-    Random,
     servers::{
         api::Handle,
         ledger::{Command, Contents, Known, LATEST, Ledger, View},

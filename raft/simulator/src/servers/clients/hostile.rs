@@ -8,9 +8,9 @@ use quorate::{
 };
 
 use crate::{
+    Random,
     counts::Count,
     os,
-    Random,
     servers::{api, shared::Context},
     violation::ensure,
 };

@@ -29,9 +29,9 @@ use super::{
     shared::{ClientId, Context, Probe, ProbeKind, Shared, group_name, name_of},
 };
 use crate::{
+    Random,
     os::{self, Machine},
     plan::{ClientBehavior, ClientProgram, ClientRoute, Plan},
-    Random,
 };
 
 pub(super) use self::{

@@ -7,10 +7,10 @@ use quorate::client::CallError;
 
 use super::{caller::Caller, programs, spawn_remote};
 use crate::{
+    Random,
     disk::Unsynced,
     os::{Machine, Process, Task},
     plan::ClientRoute,
-    Random,
     servers::{
         Abort, Step,
         api::{self, Handle},

@@ -6,8 +6,8 @@ use quorate::{CallError, Consistency, internals::env::Instant};
 
 use super::Caller;
 use crate::{
-    counts::Count,
     Random,
+    counts::Count,
     servers::{
         api::Request,
         history::ORDER,

@@ -11,9 +11,8 @@ use quorate::{Consistency, LeadershipChange, Pending, client::CallError, interna
 
 use super::{Client, POLL, user_request::UserPending};
 use crate::{
-    os,
+    Random, os,
     plan::{Plan, Task},
-    Random,
     servers::{
         Step,
         api::Request,

@@ -20,11 +20,11 @@ use super::{
     shared::{Context, group_name},
 };
 use crate::{
+    Random,
     checker::Observer,
     counts::Count,
     os::{self, Link, Machine, Process, Task},
     plan::{Action, ClientRoute, Fault, Load, SlowPart, Target},
-    Random,
     servers::names,
     violation::Violation,
 };

@@ -19,10 +19,10 @@ use quorate::{
 
 use super::{AdminTask, Operators};
 use crate::{
+    Random,
     counts::Count,
     os::{self, Process},
     plan::{Bug, PowerLoss, Target},
-    Random,
     servers::{
         Step, TICK,
         clients::{Clients, OneShot},

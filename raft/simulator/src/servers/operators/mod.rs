@@ -29,10 +29,10 @@ use super::{
     shared::Context,
 };
 use crate::{
+    Random,
     counts::Count,
     os::{Machine, Process, Task},
     plan::{AdminOp, Target, Via},
-    Random,
     servers::{api::Placement, shared::name_of},
 };
 

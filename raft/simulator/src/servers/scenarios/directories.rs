@@ -13,10 +13,10 @@ use quorate::{
 
 use super::corruption::places::Defect;
 use crate::{
+    Random,
     counts::Count,
     disk::SimulatedFileSystem,
     plan::PowerLoss,
-    Random,
     servers::{
         Abort, Step,
         api::{Bootstrap, DIRECTORY},

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quorate::{FencingToken, GroupId, LeadershipChange, NodeId};
 
 use crate::servers::{api::Handle, program::Output, shared::Context, workload};
-use crate::{counts::Count, os, Random, typed::Leadership, violation::ensure};
+use crate::{Random, counts::Count, os, typed::Leadership, violation::ensure};
 
 /// Without clock faults, at most one node holds a guard at any moment.
 const ONE_GUARD: &str = "one leadership guard at a time";

@@ -29,8 +29,8 @@ use std::{
 };
 
 use clap::Parser as _;
-use quorate_simulator::{Report, plan::Plan};
 use signal_hook::consts::SIGINT;
+use simulation_tests::simulate;
 
 use crate::{
     attempt::{Times, attempt},
@@ -59,11 +59,6 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
-}
-
-/// Executes a plan with the simulator's built-in state machine.
-fn simulate(plan: Plan, keeps_records: bool) -> Report {
-    quorate_simulator::run(plan, None, keeps_records)
 }
 
 /// Runs a batch of seeds. Returns `true` if there were no violations and no coverage gaps.

@@ -6,9 +6,9 @@ use quorate::{GroupId, consensus::EntryId};
 
 use super::places::Defect;
 use crate::{
+    Random,
     counts::Count,
     plan::{PowerLoss, Target},
-    Random,
     servers::{
         Abort, Step,
         checks::{

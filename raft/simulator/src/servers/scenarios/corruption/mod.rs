@@ -23,9 +23,9 @@ use self::{
     places::{Defect, is_small_file},
 };
 use crate::{
+    Random,
     disk::Unsynced,
     plan::{Corruption, PowerLoss, Target},
-    Random,
     servers::{
         Step,
         checks::{

@@ -8,7 +8,7 @@ use std::{
 
 use quorate::internals::{LogContents, StoredEntry};
 
-use crate::{counts::Count, disk::SimulatedFileSystem, Random, servers::api::DIRECTORY};
+use crate::{Random, counts::Count, disk::SimulatedFileSystem, servers::api::DIRECTORY};
 
 const PAGE: u64 = 4096;
 

@@ -8,7 +8,6 @@ use crate::simulate;
 use quorate_simulator::{
     Count,
     plan::{Action, AdminOp, Fault, Plan, Planned, Profile, Target, Via},
-    run,
 };
 
 use super::replay;
@@ -170,7 +169,7 @@ fn wiped_sole_founder_rejoins_on_disk() {
 }
 
 fn pass_with_many_seeds(plan: &Plan) {
-    let violation = (plan.seed..plan.seed + 50)
-        .find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
+    let violation =
+        (plan.seed..plan.seed + 50).find_map(|seed| simulate(Plan { seed, ..plan.clone() }, false).violation);
     assert!(violation.is_none(), "{}", violation.unwrap());
 }
