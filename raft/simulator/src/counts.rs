@@ -117,7 +117,7 @@ impl Counts {
     }
 
     /// Counts `times` events.
-    pub(crate) fn add(&mut self, what: Count, times: u64) {
+    pub fn add(&mut self, what: Count, times: u64) {
         *self.events.entry(what).or_default() += times;
     }
 

@@ -13,8 +13,8 @@ use quorate::internals::env::thread_cpu_time;
 use super::{
     plan::Plan,
     shrink::{FailedRun, shrink},
-    simulation::Report,
     trace,
+    trace::Report,
     violation::Violation,
 };
 

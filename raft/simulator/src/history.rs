@@ -7,71 +7,76 @@ use std::{
 
 use quorate::GroupId;
 
-use super::ledger::{Contents, View};
-use crate::violation::{BrokenGuarantee, Violation, ensure};
+use crate::{
+    commands::View,
+    violation::{BrokenGuarantee, Violation, ensure},
+};
 
-pub(super) const LINEARIZABILITY: &str = "linearizability";
-pub(super) const MONOTONIC_READS: &str = "monotonic reads";
-pub(super) const LOG_TIME: &str = "log time accuracy";
-pub(super) const ORDER: &str = "order of a handle's requests";
+pub(crate) const LINEARIZABILITY: &str = "linearizability";
+pub(crate) const MONOTONIC_READS: &str = "monotonic reads";
+pub(crate) const LOG_TIME: &str = "log time accuracy";
+pub const ORDER: &str = "order of a handle's requests";
 const EXACTLY_ONCE: &str = "exactly-once execution";
 const DURABILITY: &str = "durability of acknowledged commands";
 
 /// Log time is rounded down to a multiple of this duration.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
+/// The position of each applied command, keyed by command number.
+pub(crate) type Positions = BTreeMap<u64, u64>;
+
 /// The log time at which a command was applied, and the real times of its request and reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TimeSample {
-    pub(super) time: Duration,
-    pub(super) sent: Duration,
-    pub(super) answered: Duration,
+pub struct TimeSample {
+    pub(crate) time: Duration,
+    pub(crate) sent: Duration,
+    pub(crate) answered: Duration,
 }
 
 /// The client-observed history of one group.
 #[derive(Clone, Default)]
-pub(super) struct History {
+pub struct History {
     /// The group's [first command](View::origin), once a linearizable request has returned it.
-    pub(super) origin: Option<u64>,
+    pub origin: Option<u64>,
     /// The highest position that any client has seen. A linearizable request that starts now must see at
     /// least this position.
-    pub(super) latest: u64,
+    pub latest: u64,
     /// The digest at each position that was seen.
     digests: BTreeMap<u64, u64>,
     /// The position of each acknowledged command, keyed by command number.
     acknowledged: BTreeMap<u64, u64>,
     time_samples: Vec<TimeSample>,
     /// The commands that must never be applied, because they were rejected or sent to an earlier cluster.
-    pub(super) rejected: BTreeSet<u64>,
+    pub rejected: BTreeSet<u64>,
     /// The commands of each handle, in the order in which their submissions ended.
-    pub(super) submissions: BTreeMap<u64, Vec<Submission>>,
-    pub(super) ordered_reads: Vec<OrderedRead>,
+    pub(crate) submissions: BTreeMap<u64, Vec<Submission>>,
+    pub(crate) ordered_reads: Vec<OrderedRead>,
 }
 
 /// A command that was passed to a handle.
 #[derive(Clone, Copy)]
-pub(super) struct Submission {
-    pub(super) number: u64,
+pub(crate) struct Submission {
+    pub(crate) number: u64,
     /// How many of the handle's submissions had ended when this one began. Several threads may submit at once.
-    pub(super) earlier: usize,
+    pub(crate) earlier: usize,
 }
 
 /// A successful read on an ordered handle.
 #[derive(Clone, Copy)]
-pub(super) struct OrderedRead {
-    pub(super) handle: u64,
+pub(crate) struct OrderedRead {
+    pub(crate) handle: u64,
     /// How many of the handle's submissions had ended when the read began.
-    pub(super) earlier: usize,
+    pub(crate) earlier: usize,
     /// The number of commands that the read saw.
-    pub(super) position: u64,
+    pub(crate) position: u64,
 }
 
 /// Checks that no command of a handle was applied before one that was submitted earlier.
-fn check_order(submissions: &[Submission], contents: &Contents) -> Result<(), BrokenGuarantee> {
+fn check_order(submissions: &[Submission], positions: &Positions) -> Result<(), BrokenGuarantee> {
     // The position and number of the last applied command in each prefix of `submissions`.
     let mut latest = vec![None];
     for Submission { number, earlier } in submissions {
-        let applied = contents.positions.get(number).map(|position| (*position, *number));
+        let applied = positions.get(number).map(|position| (*position, *number));
         if let (Some((position, _)), Some((other_position, other))) = (applied, latest[*earlier]) {
             ensure(position > other_position, ORDER, || {
                 format!("command {number} was submitted after command {other}, but applied before it")
@@ -83,7 +88,7 @@ fn check_order(submissions: &[Submission], contents: &Contents) -> Result<(), Br
 }
 
 /// Returns an error if the state machine detected a violation of its contract.
-pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
+pub fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
     match &view.broken_rule {
         Some(rule) => Err(BrokenGuarantee::new(EXACTLY_ONCE, rule)),
         None => Ok(()),
@@ -91,7 +96,7 @@ pub(super) fn check_rules(view: &View) -> Result<(), BrokenGuarantee> {
 }
 
 /// Checks that group `id` ignored any initial state that was passed to `start` after the group's creation.
-pub(super) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<(), BrokenGuarantee> {
+pub(crate) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<(), BrokenGuarantee> {
     ensure(id.is_none() || view.ignored_by != id, "permanence of the initial state", || {
         format!(
             "the state after {} commands began with a `start` argument from after the group's creation",
@@ -102,7 +107,7 @@ pub(super) fn check_initial_state(view: &View, id: Option<GroupId>) -> Result<()
 
 impl History {
     /// Checks the reply to a linearizable request, which must reflect at least `least` commands.
-    pub(super) fn on_linearizable(&mut self, view: &View, least: u64) -> Result<(), BrokenGuarantee> {
+    pub fn on_linearizable(&mut self, view: &View, least: u64) -> Result<(), BrokenGuarantee> {
         ensure(view.position >= least, LINEARIZABILITY, || {
             format!("the reply reflects {} commands, expected at least {least}", view.position)
         })?;
@@ -114,7 +119,7 @@ impl History {
     }
 
     /// Checks that a possibly stale view has the same digest as earlier views at its position.
-    pub(super) fn on_view(&mut self, view: &View) -> Result<(), BrokenGuarantee> {
+    pub(crate) fn on_view(&mut self, view: &View) -> Result<(), BrokenGuarantee> {
         // A stale replica may still belong to an earlier group with the same name.
         if view.origin.is_none() || view.origin != self.origin {
             return Ok(());
@@ -127,13 +132,13 @@ impl History {
     }
 
     /// Records that a command was acknowledged with this reply.
-    pub(super) fn on_acknowledged(&mut self, number: u64, view: &View) {
+    pub fn on_acknowledged(&mut self, number: u64, view: &View) {
         self.acknowledged.insert(number, view.position);
     }
 
     /// Checks that log time has not run faster than real time between this command and any other. Otherwise
     /// leases would expire early.
-    pub(super) fn on_time_sample(&mut self, new: TimeSample) -> Result<(), BrokenGuarantee> {
+    pub(crate) fn on_time_sample(&mut self, new: TimeSample) -> Result<(), BrokenGuarantee> {
         for known in &self.time_samples {
             let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
             let is_ahead = later.time > earlier.time
@@ -148,7 +153,7 @@ impl History {
 
     /// Returns the history of a new cluster that must contain the first `position` commands, but may have
     /// lost later ones.
-    pub(super) fn truncated(&self, position: u64) -> Self {
+    pub fn truncated(&self, position: u64) -> Self {
         let mut kept = self.clone();
         kept.latest = position;
         kept.origin = if position > 0 { self.origin } else { None };
@@ -162,27 +167,27 @@ impl History {
     }
 
     /// Checks that a fully caught-up replica has every acknowledged command and no rejected one, in order.
-    pub(super) fn check_end(&self, contents: &Contents) -> Result<(), BrokenGuarantee> {
+    pub fn check_end(&self, positions: &Positions) -> Result<(), BrokenGuarantee> {
         for (number, position) in &self.acknowledged {
-            let found = contents.positions.get(number);
+            let found = positions.get(number);
             ensure(found == Some(position), DURABILITY, || {
                 format!("command {number} was acknowledged at position {position}, but is at {found:?}")
             })?;
         }
         for number in &self.rejected {
-            ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
+            ensure(!positions.contains_key(number), EXACTLY_ONCE, || {
                 format!("command {number} was applied although it was rejected or sent to another cluster")
             })?;
         }
-        self.submissions.values().try_for_each(|submissions| check_order(submissions, contents))?;
-        self.ordered_reads.iter().try_for_each(|read| self.check_ordered_read(read, contents))
+        self.submissions.values().try_for_each(|submissions| check_order(submissions, positions))?;
+        self.ordered_reads.iter().try_for_each(|read| self.check_ordered_read(read, positions))
     }
 
     /// Checks that each earlier command of the handle was applied before the read or never, whatever its outcome.
-    fn check_ordered_read(&self, read: &OrderedRead, contents: &Contents) -> Result<(), BrokenGuarantee> {
+    fn check_ordered_read(&self, read: &OrderedRead, positions: &Positions) -> Result<(), BrokenGuarantee> {
         let submissions = self.submissions.get(&read.handle).into_iter().flatten();
         for Submission { number, .. } in submissions.take(read.earlier) {
-            let Some(&position) = contents.positions.get(number) else { continue };
+            let Some(&position) = positions.get(number) else { continue };
             ensure(position <= read.position, ORDER, || {
                 format!(
                     "command {number} was applied at position {position}, after a later read of its ordered handle \
@@ -215,23 +220,23 @@ mod tests {
         assert_eq!(broken(history.on_linearizable(&view(1, 10), history.latest)), Some(LINEARIZABILITY));
         assert_eq!(broken(history.on_view(&view(2, 21))), Some(Violation::EQUAL_STATES));
 
-        let mut contents = Contents::default();
-        assert_eq!(broken(history.check_end(&contents)), Some(DURABILITY));
-        assert_eq!(broken(history.truncated(1).check_end(&contents)), None);
-        contents.positions.extend([(7, 2), (8, 3)]);
-        assert_eq!(broken(history.check_end(&contents)), None);
+        let mut positions = Positions::new();
+        assert_eq!(broken(history.check_end(&positions)), Some(DURABILITY));
+        assert_eq!(broken(history.truncated(1).check_end(&positions)), None);
+        positions.extend([(7, 2), (8, 3)]);
+        assert_eq!(broken(history.check_end(&positions)), None);
         let submitted =
             |earlier| vec![Submission { number: 8, earlier: 0 }, Submission { number: 7, earlier }];
         history.submissions.insert(1, submitted(1));
-        assert_eq!(broken(history.check_end(&contents)), Some(ORDER));
+        assert_eq!(broken(history.check_end(&positions)), Some(ORDER));
         history.submissions.insert(1, submitted(0));
-        assert_eq!(broken(history.check_end(&contents)), None);
+        assert_eq!(broken(history.check_end(&positions)), None);
         let read = |earlier| vec![OrderedRead { handle: 1, earlier, position: 2 }];
         history.ordered_reads = read(1);
-        assert_eq!(broken(history.check_end(&contents)), Some(ORDER));
+        assert_eq!(broken(history.check_end(&positions)), Some(ORDER));
         history.ordered_reads = read(0);
-        assert_eq!(broken(history.check_end(&contents)), None);
+        assert_eq!(broken(history.check_end(&positions)), None);
         history.rejected.insert(8);
-        assert_eq!(broken(history.check_end(&contents)), Some(EXACTLY_ONCE));
+        assert_eq!(broken(history.check_end(&positions)), Some(EXACTLY_ONCE));
     }
 }

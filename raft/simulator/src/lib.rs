@@ -25,29 +25,65 @@
 //! the same calls with the same seed cause the same faults. The only exception is shrinking, whose time limit
 //! uses a real clock.
 //!
-//! Paths that start with `docs` refer to [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
+//! The crate's `README.md` has a map of its source. Paths that start with `docs` refer to
+//! [the documents in the `quorate` package](https://docs.rs/crate/quorate/latest/source/docs/).
 
-mod checker;
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "most code handles all other requests, faults and errors in the same way, including future ones"
+)]
+
 mod counts;
 mod failure;
-mod faults;
 mod parallel;
 pub mod plan;
-mod servers;
+mod runner;
 mod shrink;
 mod simulation;
 mod summary;
 pub mod trace;
 pub mod typed;
-mod violation;
+mod workload;
 
-pub use counts::{Count, Counts};
-pub use failure::Failure;
-pub use faults::Faults;
+// The library's own tests build on these modules. They may change in any release.
+#[doc(hidden)]
+pub mod checker;
+#[doc(hidden)]
+pub mod checks;
+#[doc(hidden)]
+pub mod clients;
+#[doc(hidden)]
+pub mod cluster;
+#[doc(hidden)]
+pub mod commands;
+#[doc(hidden)]
+pub mod context;
+#[doc(hidden)]
+pub mod corruption;
+#[doc(hidden)]
+pub mod history;
+#[doc(hidden)]
+pub mod ledger;
+#[doc(hidden)]
+pub mod operators;
+#[doc(hidden)]
+pub mod scenarios;
+#[doc(hidden)]
+pub mod servers;
+#[doc(hidden)]
+pub mod violation;
+
 use quorate_simulated_os::panics;
 #[doc(inline)]
 pub use quorate_simulated_os::{Random, disk, os};
-pub use simulation::{Report, Simulation, run};
-pub use summary::CheckSummary;
-pub use typed::Leadership;
-pub use violation::Violation;
+
+pub use self::{
+    counts::{Count, Counts},
+    failure::Failure,
+    plan::Faults,
+    simulation::{Simulation, run},
+    summary::CheckSummary,
+    trace::Report,
+    typed::Leadership,
+    violation::Violation,
+};

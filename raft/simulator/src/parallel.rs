@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    env,
     io::{self, IsTerminal as _, Write as _},
     num::NonZero,
     panic::resume_unwind,
@@ -13,11 +14,12 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{
     plan::Plan,
-    servers::ContractCheck,
-    simulation::{Report, number_from_environment, run_with},
+    runner,
     summary::CheckSummary,
+    trace::Report,
     typed::Typed,
-    violation::Violation,
+    violation::{Violation, fail},
+    workload::contract::ContractCheck,
 };
 
 /// The environment variable that limits the number of simulations that a process runs at the same time.
@@ -82,7 +84,7 @@ pub(crate) fn run_all(
             threads.push_back(scope.spawn(move || {
                 let contract =
                     if number < CONTRACT_CHECKS { ContractCheck::Always } else { ContractCheck::OnViolation };
-                let report = run_with(plan.clone(), Some(workload()), false, contract);
+                let report = runner::run(plan.clone(), workload(), false, contract);
                 if report.violation.is_some() {
                     has_failed.store(true, Ordering::Relaxed);
                 }
@@ -123,5 +125,15 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.show("");
+    }
+}
+
+/// Returns the number in an environment variable, if it is set.
+#[track_caller]
+pub(crate) fn number_from_environment(name: &str) -> Option<u64> {
+    let text = env::var(name).ok()?;
+    match text.parse() {
+        Ok(number) => Some(number),
+        Err(_) => fail(&format!("{name}={text} is not a number")),
     }
 }

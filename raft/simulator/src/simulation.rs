@@ -1,18 +1,17 @@
 //! Configures and runs simulations.
 
-use std::{env, iter, panic::panic_any, time::Duration};
+use std::{iter, time::Duration};
 
 use super::{
-    counts::Counts,
     failure::Failure,
-    faults::{Faults, broken_assumptions},
-    parallel::{Job, Progress, run_all},
-    plan::{Plan, Profile, check_size, draw_for_workload},
-    servers::{self, ContractCheck},
+    parallel::{Job, Progress, number_from_environment, run_all},
+    plan::{Faults, Plan, Profile, broken_assumptions, check_size, draw_for_workload},
+    runner,
     summary::CheckSummary,
-    trace::Trace,
+    trace::Report,
     typed::Typed,
-    violation::Violation,
+    violation::{Violation, fail},
+    workload::contract::ContractCheck,
 };
 
 /// The environment variable that makes [`Simulation::check`] run only one seed.
@@ -263,8 +262,7 @@ fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> B
     progress.show(&format!("seed {} failed; shrinking the plan", plan.seed));
     let is_contract = violation.guarantee == Violation::DATABASE_CONTRACT;
     let contract = if is_contract { ContractCheck::Always } else { ContractCheck::Never };
-    let again =
-        |plan: &Plan, keeps_records| run_with(plan.clone(), Some(workload()), keeps_records, contract);
+    let again = |plan: &Plan, keeps_records| runner::run(plan.clone(), workload(), keeps_records, contract);
     let mut failure = Failure::explain(plan, violation, &again);
     failure.broken_assumptions = broken_assumptions(&failure.plan);
     Box::new(failure.keep())
@@ -296,55 +294,11 @@ fn selected<'a>(
     Box::new(first..=last)
 }
 
-/// Returns the number in an environment variable, if it is set.
-#[track_caller]
-pub(super) fn number_from_environment(name: &str) -> Option<u64> {
-    let text = env::var(name).ok()?;
-    match text.parse() {
-        Ok(number) => Some(number),
-        Err(_) => fail(&format!("{name}={text} is not a number")),
-    }
-}
-
-/// Fails a test.
-#[track_caller]
-#[expect(clippy::panic, reason = "a test fails by panicking")]
-pub(super) fn fail(message: &str) -> ! {
-    panic_any(message.to_owned())
-}
-
-/// The result of a simulation.
-#[derive(Debug)]
-pub struct Report {
-    /// The elapsed simulated time.
-    pub simulated: Duration,
-    /// Event and action counts.
-    pub counts: Counts,
-    /// The number of client requests sent.
-    pub requests: u64,
-    /// The event trace. It only contains records if recording was enabled.
-    pub trace: Trace,
-    /// The violation, if there was one.
-    pub violation: Option<Violation>,
-}
-
 /// Executes a plan. A panic in the workload or its state machine violates the guarantee
 /// [`Violation::NO_PANIC`].
-///
-/// If `workload` is `None`, uses the simulator's built-in state machine, which tests only the library.
 #[must_use]
-pub fn run(plan: Plan, workload: impl Into<Option<Typed>>, keeps_records: bool) -> Report {
-    run_with(plan, workload.into(), keeps_records, ContractCheck::Always)
-}
-
-pub(super) fn run_with(
-    plan: Plan,
-    workload: Option<Typed>,
-    keeps_records: bool,
-    contract: ContractCheck,
-) -> Report {
-    let workloads = workload.map(|workload| workload.for_groups(plan.groups.len()));
-    servers::run(plan, &workloads.unwrap_or_default(), keeps_records, contract)
+pub fn run(plan: Plan, workload: Typed, keeps_records: bool) -> Report {
+    runner::run(plan, workload, keeps_records, ContractCheck::Always)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use super::{
     counts::{Count, Counts},
-    simulation::Report,
+    trace::Report,
 };
 
 /// Totals for a set of simulations that all passed.

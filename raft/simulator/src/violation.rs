@@ -1,6 +1,6 @@
 //! Types that describe a violated guarantee.
 
-use std::{fmt, time::Duration};
+use std::{fmt, panic::panic_any, time::Duration};
 
 use quorate::{NodeId, admin::MAIN_GROUP, internals::env::group::describe_group};
 
@@ -28,20 +28,20 @@ impl Violation {
     /// [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine).
     pub const DATABASE_CONTRACT: &str = "the contract of `OnDiskStateMachine`";
     /// After the last fault, the cluster must recover within a time limit.
-    pub(crate) const RECOVERY: &str = "recovery after all faults";
+    pub const RECOVERY: &str = "recovery after all faults";
     /// Replicas that have applied the same commands must have the same state and give the same replies.
     pub(crate) const EQUAL_STATES: &str = "equality of states";
 }
 
 /// A [`Violation`] without its time and location.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct BrokenGuarantee {
+pub struct BrokenGuarantee {
     pub(crate) guarantee: &'static str,
     pub(crate) message: String,
 }
 
 impl BrokenGuarantee {
-    pub(crate) fn new(guarantee: &'static str, message: impl Into<String>) -> Self {
+    pub fn new(guarantee: &'static str, message: impl Into<String>) -> Self {
         Self { guarantee, message: message.into() }
     }
 
@@ -52,7 +52,7 @@ impl BrokenGuarantee {
 }
 
 /// Returns an error if the guarantee is violated.
-pub(crate) fn ensure(
+pub fn ensure(
     is_kept: bool,
     guarantee: &'static str,
     message: impl FnOnce() -> String,
@@ -71,4 +71,11 @@ impl fmt::Display for Violation {
         }
         write!(f, ": {}", self.message)
     }
+}
+
+/// Fails a test.
+#[track_caller]
+#[expect(clippy::panic, reason = "a test fails by panicking")]
+pub fn fail(message: &str) -> ! {
+    panic_any(message.to_owned())
 }

@@ -17,32 +17,29 @@ use quorate::{
     state::{self, OnDiskStateMachine as _},
     transport::{Inbox as _, Transport},
 };
-
-use super::{
-    Abort, Step, TICK,
-    database::Database,
-    history::check_rules,
-    hosts::{RESTART_AFTER, ip},
-    injector::Injector,
-    ledger::{Command, Contents},
-    names,
-    scenarios::RESTART_SPREAD,
-    shared::Context,
-};
-use crate::{
-    Random,
-    checker::Observer,
-    counts::Count,
+use quorate_simulator::{
+    Count, Random, Violation,
+    commands::Command,
+    context::{
+        Abort, Context, Step, TICK, execute_counted,
+        names::{self, ip},
+    },
     disk::{self, Unsynced},
+    history::check_rules,
+    ledger::Contents,
     os::{self, Machine, Process},
     plan::{Action, AdminOp, Fault, PowerLoss, Target},
-    violation::{BrokenGuarantee, Violation, ensure},
+    scenarios::faults::RESTART_SPREAD,
+    servers::{hosts::RESTART_AFTER, injector::Injector, logger::logger, observer::Observer},
+    violation::{BrokenGuarantee, ensure},
 };
+
+use crate::database::Database;
 
 /// The maximum delay of a reordered message. The delay can span several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
-/// The [ledger](super::ledger) as a byte-level state machine. See [`command`] for the encoding.
+/// The [ledger](quorate_simulator::ledger) as a byte-level state machine. See [`command`] for the encoding.
 #[derive(Default)]
 struct Ledger {
     contents: Contents,
@@ -213,7 +210,7 @@ struct Host {
     exit: Option<String>,
 }
 
-/// State shared by all machines. Like [`Shared`](super::shared::Shared), it is never locked while a thread
+/// State shared by all machines. Like [`Shared`](quorate_simulator::context::Shared), it is never locked while a thread
 /// blocks.
 struct World {
     hosts: Vec<Host>,
@@ -298,7 +295,7 @@ impl Program {
     fn run(&self) -> Result<StopReason, BoxError> {
         let plan = &self.context.plan;
         let id = NodeId(self.at as u64 + 1);
-        let logger = self.context.logger();
+        let logger = logger(&self.context);
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
         let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
@@ -461,7 +458,7 @@ impl Program {
                     };
                     context.report(0, ensure(confirmed == actual, "effect of a confirmed change", message));
                 }
-                context.report(0, history.check_end(&contents));
+                context.report(0, history.check_end(&contents.positions));
                 self.with_host(|host| host.has_converged = true);
                 return;
             }
@@ -535,7 +532,7 @@ impl Program {
 }
 
 /// Executes the plan.
-pub(super) fn run(context: &Context) -> Step {
+pub(crate) fn run(context: &Context) -> Step {
     let plan = &context.plan;
     let host = |number| Host {
         machine: context.os.add_machine(&format!("m{number}"), ip(0, number)),
@@ -568,7 +565,7 @@ pub(super) fn run(context: &Context) -> Step {
     }));
     for (number, planned) in plan.actions.iter().enumerate() {
         run_until(context, &world, planned.at)?;
-        super::execute_counted(context, number, planned, || world.lock().execute(context, &planned.action))?;
+        execute_counted(context, number, planned, || world.lock().execute(context, &planned.action))?;
     }
     run_until(context, &world, plan.fault_phase)?;
     world.lock().heal();

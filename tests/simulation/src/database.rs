@@ -1,4 +1,4 @@
-//! The [ledger](super::ledger) as an on-disk state machine, backed by a small database with a write-ahead
+//! The [ledger](quorate_simulator::ledger) as an on-disk state machine, backed by a small database with a write-ahead
 //! log.
 //!
 //! A commit appends a record to the file without an fsync. A power failure may lose or corrupt any unsynced
@@ -12,7 +12,7 @@
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    io::{self, Read},
+    io::{self, Read, Write},
     mem,
     path::{Path, PathBuf},
     sync::Arc,
@@ -27,16 +27,16 @@ use quorate::{
         self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile, SyncFn,
     },
 };
+use quorate_simulator::{
+    commands::{Blob, Command, Known, KnownQuery, View, introduced_in},
+    ledger::{Contents, load::SLOW},
+    os::{self, Process},
+    violation::fail,
+};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ledger::{Command, Contents, Known, KnownQuery, View, introduced_in},
-    load::{self, Blob},
-};
-use crate::{
-    os::{self, Process},
-    simulation::fail,
-};
+/// The chunk size in which an on-disk state machine exports a snapshot. Exceeds the library's read-ahead.
+const EXPORT_BYTES: usize = 3 << 19;
 
 const FILE_NAME: &str = "ledger";
 
@@ -44,7 +44,7 @@ const FILE_NAME: &str = "ledger";
 const RECORD_HEADER_BYTES: u64 = 16;
 
 /// The on-disk state machine of an application that supports versions up to `VERSION`.
-pub(super) struct Database<const VERSION: u32> {
+pub(crate) struct Database<const VERSION: u32> {
     contents: Contents,
     metadata: BTreeMap<u32, Bytes>,
     /// The changes since the last commit, if there are any.
@@ -130,7 +130,7 @@ impl Log {
 }
 
 impl<const VERSION: u32> Database<VERSION> {
-    pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
+    pub(crate) fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join(FILE_NAME);
         let (log, records) = Log::open(&path)?;
         let mut contents = Contents::default();
@@ -155,7 +155,7 @@ impl<const VERSION: u32> Database<VERSION> {
     }
 
     /// Opens the database. If it is new, stores the `initial` contents in it.
-    pub(super) fn open_or_seed(directory: &Path, initial: Contents) -> Result<Self, DatabaseError> {
+    pub(crate) fn open_or_seed(directory: &Path, initial: Contents) -> Result<Self, DatabaseError> {
         let mut database = Self::open(directory)?;
         if database.log.end == 0 {
             database.contents = initial.clone();
@@ -165,7 +165,7 @@ impl<const VERSION: u32> Database<VERSION> {
     }
 
     /// Commits `contents`. Used by bare nodes, which apply commands outside the database.
-    pub(super) fn store(&mut self, contents: &Contents, metadata: &[u8]) -> Result<(), DatabaseError> {
+    pub(crate) fn store(&mut self, contents: &Contents, metadata: &[u8]) -> Result<(), DatabaseError> {
         let mut positions = contents.positions.clone();
         positions.retain(|number, _| !self.contents.positions.contains_key(number));
         self.transaction = Some(Transaction { positions, ..Transaction::default() });
@@ -336,8 +336,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             let read_at = move |buffer: &mut [u8], offset| file.read_exact_at(buffer, offset);
             return Ok(DatabaseSnapshot::Files(vec![SnapshotFile::new(FILE_NAME, self.log.end, read_at)]));
         }
-        let bytes = state::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
-        Ok(DatabaseSnapshot::Stream(Box::new(move |output| load::write_slowly(&bytes, output))))
+        let bytes = state::encode(&(self.contents.clone(), padding(&self.contents.blob)))?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| write_slowly(&bytes, output))))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
@@ -355,4 +355,21 @@ impl<const VERSION: u32> Drop for Database<VERSION> {
     fn drop(&mut self) {
         self.require_no_sync("drop");
     }
+}
+
+/// Writes a snapshot with delays, like a database that reads from a slow disk.
+fn write_slowly(bytes: &[u8], output: &mut dyn Write) -> io::Result<()> {
+    for (number, piece) in bytes.chunks(EXPORT_BYTES).enumerate() {
+        if number > 0 {
+            os::sleep(SLOW);
+        }
+        output.write_all(piece)?;
+    }
+    Ok(())
+}
+
+/// Returns the padding that a snapshot gets if the state has this blob. Padding makes snapshots large without
+/// enlarging every commit.
+fn padding(blob: &Blob) -> Blob {
+    Blob::new(if blob.is_empty() { 0 } else { EXPORT_BYTES })
 }

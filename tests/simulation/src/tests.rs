@@ -9,13 +9,11 @@ use quorate::{
     recovery::RecoveryPlan,
     server::ServerError,
 };
-
-use super::{
-    hosts::ip,
-    ledger::{Command, Known, Ledger},
-};
-use crate::{
+use quorate_simulator::{
+    commands::{Command, Known},
+    context::names::ip,
     disk::{Fault, Unsynced},
+    ledger::Ledger,
     os::{self, Machine},
 };
 

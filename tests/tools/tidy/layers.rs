@@ -1,8 +1,9 @@
-//! Checks that the modules in the `quorate` and `quorate-node` crates form acyclic layers.
+//! Checks that the modules in the `quorate`, `quorate-node` and `quorate-simulator` crates form acyclic layers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    documents::read,
     expect_none,
     source::{Source, sources},
 };
@@ -159,5 +160,49 @@ fn modules_import_only_lower_layers() {
         &violations,
         "these paths refer to a higher layer (see tests/tools/tidy/layers.rs); move the shared code to a \
          lower one",
+    );
+}
+
+/// Returns the modules in the second column of the map in the simulator's README, from lowest to highest.
+fn simulator_layers() -> String {
+    let readme = read("raft/simulator/README.md");
+    let cells = readme.lines().filter_map(|line| line.strip_prefix('|')?.split('|').nth(1));
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the modules in the crate at `directory` that a sibling imports, directly or not, although they import it.
+fn cycles(directory: &str) -> Vec<String> {
+    let mut edges = BTreeSet::new();
+    for file in sources().iter().filter(|file| !file.path.contains("tests")) {
+        let Some(path) = file.path.strip_prefix(directory) else { continue };
+        let module: Vec<_> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        for import in imports(&code(file), &module) {
+            if let Some(depth) = module.iter().zip(&import).position(|(own, other)| own != other) {
+                edges.insert((module[..=depth].join("::"), import[..=depth].join("::")));
+            }
+        }
+    }
+    // Remove the modules that import nothing or that nothing imports, until only cycles remain.
+    loop {
+        let before = edges.clone();
+        edges.retain(|(from, to)| {
+            before.iter().any(|(next, _)| next == to) && before.iter().any(|(_, previous)| previous == from)
+        });
+        if edges.len() == before.len() {
+            return edges.iter().map(|(from, to)| format!("{from} imports {to}")).collect();
+        }
+    }
+}
+
+#[test]
+fn simulator_follows_its_module_map() {
+    let directory = "raft/simulator/src/";
+    expect_none(
+        &upward_paths(directory, &simulator_layers(), &[]),
+        "these paths refer to a later row of the map in raft/simulator/README.md",
+    );
+    expect_none(
+        &cycles(directory),
+        "these imports form a cycle; move the shared code to a module of its own",
     );
 }

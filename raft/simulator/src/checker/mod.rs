@@ -1,12 +1,10 @@
 //! Checks Raft's invariants (§5, Figure 3) after every call into each node's core.
 //!
-//! The checker sees a [`RawNode`](quorate::consensus::RawNode) only through an [`observer`], so it is
-//! independent of the driver. It does not copy logs. Each term branches off at one entry of an earlier term,
+//! The checker sees a [`RawNode`](quorate::consensus::RawNode) only through an [observer](crate::servers::observer),
+//! so it is independent of the driver. It does not copy logs. Each term branches off at one entry of an earlier term,
 //! so all logs are paths in a single tree, and a log's last entry identifies all earlier ones.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "most messages promise nothing")]
-
-mod observer;
+mod cluster;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -18,7 +16,7 @@ use quorate::{
     consensus::{Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, Term},
 };
 
-pub(crate) use self::observer::{Checker, Observer};
+pub use self::cluster::Checker;
 use self::sessions::Sessions;
 use crate::violation::{BrokenGuarantee, ensure};
 
@@ -35,7 +33,7 @@ const LEADER_COMPLETENESS: &str = "leader completeness";
 /// §5.4.2: only a leader commits, and only an entry of its own term that is durable on a quorum.
 const COMMITMENT: &str = "commitment";
 /// §5.4.3: each node applies the committed entries, in order, once.
-const STATE_MACHINE_SAFETY: &str = "state machine safety";
+pub(crate) const STATE_MACHINE_SAFETY: &str = "state machine safety";
 /// Figure 2 and §5.3: terms and commit indexes only increase, and a leader only appends to its log.
 const MONOTONIC: &str = "monotonicity of terms and indexes";
 /// A restarted node recovers all data that its disk had reported as durable.
@@ -43,19 +41,19 @@ const RECOVERY: &str = "recovery of durable data";
 /// §6: all nodes go through the same configurations.
 const CONFIGURATIONS: &str = "configuration safety";
 
-type Checked = Result<(), BrokenGuarantee>;
+pub(crate) type Checked = Result<(), BrokenGuarantee>;
 
 /// A node's state after a call into its Raft core.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct View {
-    id: NodeId,
-    hard_state: HardState,
-    is_leader: bool,
-    last: EntryId,
+pub(crate) struct View {
+    pub(crate) id: NodeId,
+    pub(crate) hard_state: HardState,
+    pub(crate) is_leader: bool,
+    pub(crate) last: EntryId,
 }
 
 /// A node's durable state and its writes in progress.
-struct Disk {
+pub(crate) struct Disk {
     durable: View,
     /// Writes not yet reported as durable, each paired with the sequence number of its `Ready`.
     pending: VecDeque<(u64, View)>,
@@ -63,9 +61,9 @@ struct Disk {
 
 /// The observed history of one group.
 #[derive(Default)]
-struct Group {
-    leaders: BTreeMap<Term, NodeId>,
-    votes: BTreeMap<(Term, NodeId), NodeId>,
+pub(crate) struct Group {
+    pub(crate) leaders: BTreeMap<Term, NodeId>,
+    pub(crate) votes: BTreeMap<(Term, NodeId), NodeId>,
     /// For each term, the leader's last log entry at the time of its election. Terms from before a restore
     /// are missing.
     parents: BTreeMap<Term, EntryId>,
@@ -75,11 +73,11 @@ struct Group {
     /// The last entry that was committed in each term.
     commits: BTreeMap<Term, EntryId>,
     /// The highest commit index of any node.
-    commit: LogIndex,
+    pub(crate) commit: LogIndex,
     memberships: BTreeMap<EntryId, Membership>,
     /// Disk state, keyed by machine and node.
-    disks: BTreeMap<(usize, NodeId), Disk>,
-    sessions: Sessions,
+    pub(crate) disks: BTreeMap<(usize, NodeId), Disk>,
+    pub(crate) sessions: Sessions,
 }
 
 impl Group {
@@ -97,7 +95,7 @@ impl Group {
         id.index <= last.index && self.id_at(last, id.index).is_none_or(|found| found == id)
     }
 
-    fn check_committed(&self, id: EntryId) -> Checked {
+    pub(crate) fn check_committed(&self, id: EntryId) -> Checked {
         let latest = self.commits.values().next_back();
         let is_committed = id.index <= self.commit && latest.is_none_or(|latest| self.may_hold(*latest, id));
         ensure(is_committed, STATE_MACHINE_SAFETY, || {
@@ -106,7 +104,7 @@ impl Group {
     }
 
     /// Checks that a starting node has recovered the term, vote and log that were durable on its machine.
-    fn on_start(&mut self, host: usize, node: View) -> Checked {
+    pub(crate) fn on_start(&mut self, host: usize, node: View) -> Checked {
         if self.leaders.is_empty() {
             // A restored cluster begins with committed entries.
             self.commit = self.commit.max(node.hard_state.commit);
@@ -136,14 +134,14 @@ impl Group {
     }
 
     /// Records a pending write. The state in `node` becomes durable when the `Ready` with this `number` does.
-    fn on_write(&mut self, host: usize, number: u64, node: View) {
+    pub(crate) fn on_write(&mut self, host: usize, number: u64, node: View) {
         if let Some(disk) = self.disks.get_mut(&(host, node.id)) {
             disk.pending.push_back((number, node));
         }
     }
 
     /// Records that the `Ready`s up to this number are durable.
-    fn on_written(&mut self, host: usize, id: NodeId, number: u64) {
+    pub(crate) fn on_written(&mut self, host: usize, id: NodeId, number: u64) {
         while let Some(disk) = self.disks.get_mut(&(host, id))
             && let Some(&(write, node)) = disk.pending.front()
             && write <= number
@@ -155,7 +153,7 @@ impl Group {
     }
 
     /// Checks a node's transition from `before` to `node`. `members` is its configuration after the call.
-    fn on_change(&mut self, before: View, node: View, members: &Membership) -> Checked {
+    pub(crate) fn on_change(&mut self, before: View, node: View, members: &Membership) -> Checked {
         let old = before.hard_state;
         let new = node.hard_state;
         let remains_leader = before.is_leader && node.is_leader && old.term == new.term;
@@ -225,7 +223,7 @@ impl Group {
     }
 
     /// Checks log matching for an entry being written or applied by a node whose log ends with `last`.
-    fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
+    pub(crate) fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
         let checksum = crc32fast::hash(entry.data());
         let first_checksum = *self.checksums.entry(entry.id).or_insert(checksum);
         let is_equal = first_checksum == checksum;
@@ -237,14 +235,14 @@ impl Group {
 
     /// Checks that the log prefix retained by a write matches the log of the leader that created `last`. The
     /// write covers entries `first` to `last`, and the log previously ended at `before`.
-    fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
+    pub(crate) fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
         let kept = self.id_at(before, LogIndex(first.0 - 1));
         ensure(kept.is_none_or(|kept| self.may_hold(last, kept)), LOG_MATCHING, || {
             format!("node kept {kept:?}, which no leader's log contains before {last}")
         })
     }
 
-    fn on_membership(&mut self, id: EntryId, members: &Membership) -> Checked {
+    pub(crate) fn on_membership(&mut self, id: EntryId, members: &Membership) -> Checked {
         let first = self.memberships.entry(id).or_insert_with(|| members.clone());
         ensure(first == members, CONFIGURATIONS, || {
             format!("membership after {id} is {members} on this node, but {first} on another")
@@ -252,7 +250,7 @@ impl Group {
     }
 
     /// Checks that an outgoing message is backed by the sender's role and durable state.
-    fn on_sent(&mut self, host: usize, envelope: &Envelope) -> Checked {
+    pub(crate) fn on_sent(&mut self, host: usize, envelope: &Envelope) -> Checked {
         let &Envelope { from, to, term, ref message } = envelope;
         let vote = match message {
             Message::VoteRequest { .. } => Some(from),

@@ -12,7 +12,7 @@ use quorate::{
 
 /// A model of one group's session table.
 #[derive(Default)]
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     /// The last entry that any node has applied.
     applied: LogIndex,
     /// The only sequence number that each open session can apply next.
@@ -21,7 +21,7 @@ pub(super) struct Sessions {
 
 impl Sessions {
     /// Applies a committed entry, unless another node already has. Returns whether it is out of order.
-    pub(super) fn apply(&mut self, entry: &Entry) -> bool {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> bool {
         let index = entry.id.index;
         if index <= self.applied || entry.kind() != EntryKind::Normal {
             return false;

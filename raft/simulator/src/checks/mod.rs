@@ -1,9 +1,17 @@
-//! Cluster-wide checks. Raft invariants are in the [checker](crate::checker), and client replies are checked
-//! against the [history](super::history).
+//! Checks that the main thread runs on a healed cluster, mostly at the end of a simulation.
+//!
+//! Other checks run all the time, beside the code that they observe: the [checker](crate::checker) has Raft's
+//! invariants, the [history](crate::history) checks replies, and `workload` checks the user's
+//! replicas.
+//!
+//! | file | |
+//! |---|---|
+//! | `workloads` | the user's `check_end` |
+//! | `digests` | the servers find no difference between their replicas |
+//! | `repairs` | all corruption is repaired for good |
+//! | `leaders` | the servers with the highest priority lead |
 
-pub(super) mod copies;
-pub(super) mod counters;
-pub(super) mod feed;
-pub(super) mod growth;
-pub(super) mod liveness;
-pub(super) mod repairs;
+pub mod digests;
+pub mod leaders;
+pub mod repairs;
+pub(crate) mod workloads;

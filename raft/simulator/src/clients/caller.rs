@@ -13,17 +13,14 @@ use quorate::{
     internals::env::Instant,
 };
 
-use super::workload::describe;
+use super::describe::describe;
 use crate::{
+    commands::{Command, Query, View},
+    context::{Context, name_of, names},
     counts::Count,
+    history::{MONOTONIC_READS, OrderedRead, Submission, TimeSample, check_rules},
     os,
-    servers::{
-        api::{Handle, RemoteClient, Request},
-        history::{MONOTONIC_READS, OrderedRead, Submission, TimeSample, check_rules},
-        ledger::{Command, Query, View},
-        names,
-        shared::{ClientId, Context, name_of},
-    },
+    servers::handle::{Handle, RemoteClient, Request},
     trace::RecordKind,
     violation::{BrokenGuarantee, ensure},
 };
@@ -43,9 +40,17 @@ const LONG_LEASE: Duration = Duration::from_secs(3);
 /// The time after which a lease must have expired, if its group has a leader.
 const LEASE_MAX: Duration = Duration::from_secs(15);
 
+/// Identifies a client. A local client has one instance per server process, and `host` identifies the
+/// instance.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ClientId {
+    pub number: usize,
+    pub host: Option<usize>,
+}
+
 /// A client operation on a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub enum Operation {
     Call,
     /// Sends a command that is rejected until state machine version 2 is active.
     CallV2,
@@ -55,44 +60,39 @@ pub(super) enum Step {
     Read,
     WaitUntil,
     Watch,
-    /// Sends several requests before waiting for any, and checks their [order](super::order).
-    Pipeline {
-        is_ordered: bool,
-        seed: u64,
-    },
 }
 
 /// A client's handle to one group. Several threads may use clones of it.
 #[derive(Clone)]
-pub(in crate::servers) struct Caller {
-    pub(in crate::servers) context: Context,
-    pub(super) id: ClientId,
-    pub(super) group: usize,
-    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group that the handle
+pub struct Caller {
+    pub context: Context,
+    pub id: ClientId,
+    pub group: usize,
+    /// The [incarnation](crate::context::GroupState::incarnation) of the group that the handle
     /// targets.
-    pub(super) incarnation: u64,
-    pub(super) handle: Arc<dyn Handle>,
+    pub incarnation: u64,
+    pub handle: Arc<dyn Handle>,
     /// The client to which a remote handle belongs.
-    pub(super) client: Option<RemoteClient>,
+    pub client: Option<RemoteClient>,
     /// The number of addresses that the client was configured with.
-    pub(super) given: usize,
+    pub given: usize,
     /// The highest position in any reply to this handle, excluding local reads.
-    pub(super) seen: Arc<Mutex<u64>>,
+    pub seen: Arc<Mutex<u64>>,
     /// Set by the first reply, which binds the handle to the responding group. Also set when a local read
     /// starts, because a removed group may still serve that read after the caller gives up.
-    pub(super) may_have_reply: Arc<OnceLock<()>>,
+    pub may_have_reply: Arc<OnceLock<()>>,
     /// Identifies the handle in the history: the number of its first command.
-    pub(super) first_command: Arc<OnceLock<u64>>,
-    pub(super) is_ordered: bool,
-    pub(in crate::servers) timeout: Duration,
+    pub first_command: Arc<OnceLock<u64>>,
+    pub is_ordered: bool,
+    pub timeout: Duration,
 }
 
 /// The state captured when a request started.
-pub(super) struct Before {
+pub(crate) struct Before {
     time: Duration,
     /// The start time on the client's clock, which may be skewed.
     pub(super) instant: Instant,
-    pub(super) cluster: Option<u64>,
+    pub(crate) cluster: Option<u64>,
     latest: u64,
     seen: u64,
     /// The number of commands that had been submitted to the handle.
@@ -100,41 +100,44 @@ pub(super) struct Before {
 }
 
 /// A sent request whose result has not been checked yet.
-pub(in crate::servers) struct Outstanding {
+pub struct Outstanding {
     request: Request,
     before: Before,
-    pub(in crate::servers) pending: Pending<View>,
+    pub pending: Pending<View>,
 }
 
 impl Caller {
-    pub(super) fn execute(&self, step: Step) -> Result<View, CallError> {
+    pub fn execute(&self, operation: Operation) -> Result<View, CallError> {
         let number = self.next_number();
         // An on-disk state machine cannot be sent to another process, so closures require a local replica.
         let has_closures = !self.context.is_on_disk() || (self.client.is_none() && self.group == 0);
-        match step {
-            Step::Call => self.send(Request::Call(Command::Append(number))),
-            Step::CallV2 => self.send(Request::Call(Command::AppendV2(number))),
-            Step::Query(consistency) => self.send(Request::Query(consistency, Query::Get)),
-            Step::ReadOwnWrite => {
-                self.execute(Step::Call).and_then(|_| self.execute(Step::Query(Consistency::Sequential)))
-            }
-            Step::Read if has_closures => self.send(Request::Read),
-            Step::WaitUntil if has_closures => {
-                let position = self.execute(Step::Call)?.position;
+        match operation {
+            Operation::Call => self.send(Request::Call(Command::Append(number))),
+            Operation::CallV2 => self.send(Request::Call(Command::AppendV2(number))),
+            Operation::Query(consistency) => self.send(Request::Query(consistency, Query::Get)),
+            Operation::ReadOwnWrite => self
+                .execute(Operation::Call)
+                .and_then(|_| self.execute(Operation::Query(Consistency::Sequential))),
+            Operation::Read if has_closures => self.send(Request::Read),
+            Operation::WaitUntil if has_closures => {
+                let position = self.execute(Operation::Call)?.position;
                 match self.send(Request::WaitUntil(position)) {
                     // `check_error` has verified that the replica may be absent.
-                    Err(CallError::NoLocalReplica) => self.execute(Step::Query(Consistency::Linearizable)),
+                    Err(CallError::NoLocalReplica) => {
+                        self.execute(Operation::Query(Consistency::Linearizable))
+                    }
                     result => result,
                 }
             }
-            Step::Read | Step::WaitUntil => self.send(Request::Query(Consistency::Linearizable, Query::Get)),
-            Step::Watch => self.watch().map(|(view, _)| view),
-            Step::Pipeline { is_ordered, seed } => self.check_pipeline(is_ordered, seed),
+            Operation::Read | Operation::WaitUntil => {
+                self.send(Request::Query(Consistency::Linearizable, Query::Get))
+            }
+            Operation::Watch => self.watch().map(|(view, _)| view),
         }
     }
 
     /// See [`Group::ordered`](quorate::Group::ordered).
-    pub(in crate::servers) fn ordered(&self) -> Self {
+    pub fn ordered(&self) -> Self {
         Self {
             handle: self.handle.ordered(),
             first_command: Arc::default(),
@@ -143,7 +146,7 @@ impl Caller {
         }
     }
 
-    pub(in crate::servers) fn with_timeout(&self, timeout: Duration) -> Self {
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
@@ -166,12 +169,12 @@ impl Caller {
         submitted
     }
 
-    pub(in crate::servers) fn append(&self) -> Result<View, CallError> {
-        self.execute(Step::Call)
+    pub fn append(&self) -> Result<View, CallError> {
+        self.execute(Operation::Call)
     }
 
     /// Sends commands sequentially, each with the given timeout, until one fails.
-    pub(in crate::servers) fn append_until_error(&self, timeout: Duration) -> Result<View, CallError> {
+    pub(crate) fn append_until_error(&self, timeout: Duration) -> Result<View, CallError> {
         let caller = self.with_timeout(timeout);
         loop {
             caller.append()?;
@@ -179,17 +182,17 @@ impl Caller {
     }
 
     /// Sends a command that is not part of the history.
-    pub(in crate::servers) fn send_unchecked(&self, command: Command) -> Result<View, CallError> {
+    pub fn send_unchecked(&self, command: Command) -> Result<View, CallError> {
         self.handle.send(Request::Call(command), Duration::from_secs(10))
     }
 
     /// Blocks in `call` with a command that is not part of the history.
-    pub(in crate::servers) fn call_unchecked(&self, command: Command) -> Result<View, CallError> {
+    pub fn call_unchecked(&self, command: Command) -> Result<View, CallError> {
         self.handle.call(command, self.timeout)
     }
 
     /// Sends a command without waiting for its reply.
-    pub(in crate::servers) fn call_async(&self) -> Box<dyn Any + Send> {
+    pub fn call_async(&self) -> Box<dyn Any + Send> {
         let number = self.next_number();
         self.record_submission(Some(number), || self.handle.call_async(Command::Append(number)))
     }
@@ -225,7 +228,7 @@ impl Caller {
 
     /// Takes a lease, and checks that it expires on time in an idle group. The leader must not change
     /// meanwhile.
-    pub(in crate::servers) fn check_long_lease(&self) -> Result<View, CallError> {
+    pub(crate) fn check_long_lease(&self) -> Result<View, CallError> {
         self.send(Request::Call(Command::Lease(self.next_number(), LONG_LEASE)))?;
         os::sleep(LONG_LEASE + Duration::from_secs(1));
         let view = self.send(Request::Query(Consistency::Linearizable, Query::Get))?;
@@ -238,17 +241,17 @@ impl Caller {
     /// Changes the state while another thread watches it. Returns the watcher's result and its delay relative
     /// to the command's reply.
     fn watch(&self) -> Result<(View, Duration), CallError> {
-        let seen = self.execute(Step::Call)?;
+        let seen = self.execute(Operation::Call)?;
         let watcher = self.clone();
         let watching = os::spawn("watch", move || watcher.send(Request::Watch(seen)));
         os::sleep(Duration::from_millis(100));
-        self.execute(Step::Call)?;
+        self.execute(Operation::Call)?;
         let changed = self.context.now();
         let view = watching.join().unwrap_or(Err(CallError::TimedOut))?;
         Ok((view, self.context.now().saturating_sub(changed)))
     }
 
-    pub(in crate::servers) fn next_number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.context.next_number()
     }
 
@@ -260,19 +263,19 @@ impl Caller {
     }
 
     /// Sends a request, then waits for its result and checks it.
-    pub(in crate::servers) fn send(&self, request: Request) -> Result<View, CallError> {
+    pub fn send(&self, request: Request) -> Result<View, CallError> {
         self.wait(self.begin(request)?)
     }
 
     /// Waits for the result of a request, and checks it.
-    pub(in crate::servers) fn wait(&self, mut request: Outstanding) -> Result<View, CallError> {
+    pub fn wait(&self, mut request: Outstanding) -> Result<View, CallError> {
         let result = request.pending.wait(self.timeout);
         self.end(&request, &result);
         result
     }
 
     /// Sends a request. Fails if this application version does not support the request.
-    pub(in crate::servers) fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
+    pub fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
         let cluster = self.cluster_id();
         let seen = *self.seen.lock();
         let before = Before {
@@ -296,7 +299,7 @@ impl Caller {
     }
 
     /// Checks the result of a request.
-    pub(in crate::servers) fn end(&self, outstanding: &Outstanding, result: &Result<View, CallError>) {
+    pub fn end(&self, outstanding: &Outstanding, result: &Result<View, CallError>) {
         let Outstanding { request, before, .. } = outstanding;
         let is_command = matches!(request, Request::Call(_));
         let outcome = match result {
@@ -419,7 +422,7 @@ impl Caller {
         Some(OrderedRead { handle, earlier: before.submissions, position: view.position })
     }
 
-    pub(super) fn report(&self, result: Result<(), BrokenGuarantee>) {
+    pub fn report(&self, result: Result<(), BrokenGuarantee>) {
         self.context.report(self.group, result);
     }
 

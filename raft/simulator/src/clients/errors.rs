@@ -7,7 +7,7 @@ use quorate::{client::CallError, node::RejectionReason};
 use super::caller::{Before, Caller};
 use crate::{
     counts::Count,
-    servers::api::Request,
+    servers::handle::Request,
     violation::{BrokenGuarantee, ensure},
 };
 

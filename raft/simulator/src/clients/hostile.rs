@@ -9,20 +9,29 @@ use quorate::{
 
 use crate::{
     Random,
+    context::Context,
     counts::Count,
-    os,
-    servers::{api, shared::Context},
+    os::{self, Machine},
+    servers::config,
     violation::ensure,
 };
 
 /// The longest pause between two attacks. Also used as the connection's timeout.
 const PAUSE: Duration = Duration::from_secs(4);
 
+/// Starts the hostile client on `machine`, if the plan has secrets.
+pub fn spawn(context: &Context, machine: &Machine) {
+    if context.plan.secrets {
+        let context = context.clone();
+        machine.start_process("hostile client").spawn("client", move || run(&context));
+    }
+}
+
 /// Sends forbidden requests to random servers during the fault phase. The target may be starting up, may host
 /// a replica of the group, or may have to forward the request.
-pub(super) fn run(context: &Context) {
+fn run(context: &Context) {
     let mut random = Random::new(context.plan.seed, &format!("hostile client at {:?}", context.now()));
-    let options = TcpOptions { secret: api::secret(&context.plan, Role::Client), ..TcpOptions::default() };
+    let options = TcpOptions { secret: config::secret(&context.plan, Role::Client), ..TcpOptions::default() };
     while context.now() < context.plan.fault_phase {
         os::sleep(random.duration(Duration::ZERO, PAUSE));
         let addresses: Vec<_> = context.lock().addresses.values().cloned().collect();

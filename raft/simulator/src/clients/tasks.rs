@@ -1,99 +1,76 @@
 //! Runs the client code of a user's workload.
-//!
-//! The user's code controls its thread, so probes from the main thread are handled whenever that code sends a
-//! request or sleeps.
 
-use std::{any::TypeId, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
 
-use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
-use quorate::{Consistency, LeadershipChange, Pending, client::CallError, internals::pending};
+use quorate::LeadershipChange;
 
-use super::{Client, POLL, user_request::UserPending};
+use super::{
+    Client, POLL,
+    caller::ClientId,
+    thread::{Thread, may_go_on},
+};
 use crate::{
-    Random, os,
-    plan::{Plan, Task},
-    servers::{
-        Step,
-        api::Request,
-        cluster::ServerCluster,
-        ledger::{Command, View},
-        program::Program,
-        shared::{Context, Shared},
-        workload::{self, programs},
-    },
-    simulation::fail,
-    typed::{ClientThread, Release, UserHandle, UserRequest},
+    Random,
+    context::{Context, local},
+    os::{self, Machine},
+    plan::{ClientProgram, Plan, Task},
+    servers::program::Program,
+    typed::ClientThread as _,
+    workload,
 };
 
 /// The probability, in thousandths, that a task runs the previous release's client code, if there is any.
 const EARLIER_TASKS: u32 = 500;
 
-/// How long running tasks may continue after the faults have ended.
-const LAST_TASKS_TIME: Duration = Duration::from_secs(10);
-
-/// How many commands running tasks may send beyond the plan's request limit.
-const LAST_TASKS_COMMANDS: u64 = 200;
-
-/// Returns the group for which client `number` runs the workload, or `None` if there is no workload. Clients
-/// are numbered group by group, starting with the main group.
-pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
-    if !workload::exists() {
-        return None;
-    }
-    // Shrinking may remove all clients of the plan, but auxiliary clients remain.
-    number.checked_div(plan.clients.count)
+/// The tasks of all clients.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    /// Whether clients may start new tasks.
+    pub(crate) may_begin: bool,
+    /// The clients that are currently running a task.
+    running: BTreeSet<ClientId>,
+    /// When a client was first ready for a task. The start times of tasks are relative to this.
+    since: Option<Duration>,
+    /// How many tasks each client has started, including those before a restart.
+    counts: BTreeMap<usize, usize>,
 }
 
-/// Describes a request for the trace, with its reply if there is one.
-pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) -> String {
-    match (describe_own(group, request), reply) {
-        (Some(text), Some(view)) => format!("{text} -> {}", describe_reply(group, request, view)),
-        (Some(text), None) => text,
-        (None, Some(view)) => format!("{request:?} -> position {}", view.position),
-        (None, None) => format!("{request:?}"),
-    }
+/// Returns the number of clients. They are numbered group by group, starting with the main group.
+pub(crate) const fn client_count(plan: &Plan) -> usize {
+    (1 + plan.groups.len()) * plan.clients.count
 }
 
-/// Describes a request from the user's code. Returns `None` for any other request.
-pub(super) fn describe_own(group: usize, request: &Request) -> Option<String> {
-    let workload = workload::get(group)?;
-    let (verb, consistency, query) = match request {
-        Request::Call(Command::User(.., command)) => {
-            return Some(format!("calls {}", workload.command_text(command)));
-        }
-        Request::Query(consistency, query) => ("queries", consistency, query),
-        Request::WatchQuery(consistency, query) => ("watches", consistency, query),
-        _ => return None,
-    };
-    let query = workload.query_text(query.user_query()?);
-    match consistency {
-        Consistency::Linearizable => Some(format!("{verb} {query}")),
-        _ => Some(format!("{verb} {query} ({consistency:?})")),
+/// Starts a process for each client on `machine`.
+pub(crate) fn spawn_clients(context: &Context, machine: &Machine) {
+    for number in 0..client_count(&context.plan) {
+        let group = number / context.plan.clients.count;
+        let mut client =
+            Client::new(context, ClientId { number, host: None }, ClientProgram::default(), None);
+        client.own_group = Some(group);
+        machine.start_process(&format!("client {number}")).spawn("client", move || run_tasks(client, group));
     }
 }
 
-pub(super) fn describe_reply(group: usize, request: &Request, view: &View) -> String {
-    let (Some(workload), Some(reply)) = (workload::get(group), &view.user_reply) else {
-        return String::new();
-    };
-    match request {
-        Request::Call(_) => workload.reply_text(reply),
-        _ => workload.answer_text(reply),
-    }
+/// Returns whether no task is running, or none may send another command.
+pub(crate) fn are_finished(context: &Context) -> bool {
+    local::<Tasks>().borrow().running.is_empty() || !may_go_on(&context.plan, &context.lock())
 }
 
 /// Runs the tasks of a group's workload sequentially.
-pub(super) fn run_tasks(client: Client, group: usize) {
+fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
-    let context = client.context.clone();
     let id = client.id;
     let thread = Rc::new(Thread::new(client));
     loop {
-        context.lock().running_tasks.remove(&id);
+        local::<Tasks>().borrow_mut().running.remove(&id);
         let task = thread.client().wait_for_task();
         thread.client().start_task(task, group);
-        context.lock().running_tasks.insert(id);
+        local::<Tasks>().borrow_mut().running.insert(id);
         let is_earlier = Random::new(task.seed, "release").per_mille(EARLIER_TASKS);
         let program = match workload.earlier() {
             Some(earlier) if is_earlier => earlier,
@@ -105,12 +82,7 @@ pub(super) fn run_tasks(client: Client, group: usize) {
 }
 
 /// Starts the thread that runs the leader-only code of a group's workload, in the process of a server.
-pub(in crate::servers) fn spawn_leader_worker(
-    context: &Context,
-    host: usize,
-    group: usize,
-    server: Arc<Program>,
-) {
+pub(crate) fn spawn_leader_worker(context: &Context, host: usize, group: usize, server: Arc<Program>) {
     let mut client = Client::auxiliary(context, Some(host), Some(server));
     client.own_group = Some(group);
     os::spawn("leader worker", move || run_leader_worker(client, group));
@@ -134,107 +106,18 @@ fn run_leader_worker(mut client: Client, group: usize) {
     }
 }
 
-/// Waits for running tasks to finish and prevents new ones. A task may run forever, so a timeout is not a
-/// violation.
-pub(in crate::servers) fn finish_tasks(cluster: &mut ServerCluster) -> Step {
-    cluster.context.lock().may_begin_tasks = false;
-    cluster.run_until(LAST_TASKS_TIME, |ServerCluster { context, .. }| {
-        let shared = context.lock();
-        shared.running_tasks.is_empty() || !may_go_on(&context.plan, &shared)
-    })?;
-    Ok(())
-}
-
-fn may_go_on(plan: &Plan, shared: &Shared) -> bool {
-    shared.requests < plan.clients.requests.saturating_add(LAST_TASKS_COMMANDS)
-}
-
-/// The thread that runs the user's code.
-#[derive(Clone)]
-pub(super) struct Thread {
-    context: Context,
-    number: usize,
-    /// The client state. Only this thread locks it, but a [`Pending`] must be `Send`.
-    client: Arc<Mutex<Client>>,
-}
-
-impl Thread {
-    fn new(client: Client) -> Self {
-        Self {
-            context: client.context.clone(),
-            number: client.id.number,
-            client: Arc::new(Mutex::new(client)),
-        }
-    }
-
-    pub(super) fn client(&self) -> MutexGuard<'_, Client> {
-        self.client
-            .try_lock()
-            .unwrap_or_else(|| fail("a client and its requests must stay on the client's thread"))
-    }
-
-    /// Waits until the user's code may send another request.
-    fn take_turn(&self) -> MutexGuard<'_, Client> {
-        let mut client = self.client();
-        client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
-        client
-    }
-}
-
-impl ClientThread for Thread {
-    fn number(&self) -> usize {
-        self.number
-    }
-
-    fn now(&self) -> Duration {
-        self.context.now()
-    }
-
-    fn sleep(&self, time: Duration) {
-        // Some time must pass, or a loop that waits for another client would run forever.
-        self.client().next_step = self.now().saturating_add(time.max(Duration::from_micros(100)));
-        drop(self.take_turn());
-    }
-
-    fn send(
-        &self,
-        handle: UserHandle,
-        request: UserRequest,
-        timeout: Option<Duration>,
-    ) -> Result<Bytes, CallError> {
-        let mut client = self.take_turn();
-        let result = client.send_own(handle, request, timeout);
-        client.pause();
-        result
-    }
-
-    fn begin(&self, handle: UserHandle, request: UserRequest) -> Pending<Bytes> {
-        let mut client = self.take_turn();
-        match client.begin_own(handle, request) {
-            Ok(sent) => pending(UserPending::new(self.clone(), &mut client, sent)),
-            Err(error) => pending(error),
-        }
-    }
-
-    fn new_order(&self) -> u64 {
-        self.client().pipelines.new_order()
-    }
-
-    fn release_of(&self, group: usize, state: TypeId) -> Option<Release> {
-        programs::release_of(group, state)
-    }
-}
-
 impl Client {
     /// Waits until the client's next task is due. Never returns if the plan has no more tasks for it.
     fn wait_for_task(&mut self) -> Task {
         let requests_max = self.context.plan.clients.requests;
         loop {
             self.wait_for_turn(|shared| {
-                shared.cluster.is_some() && shared.may_begin_tasks && shared.requests < requests_max
+                shared.cluster.is_some()
+                    && local::<Tasks>().borrow().may_begin
+                    && shared.requests < requests_max
             });
             let now = self.context.now();
-            let since = *self.context.lock().tasks_since.get_or_insert(now);
+            let since = *local::<Tasks>().borrow_mut().since.get_or_insert(now);
             let elapsed = now.saturating_sub(since);
             match self.next_task(elapsed) {
                 Some(task) if task.at <= elapsed => return task,
@@ -249,7 +132,7 @@ impl Client {
     fn next_task(&self, elapsed: Duration) -> Option<Task> {
         let plan = &self.context.plan;
         let client = self.id.number;
-        let started = self.context.lock().task_counts.get(&client).copied().unwrap_or(0);
+        let started = local::<Tasks>().borrow().counts.get(&client).copied().unwrap_or(0);
         if let Some(tasks) = &plan.clients.tasks {
             return tasks.iter().filter(|task| task.client == client).nth(started).copied();
         }
@@ -265,8 +148,8 @@ impl Client {
         // happens to run first.
         self.caller(group);
         self.random = Random::new(task.seed, "timing");
+        *local::<Tasks>().borrow_mut().counts.entry(task.client).or_default() += 1;
         let mut shared = self.context.lock();
-        *shared.task_counts.entry(task.client).or_default() += 1;
         if shared.violation.is_none() {
             shared.trace.activity.tasks.push(task);
         }

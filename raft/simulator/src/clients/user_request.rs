@@ -2,45 +2,40 @@
 
 use std::{
     collections::BTreeMap,
-    pin::Pin,
     sync::{Arc, Weak},
-    task::{self, Poll, ready},
     time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::{CallError, internals::Waitable};
+use quorate::CallError;
 
 use super::{
-    Caller, Client, Outstanding, POLL,
+    Client, POLL,
+    caller::{Caller, Outstanding},
+    describe::{describe_reply, describe_user_request},
     waiting::wait_while,
-    workload::{Thread, describe_own, describe_reply},
 };
 use crate::{
+    commands::{Command, Query, View},
+    context::{Context, local, name_of, names},
     os,
-    servers::{
-        api::{Handle, Request},
-        ledger::{Command, Query, View},
-        names,
-        shared::{Context, name_of},
-        workload::programs,
-    },
-    simulation::fail,
+    servers::handle::{Handle, Request},
     typed::{Release, UserHandle, UserRequest},
-    violation::BrokenGuarantee,
+    violation::{BrokenGuarantee, fail},
+    workload::{extreme_arguments::ArgumentSeeds, releases},
 };
 
 /// The probability, in thousandths, that a call gets a very short timeout.
 const IMPATIENT: u32 = 150;
 
 /// A request from the user's code.
-pub(super) struct SentRequest {
-    handle: UserHandle,
-    own: UserRequest,
+pub(crate) struct SentRequest {
+    pub(crate) handle: UserHandle,
+    user_request: UserRequest,
     /// The handle that the user's code has in mind. `caller` is this handle, or an ordered one that derives from it.
-    parent: Arc<Caller>,
-    caller: Caller,
+    pub(crate) parent: Arc<Caller>,
+    pub(crate) caller: Caller,
     request: Request,
     /// `None` while a watch is [suspended](Pipelines::suspend_watches).
     outstanding: Option<Outstanding>,
@@ -50,18 +45,18 @@ pub(super) struct SentRequest {
 
 /// The handles and requests with which a client's code pipelines.
 #[derive(Default)]
-pub(super) struct Pipelines {
+pub(crate) struct Pipelines {
     /// The handle of each group, while it has outstanding requests. A client may reconnect at any time, but later
     /// requests must keep to this handle to stay in order.
-    in_use: BTreeMap<usize, Weak<Caller>>,
+    pub(crate) in_use: BTreeMap<usize, Weak<Caller>>,
     /// The ordered handles by number, each with its parent.
     ordered: BTreeMap<u64, (Arc<dyn Handle>, Caller)>,
     last_order: u64,
-    watches: Vec<Weak<Mutex<SentRequest>>>,
+    pub(crate) watches: Vec<Weak<Mutex<SentRequest>>>,
 }
 
 impl Pipelines {
-    pub(super) const fn new_order(&mut self) -> u64 {
+    pub(crate) const fn new_order(&mut self) -> u64 {
         self.last_order += 1;
         self.last_order
     }
@@ -92,13 +87,13 @@ impl Pipelines {
 
 impl Client {
     /// Sends a request, and waits for its result. Without a `timeout`, a random one is used.
-    pub(super) fn send_own(
+    pub(super) fn send_for_user(
         &mut self,
         handle: UserHandle,
         request: UserRequest,
         timeout: Option<Duration>,
     ) -> Result<Bytes, CallError> {
-        let mut sent = self.begin_own(handle, request)?;
+        let mut sent = self.begin_for_user(handle, request)?;
         sent.caller.timeout = timeout.unwrap_or(sent.caller.timeout);
         let is_impatient = timeout.is_none() && self.random.per_mille(IMPATIENT);
         if is_impatient {
@@ -108,35 +103,35 @@ impl Client {
         sent.finish(result, is_impatient)
     }
 
-    pub(super) fn begin_own(
+    pub(super) fn begin_for_user(
         &mut self,
         handle: UserHandle,
-        own: UserRequest,
+        user_request: UserRequest,
     ) -> Result<SentRequest, CallError> {
         let UserHandle { group, release, order } = handle;
         let context = self.context.clone();
-        programs::check_request(group, release, &own)
+        releases::check_request(group, release, &user_request)
             .map_err(|broken| report_mismatch(&context, group, broken))?;
         let in_use = self.pipelines.in_use.get(&group).and_then(Weak::upgrade);
         let parent = in_use.unwrap_or_else(|| Arc::new(self.wait_for_caller(group)));
         let caller =
             order.map_or_else(|| Caller::clone(&parent), |order| self.pipelines.ordered(order, &parent));
-        self.record_request(&own);
-        let request = ledger_request(&caller, release, own.clone())?;
+        self.record_request(&user_request);
+        let request = ledger_request(&caller, release, user_request.clone())?;
         let sender = match self.id.host {
             Some(host) => format!("the worker on {}", names::server(host)),
             None if release == Release::Earlier => format!("client {} (previous release)", self.id.number),
             None => format!("client {}", self.id.number),
         };
         let event = context.tell(|story, now| {
-            let mut text = describe_own(group, &request).unwrap_or_default();
+            let mut text = describe_user_request(group, &request).unwrap_or_default();
             if !context.plan.groups.is_empty() {
                 text = format!("{text} in {}", name_of(group));
             }
             story.add_request(now, format!("{sender} {text}"))
         });
         let outstanding = Some(caller.begin(request.clone())?);
-        Ok(SentRequest { handle, own, parent, caller, request, outstanding, event })
+        Ok(SentRequest { handle, user_request, parent, caller, request, outstanding, event })
     }
 
     /// Increments the request count that shrinking uses. For a command, also draws the seed from which
@@ -144,7 +139,7 @@ impl Client {
     fn record_request(&mut self, request: &UserRequest) {
         let mut shared = self.context.lock();
         if let UserRequest::Call(command) = request {
-            shared.argument_seeds.insert(command.clone(), self.random.number());
+            local::<ArgumentSeeds>().borrow_mut().by_command.insert(command.clone(), self.random.number());
         }
         if shared.violation.is_none() {
             shared.trace.activity.requests += 1;
@@ -163,7 +158,7 @@ impl Client {
     }
 
     /// Waits for the result of a request, and checks it. A long wait must not delay probes.
-    fn await_result(&mut self, sent: &mut SentRequest) -> Result<View, CallError> {
+    pub(crate) fn await_result(&mut self, sent: &mut SentRequest) -> Result<View, CallError> {
         let is_watch = sent.is_watch();
         let timeout = sent.caller.timeout;
         loop {
@@ -188,12 +183,12 @@ impl Client {
 }
 
 impl SentRequest {
-    const fn is_watch(&self) -> bool {
+    pub(crate) const fn is_watch(&self) -> bool {
         matches!(self.request, Request::WatchQuery(..))
     }
 
     /// Returns the request to wait for, restarting a suspended watch.
-    fn resume(&mut self) -> Result<&mut Outstanding, CallError> {
+    pub(crate) fn resume(&mut self) -> Result<&mut Outstanding, CallError> {
         // Waiting again may retry a rejected command.
         if let Some(number) = self.request.command_number() {
             self.caller.context.lock().groups[self.handle.group].history.rejected.remove(&number);
@@ -205,7 +200,7 @@ impl SentRequest {
         Ok(self.outstanding.insert(outstanding))
     }
 
-    fn check(&self, result: Result<View, CallError>) -> Result<View, CallError> {
+    pub(crate) fn check(&self, result: Result<View, CallError>) -> Result<View, CallError> {
         if let Some(outstanding) = &self.outstanding {
             self.caller.end(outstanding, &result);
         }
@@ -213,7 +208,11 @@ impl SentRequest {
     }
 
     /// Records a result, and returns the part that is meant for the user's code.
-    fn finish(&self, result: Result<View, CallError>, is_impatient: bool) -> Result<Bytes, CallError> {
+    pub(crate) fn finish(
+        &self,
+        result: Result<View, CallError>,
+        is_impatient: bool,
+    ) -> Result<Bytes, CallError> {
         let UserHandle { group, release, .. } = self.handle;
         let context = &self.caller.context;
         if let Some(event) = self.event {
@@ -227,47 +226,9 @@ impl SentRequest {
             context.tell(|story, now| story.add_reply(event, now, text));
         }
         let response = result?.user_reply.unwrap_or_default();
-        programs::check_response(group, release, &self.own, &response)
+        releases::check_response(group, release, &self.user_request, &response)
             .map_err(|broken| report_mismatch(context, group, broken))?;
         Ok(response)
-    }
-}
-
-/// A request that the user's code has sent with an `*_async` method.
-pub(super) struct UserPending {
-    thread: Thread,
-    sent: Arc<Mutex<SentRequest>>,
-}
-
-impl UserPending {
-    pub(super) fn new(thread: Thread, client: &mut Client, sent: SentRequest) -> Self {
-        client.pipelines.in_use.insert(sent.handle.group, Arc::downgrade(&sent.parent));
-        let is_watch = sent.is_watch();
-        let sent = Arc::new(Mutex::new(sent));
-        if is_watch {
-            client.pipelines.watches.push(Arc::downgrade(&sent));
-        }
-        Self { thread, sent }
-    }
-}
-
-impl Waitable<Bytes, CallError> for UserPending {
-    fn wait(&mut self, timeout: Duration) -> Result<Bytes, CallError> {
-        let mut client = self.thread.client();
-        let mut sent = self.sent.lock();
-        // Some time must pass, or a loop that waits until the result arrives would run forever.
-        sent.caller.timeout = timeout.max(Duration::from_micros(100));
-        client.answer_probe();
-        let result = client.await_result(&mut sent);
-        client.pause();
-        sent.finish(result, false)
-    }
-
-    fn poll(&mut self, context: &mut task::Context<'_>) -> Poll<Result<Bytes, CallError>> {
-        let mut sent = self.sent.lock();
-        sent.caller.timeout = Duration::ZERO;
-        let result = ready!(Pin::new(&mut sent.resume()?.pending).poll(context));
-        Poll::Ready(sent.finish(sent.check(result), false))
     }
 }
 
@@ -290,17 +251,17 @@ fn report_mismatch(context: &Context, group: usize, broken: BrokenGuarantee) -> 
 fn ledger_request(caller: &Caller, release: Release, request: UserRequest) -> Result<Request, CallError> {
     let group = caller.group;
     match request {
-        UserRequest::Call(command) => match programs::needed_version(group, &command) {
+        UserRequest::Call(command) => match releases::needed_version(group, &command) {
             Ok(version) => Ok(Request::Call(Command::User(caller.next_number(), version, command))),
             Err(broken) => Err(report_mismatch(&caller.context, group, broken)),
         },
         UserRequest::Query { query, consistency } => {
-            let version = programs::query_version(group, &query);
+            let version = releases::query_version(group, &query);
             Ok(Request::Query(consistency, Query::GetUser(version, query)))
         }
         UserRequest::Watch { query, seen, consistency, is_change } => {
-            programs::register_watch(group, release, is_change);
-            let version = programs::query_version(group, &query);
+            releases::register_watch(group, release, is_change);
+            let version = releases::query_version(group, &query);
             Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen, group, release }))
         }
     }

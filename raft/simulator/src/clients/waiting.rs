@@ -16,13 +16,13 @@ use quorate::{
 };
 
 use super::POLL;
-use crate::servers::ledger::View;
+use crate::commands::View;
 
 /// Like [`Pending::wait`], but calls `should_continue` periodically and returns `None` if it returns false.
 ///
 /// Several short waits would not be equivalent, because each timeout affects which error the next wait
 /// returns.
-pub(super) fn wait_while(
+pub fn wait_while(
     pending: &mut Pending<View>,
     timeout: Duration,
     mut should_continue: impl FnMut() -> bool,

@@ -2,15 +2,18 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use super::copies::read_log;
-use crate::servers::{api::DIRECTORY, hosts::Hosts, names, shared::Context};
+use crate::{
+    context::{Context, names},
+    corruption::copies::read_log,
+    servers::{api::DIRECTORY, hosts::Hosts},
+};
 
 /// The maximum ratio of the log's size to the total size of its live entries. The log itself aims for less
 /// than half this ratio.
 const BYTES_PER_NEEDED_BYTE: u64 = 8;
 
 /// Tracks log sizes.
-pub(in crate::servers) struct Growth {
+pub(crate) struct Growth {
     context: Context,
     due: Duration,
     /// For each host whose log is too large: its oldest segment, and its segment count when it was first
@@ -19,12 +22,12 @@ pub(in crate::servers) struct Growth {
 }
 
 impl Growth {
-    pub(in crate::servers) fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         Self { context: context.clone(), due: Duration::ZERO, too_large: BTreeMap::new() }
     }
 
     /// Checks that an oversized log frees its oldest segment before its segment count doubles.
-    pub(in crate::servers) fn tick(&mut self, hosts: &Hosts) {
+    pub(crate) fn tick(&mut self, hosts: &Hosts) {
         if self.context.now() < self.due {
             return;
         }

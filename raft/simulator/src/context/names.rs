@@ -1,29 +1,39 @@
-//! Server and group names for traces and violations. They match the names that real servers use.
+//! The addresses of machines, and the names of servers and groups in traces and violations.
 //!
-//! They are stored outside [`Shared`](super::shared::Shared) because messages are also formatted while it is
-//! locked.
+//! The names match those that real servers use. They are stored outside [`Shared`](super::Shared) because messages are
+//! also formatted while it is locked.
 
-use std::{cell::RefCell, collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use quorate::{
     GroupId, NodeId,
     internals::env::group::{MAIN_NAME, METADATA_NAME},
 };
 
-use super::hosts::ip;
+use super::local::local;
 use crate::{os::Process, plan::Plan};
 
-thread_local! {
+#[derive(Default)]
+struct Names {
     /// The id of the server on each machine that has one.
-    static SERVERS: RefCell<BTreeMap<IpAddr, NodeId>> = const { RefCell::new(BTreeMap::new()) };
-    static GROUPS: RefCell<BTreeMap<GroupId, String>> = const { RefCell::new(BTreeMap::new()) };
+    servers: BTreeMap<IpAddr, NodeId>,
+    groups: BTreeMap<GroupId, String>,
 }
 
-/// Resets the names to the plan's initial members and the built-in groups.
-pub(super) fn reset(plan: &Plan) {
-    let initial_members = (1..=plan.voters).zip(1..).map(|(id, number)| (ip(0, number), NodeId(id)));
-    SERVERS.set(initial_members.collect());
-    GROUPS.take();
+/// Returns the IP address `10.0.network.number`. Network 0 holds the servers, and network 1 all other
+/// machines.
+pub fn ip(network: u8, number: usize) -> IpAddr {
+    Ipv4Addr::new(10, 0, network, u8::try_from(number).unwrap_or(u8::MAX)).into()
+}
+
+/// Names the plan's initial members and the built-in groups.
+pub(super) fn start(plan: &Plan) {
+    for (host, id) in (1..=plan.voters).enumerate() {
+        set_server(host, Some(NodeId(id)));
+    }
     if plan.bare_nodes {
         set_group(GroupId::DEFAULT, MAIN_NAME);
     } else {
@@ -34,32 +44,33 @@ pub(super) fn reset(plan: &Plan) {
 
 /// Records the ID of the server on a host. `None` means that it has no ID yet.
 pub(crate) fn set_server(host: usize, id: Option<NodeId>) {
-    SERVERS.with_borrow_mut(|servers| match id {
+    let names = local::<Names>();
+    let servers = &mut names.borrow_mut().servers;
+    match id {
         Some(id) => servers.insert(ip(0, host + 1), id),
         None => servers.remove(&ip(0, host + 1)),
-    });
+    };
 }
 
-pub(super) fn set_group(id: GroupId, name: &str) {
-    GROUPS.with_borrow_mut(|groups| groups.insert(id, name.to_owned()));
+pub(crate) fn set_group(id: GroupId, name: &str) {
+    local::<Names>().borrow_mut().groups.insert(id, name.to_owned());
 }
 
 /// Returns the name of the server on a host: its node ID, or its IP address until it has an ID.
-pub(super) fn server(host: usize) -> String {
+pub fn server(host: usize) -> String {
     server_at(ip(0, host + 1))
 }
 
 /// Returns the name of the server to which the running thread belongs.
-pub(super) fn current_server() -> String {
+pub(crate) fn current_server() -> String {
     server_at(Process::current().machine().host())
 }
 
 fn server_at(address: IpAddr) -> String {
-    SERVERS
-        .with_borrow(|servers| servers.get(&address).map_or_else(|| address.to_string(), NodeId::to_string))
+    local::<Names>().borrow().servers.get(&address).map_or_else(|| address.to_string(), NodeId::to_string)
 }
 
 /// Returns the name of a group, or its number if no server has reported the name yet.
 pub(crate) fn group(id: GroupId) -> String {
-    GROUPS.with_borrow(|groups| groups.get(&id).cloned().unwrap_or_else(|| format!("#{}", id.0)))
+    local::<Names>().borrow().groups.get(&id).cloned().unwrap_or_else(|| format!("#{}", id.0))
 }

@@ -17,15 +17,12 @@ use crate::{
 };
 
 /// Returns the durable part of the log on a disk, or why a server could not open it.
-pub(in crate::servers) fn read_log(disk: &SimulatedFileSystem) -> Result<LogContents, String> {
+pub fn read_log(disk: &SimulatedFileSystem) -> Result<LogContents, String> {
     read_log_with(disk, Unsynced::Lost)
 }
 
 /// Returns the log that a server would find after a restart, with unsynced data handled as specified.
-pub(in crate::servers) fn read_log_with(
-    disk: &SimulatedFileSystem,
-    unsynced: Unsynced,
-) -> Result<LogContents, String> {
+pub(crate) fn read_log_with(disk: &SimulatedFileSystem, unsynced: Unsynced) -> Result<LogContents, String> {
     let copy = disk.fork(0);
     copy.stop_failing();
     copy.restart_with(unsynced);
@@ -34,13 +31,13 @@ pub(in crate::servers) fn read_log_with(
 
 /// Returns the state that Raft requires a server to remember for each group: its hard state and its last
 /// entry ID.
-pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
+pub fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
     log.groups.iter().map(|(id, group)| (*id, group.report.hard_state, group.report.last)).collect()
 }
 
 /// A corrupt item in a server's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(in crate::servers) enum Item {
+pub enum Item {
     Entry(GroupId, EntryId),
     Snapshot(GroupId, EntryId),
     /// One of the redundant copies of a header or record.
@@ -48,18 +45,18 @@ pub(in crate::servers) enum Item {
 }
 
 /// The logs of all servers.
-pub(in crate::servers) struct Copies {
+pub struct Copies {
     /// The logs, keyed by host index.
-    pub(in crate::servers) logs: BTreeMap<usize, LogContents>,
+    pub logs: BTreeMap<usize, LogContents>,
     /// The host indexes of the voters. Empty if a membership change may be in progress.
-    pub(in crate::servers) voters: Vec<usize>,
+    pub(crate) voters: Vec<usize>,
     /// The hosts that some member already considers removed. They cannot be relied on as repair sources.
-    pub(in crate::servers) removed: BTreeSet<usize>,
+    pub(crate) removed: BTreeSet<usize>,
 }
 
 impl Copies {
     /// Returns all corrupt items with their hosts.
-    pub(in crate::servers) fn corrupt(&self) -> BTreeSet<(usize, Item)> {
+    pub(crate) fn corrupt(&self) -> BTreeSet<(usize, Item)> {
         let mut corrupt = BTreeSet::new();
         for (at, log) in &self.logs {
             if log.has_lost_copies {
@@ -79,20 +76,17 @@ impl Copies {
     }
 
     /// Returns the corrupt items that may be committed and have no intact copy on any server.
-    pub(in crate::servers) fn lost(&self) -> BTreeSet<(usize, Item)> {
+    pub fn lost(&self) -> BTreeSet<(usize, Item)> {
         self.corrupt().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
     }
 
     /// Returns the replicas of a group, with their hosts.
-    pub(in crate::servers) fn replicas(
-        &self,
-        group: GroupId,
-    ) -> impl Iterator<Item = (usize, &GroupContents)> {
+    pub fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &GroupContents)> {
         self.logs.iter().filter_map(move |(at, log)| Some((*at, log.groups.get(&group)?)))
     }
 
     /// Returns whether `owner`'s log marks this item as part of a write that a crash may have torn.
-    pub(in crate::servers) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
+    pub(super) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return false };
         let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
         let mut runs = own.into_iter().flat_map(|own| &own.report.corrupt);
@@ -134,7 +128,7 @@ impl Copies {
 }
 
 /// Returns the entry with this index and term, if the replica has it.
-pub(in crate::servers) fn find(replica: &GroupContents, id: EntryId) -> Option<&StoredEntry> {
+pub fn find(replica: &GroupContents, id: EntryId) -> Option<&StoredEntry> {
     let position = id.index.0.checked_sub(replica.report.first.0)?;
     replica.entries.get(usize::try_from(position).ok()?).filter(|entry| entry.id == id)
 }

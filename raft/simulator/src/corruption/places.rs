@@ -17,16 +17,16 @@ const HEADER_BYTES: u64 = 32;
 
 /// Corruption of one bit or a range of pages.
 #[derive(Clone, Debug)]
-pub(in crate::servers) struct Defect {
-    pub(in crate::servers) kind: Kind,
-    pub(in crate::servers) path: PathBuf,
+pub struct Defect {
+    pub(crate) kind: Kind,
+    pub(crate) path: PathBuf,
     /// The affected bytes. A bit flip hits the first byte; other kinds hit every page that overlaps the
     /// range.
     bytes: Range<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::servers) enum Kind {
+pub(crate) enum Kind {
     FlipBit,
     Zero,
     Unreadable,
@@ -38,11 +38,7 @@ pub(in crate::servers) enum Kind {
 impl Defect {
     /// Chooses a defect in a server's directory. Most defects target a specific structure of the file format,
     /// which a uniformly random offset would rarely hit.
-    pub(in crate::servers) fn choose(
-        disk: &SimulatedFileSystem,
-        log: &LogContents,
-        random: &mut Random,
-    ) -> Option<Self> {
+    pub(crate) fn choose(disk: &SimulatedFileSystem, log: &LogContents, random: &mut Random) -> Option<Self> {
         let groups: Vec<_> = log.groups.values().collect();
         let entries = &random.pick(&groups)?.entries;
         let (last, ends) = log.end.clone();
@@ -67,18 +63,18 @@ impl Defect {
     }
 
     /// Chooses a defect in a file at the top level of a server's data directory.
-    pub(in crate::servers) fn in_small_file(disk: &SimulatedFileSystem, random: &mut Random) -> Option<Self> {
+    pub(crate) fn in_small_file(disk: &SimulatedFileSystem, random: &mut Random) -> Option<Self> {
         any_place(disk, "", random).map(|(path, offset)| Self::at(path, offset, random))
     }
 
     /// Chooses a defect that destroys this entry. Returns `None` if the entry is already corrupt.
-    pub(super) fn in_entry(entry: &StoredEntry, random: &mut Random) -> Option<Self> {
+    pub fn in_entry(entry: &StoredEntry, random: &mut Random) -> Option<Self> {
         let (path, bytes) = entry.place.clone()?;
         Some(Self::at(path, bytes.start + random.below(bytes.end - bytes.start), random))
     }
 
     /// Chooses a defect that covers all records of the last segment, in both zones.
-    pub(super) fn in_both_zones(log: &LogContents, random: &mut Random) -> Self {
+    pub fn in_both_zones(log: &LogContents, random: &mut Random) -> Self {
         let (path, [_, end]) = log.end.clone();
         Self { kind: [Kind::Zero, Kind::Misplaced(2)][random.index(2)], path, bytes: 0..end }
     }
@@ -106,13 +102,13 @@ impl Defect {
 
     /// Returns whether this defect crosses the end of the index zone (the first eighth of a segment), and so
     /// may destroy both copies of a record.
-    pub(super) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
+    pub(crate) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
         let size = disk.contents(&self.path).map_or(0, |contents| contents.len() as u64);
         (self.bytes.start + 1..self.bytes.end).contains(&(size / 8).next_multiple_of(PAGE))
     }
 
     /// Corrupts the disk and returns the counter to increment.
-    pub(in crate::servers) fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<Count> {
+    pub fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<Count> {
         let Self { kind, path, bytes } = self;
         disk.write_back(path)?;
         let contents = disk.contents(path)?;
@@ -147,7 +143,7 @@ impl Defect {
 }
 
 /// Returns whether a file is at the top level of a server's data directory.
-pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
+pub(crate) fn is_small_file(path: &Path) -> bool {
     path.parent() == Some(Path::new(DIRECTORY))
 }
 

@@ -1,9 +1,8 @@
-//! Makes the [ledger](super::ledger) slow or large.
+//! Makes the [ledger](super) slow, and counts its queries.
 
 use std::{
-    cell::Cell,
-    fmt,
-    io::{self, Write},
+    collections::BTreeMap,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,99 +10,102 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-use crate::os;
+use crate::{
+    context::local,
+    os::{self, Process},
+};
 
 /// A delay longer than the timeouts that clients and servers use to detect an unresponsive peer.
-pub(super) const SLOW: Duration = Duration::from_secs(4);
+pub const SLOW: Duration = Duration::from_secs(4);
 
-/// The chunk size in which an on-disk state machine exports a snapshot. Exceeds the library's read-ahead.
-const EXPORT_BYTES: usize = 3 << 19;
+/// The time that the ledger needs on each machine, by its address.
+#[derive(Default)]
+pub struct Delays {
+    /// The time to apply a command.
+    pub apply: BTreeMap<IpAddr, Duration>,
+    /// The time to decode a large state.
+    pub restore: BTreeMap<IpAddr, Duration>,
+}
 
-thread_local! {
-    /// The number of slow queries started since `hold_queries`, or `None` if slow queries are not being
-    /// blocked. A thread-local works because all simulated threads share one OS thread.
-    static SLOW_QUERY_RUNS: Cell<Option<u32>> = const { Cell::new(None) };
+/// Sleeps for this machine's current apply delay.
+pub(super) fn delay_apply() {
+    let delay = local::<Delays>().borrow().apply.get(&Process::current().machine().host()).copied();
+    if let Some(delay) = delay
+        && !delay.is_zero()
+    {
+        os::sleep(delay);
+    }
+}
+
+/// Sleeps for this machine's restore delay.
+pub(super) fn delay_restore() {
+    let delay = local::<Delays>().borrow().restore.get(&Process::current().machine().host()).copied();
+    if let Some(delay) = delay {
+        os::sleep(delay);
+    }
+}
+
+#[derive(Default)]
+struct SlowQueries {
+    are_held: bool,
+    /// The number of slow queries that have started while they were held.
+    runs: u32,
 }
 
 /// Makes slow queries block until [`release_queries`] is called.
-pub(super) fn hold_queries() {
-    SLOW_QUERY_RUNS.set(Some(0));
+pub fn hold_queries() {
+    local().replace(SlowQueries { are_held: true, runs: 0 });
 }
 
 /// Returns the number of slow queries started since [`hold_queries`].
-pub(super) fn query_runs() -> u32 {
-    SLOW_QUERY_RUNS.get().unwrap_or_default()
+pub fn query_runs() -> u32 {
+    local::<SlowQueries>().borrow().runs
 }
 
-pub(super) fn release_queries() {
-    SLOW_QUERY_RUNS.set(None);
+pub fn release_queries() {
+    local::<SlowQueries>().take();
 }
 
 /// Blocks the current thread until `release_queries` is called, if `hold_queries` is in effect.
 pub(super) fn block_query() {
-    if let Some(runs) = SLOW_QUERY_RUNS.get() {
-        SLOW_QUERY_RUNS.set(Some(runs + 1));
+    let queries = local::<SlowQueries>();
+    if queries.borrow().are_held {
+        queries.borrow_mut().runs += 1;
     }
-    while SLOW_QUERY_RUNS.get().is_some() {
+    while queries.borrow().are_held {
         os::sleep(Duration::from_millis(100));
+    }
+}
+
+/// How often replicas have evaluated one watch of a [constant query](crate::commands::Query::Constant).
+#[derive(Default)]
+pub struct Evaluations {
+    pub watch: Option<u64>,
+    pub count: u32,
+}
+
+pub(super) fn count_evaluation(watch: u64) {
+    let evaluations = local::<Evaluations>();
+    if evaluations.borrow().watch == Some(watch) {
+        evaluations.borrow_mut().count += 1;
     }
 }
 
 /// A lock that a database shares with its views.
 #[derive(Clone, Default)]
-pub(super) struct DatabaseLock(Arc<AtomicBool>);
+pub struct DatabaseLock(Arc<AtomicBool>);
 
 impl DatabaseLock {
-    pub(super) fn hold(&self, work: impl FnOnce()) {
+    pub(crate) fn hold(&self, work: impl FnOnce()) {
         self.0.store(true, Ordering::Relaxed);
         work();
         self.0.store(false, Ordering::Relaxed);
     }
 
     /// Blocks the current thread while the lock is held.
-    pub(super) fn wait(&self) {
+    pub fn wait(&self) {
         while self.0.load(Ordering::Relaxed) {
             os::sleep(Duration::from_millis(100));
         }
-    }
-}
-
-/// Writes a snapshot with delays, like a database that reads from a slow disk.
-pub(super) fn write_slowly(bytes: &[u8], output: &mut dyn Write) -> io::Result<()> {
-    for (number, piece) in bytes.chunks(EXPORT_BYTES).enumerate() {
-        if number > 0 {
-            os::sleep(SLOW);
-        }
-        output.write_all(piece)?;
-    }
-    Ok(())
-}
-
-/// Filler bytes.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Blob(Bytes);
-
-impl Blob {
-    pub(super) fn new(size: usize) -> Self {
-        Self(vec![1; size].into())
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the padding that an on-disk state machine adds to its snapshot if it stores this blob. Padding
-    /// makes snapshots large without enlarging every commit.
-    pub(super) fn padding(&self) -> Self {
-        Self::new(if self.0.is_empty() { 0 } else { EXPORT_BYTES })
-    }
-}
-
-impl fmt::Debug for Blob {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
     }
 }

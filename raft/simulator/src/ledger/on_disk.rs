@@ -12,29 +12,30 @@ use quorate::state::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Replica,
-    comparison::{self, Cause},
-    contract::script,
-    mirror::{self, Mirror},
-    programs,
-    snapshot_check::Input,
-};
+use super::{Contents, wrap_answer};
 use crate::{
+    commands::{Command, Known, KnownQuery, View, introduced_in},
     os::Process,
-    servers::ledger::{Command, Contents, Known, KnownQuery, View, introduced_in},
-    simulation::fail,
     typed::{AnyDatabase, AnyView, Initial},
+    violation::fail,
+    workload::{
+        Replica,
+        comparison::{self, Cause},
+        contract::script,
+        input::Input,
+        mirror::{self, Mirror},
+        releases,
+    },
 };
 
 /// A view of the user's database.
-pub(in crate::servers) struct UserView {
+pub(crate) struct UserView {
     group: usize,
-    pub(super) view: Mutex<Box<dyn AnyView>>,
+    pub(crate) view: Mutex<Box<dyn AnyView>>,
 }
 
 /// A ledger stored in the user's database. It supports the ledger versions up to `VERSION`.
-pub(in crate::servers) struct UserDatabase<const VERSION: u32> {
+pub(crate) struct UserDatabase<const VERSION: u32> {
     group: usize,
     /// Declared before `mirror`, so that the database is closed before its directory is deleted.
     user: Box<dyn AnyDatabase>,
@@ -62,8 +63,8 @@ fn record_file() -> String {
 }
 
 impl<const VERSION: u32> UserDatabase<VERSION> {
-    pub(in crate::servers) fn open(group: usize, directory: &Path) -> Result<Self, DatabaseError> {
-        let Some(Initial::OnDisk(open)) = programs::initial_state(group) else {
+    pub(crate) fn open(group: usize, directory: &Path) -> Result<Self, DatabaseError> {
+        let Some(Initial::OnDisk(open)) = releases::initial_state(group) else {
             fail("the state is not on disk")
         };
         script::begin(group);
@@ -88,7 +89,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
             return Err("the process was killed".into());
         }
         if self.record.number == 0 {
-            for version in programs::versions(self.group, 1) {
+            for version in releases::versions(self.group, 1) {
                 self.user.begin_version(version)?;
             }
             self.store(0, None)?;
@@ -120,7 +121,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.user()?;
         let before = self.record.contents.view.digest;
         let view = self.record.contents.apply(&command);
-        script::record_command(self.group, before, &self.record.contents, &command);
+        script::record_command(self.group, before, self.record.contents.progress(), &command);
         if let Command::User(.., command) = command {
             let replica = Replica::new(self.group);
             if let Some(replica) = &replica {
@@ -131,7 +132,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
             if let Some(replica) = &replica {
                 replica.end_step(Input::Command(&command), Some(&reply), || None);
             }
-            programs::compare_reply(self.group, &view, &command, &reply);
+            releases::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));
             return Ok(View { user_reply: Some(reply), ..view });
         }
@@ -142,7 +143,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.user()?;
         self.other_cause = Cause::Version;
         self.record.contents.begin_version(version, VERSION);
-        for user_version in programs::versions(self.group, version) {
+        for user_version in releases::versions(self.group, version) {
             self.user.begin_version(user_version)?;
         }
         Ok(())
@@ -185,7 +186,13 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
             Some((command, _)) => Cause::Command(command),
             None => self.other_cause,
         };
-        comparison::compare(self.group, &self.record.contents, cause, || view.digest().ok()?, || None);
+        comparison::compare(
+            self.group,
+            self.record.contents.progress(),
+            cause,
+            || view.digest().ok()?,
+            || None,
+        );
         if let Some(replica) = Replica::new(self.group) {
             if let Some((command, reply)) = &applied {
                 replica.note(Input::Command(command), Some(reply));
@@ -224,7 +231,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         match (query.user_query(), &view.user_view) {
             (Some(user_query), Some(user)) => {
                 script::record_query(user.group, user_query);
-                Ok(query.wrap_answer(&view.view, user.view.lock().query(user_query)?))
+                Ok(wrap_answer(&query, &view.view, user.view.lock().query(user_query)?))
             }
             _ => Ok(view.query(&query)),
         }
@@ -233,7 +240,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
         let mut digest = Digest::of(view)?;
         if let Some(user) = &view.user_view
-            && programs::is_comparable(&view.view)
+            && releases::is_comparable(&view.view)
         {
             digest += user.view.lock().digest()?.unwrap_or_default();
         }

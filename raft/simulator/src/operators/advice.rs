@@ -9,29 +9,24 @@ use quorate::{
     tcp::TcpError,
 };
 
-use super::{Operators, begin_operation};
+use super::Operators;
 use crate::{
+    context::{local, names},
+    corruption::repairs::Repairs,
     counts::Count,
-    plan::{AdminOp, Via},
     servers::{
         api::Bootstrap,
-        checks::repairs::Repairs,
-        cluster::ServerCluster,
         hosts::{Directory, Host, Hosts},
-        names,
+        logger::Logs,
         program::Exit,
-        workload,
     },
+    workload::releases,
 };
 
 /// The minimum time that an operator takes to read an error and follow its advice.
 const REACTION_TIME_MIN: Duration = Duration::from_millis(200);
 /// The maximum time that an operator takes to read an error and follow its advice.
 const REACTION_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// How long to wait after a server loses its data, so that the cluster has time to report any group that
-/// blocks the server's replacement.
-const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
     /// Returns whether a disk fault on `host` explains this exit, whose message is `text`.
@@ -88,7 +83,7 @@ impl Operators {
     /// Upgrades a server when the leader's log output advises it. This happens if the server joined just
     /// before a new version was activated.
     pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
-        let Some(advice) = self.context.lock().update_advice.take() else { return };
+        let Some(advice) = local::<Logs>().borrow_mut().update_advice.take() else { return };
         let is_named = |at: &usize| {
             !hosts[*at].options.is_latest
                 && hosts[*at].status().is_some_and(|status| advice.starts_with(&format!(" {} ", status.node)))
@@ -100,13 +95,7 @@ impl Operators {
 
     /// Follows the advice in a server's exit error. Reports a violation unless a fault or operation that
     /// affected this process explains this kind of exit.
-    pub(in crate::servers) fn follow_advice(
-        &mut self,
-        hosts: &mut Hosts,
-        repairs: &Repairs,
-        at: usize,
-        exit: &Exit,
-    ) {
+    pub(crate) fn follow_advice(&mut self, hosts: &mut Hosts, repairs: &Repairs, at: usize, exit: &Exit) {
         let text = match exit {
             Exit::Stopped(StopReason::Requested) => return,
             Exit::NotStarted(error) => error.to_string(),
@@ -114,7 +103,7 @@ impl Operators {
             Exit::Stopped(reason) => reason.to_string(),
         };
         self.context.note(format!("{} exits: {text}", names::server(at)));
-        if let Some(problem) = workload::explain_rejected_state(exit) {
+        if let Some(problem) = explain_rejected_state(exit) {
             self.context.violate(0, "validity of the initial state", problem);
             return;
         }
@@ -134,7 +123,7 @@ impl Operators {
                 // Do not rely on `options` here: an upgrade may have changed them while the previous release
                 // was still running.
                 host.options.is_latest = true;
-                self.context.lock().earlier_programs.contains(&host.machine.host())
+                releases::runs_earlier(host.machine.host())
             }
             Exit::NotStarted(ServerError::Join(error)) => self.on_rejection(hosts, at, error),
             Exit::NotStarted(ServerError::RivalCluster { address, .. }) => self.on_rival(host, address),
@@ -151,7 +140,7 @@ impl Operators {
                 true
             }
             Exit::NotStarted(ServerError::NotRepaired { .. }) => {
-                self.context.lock().corruption_warnings.insert(host.machine.host());
+                local::<Logs>().borrow_mut().corruption_warnings.insert(host.machine.host());
                 // The error says which servers must be started, or could not be reached.
                 correct_addresses(hosts, at);
                 repairs.may_wait()
@@ -276,27 +265,6 @@ impl Operators {
     }
 }
 
-/// Removes each group that was placed on one or two servers and lost its quorum when one of them lost its
-/// data. Such a group can never elect a leader, and the library's messages advise removing it.
-pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
-    if cluster.hosts.lost_data_at.is_none_or(|at| cluster.now() < at + LOST_GROUP_WAIT) {
-        return;
-    }
-    for group in cluster.context.wanted_groups().into_iter().skip(1) {
-        let settings = &cluster.context.plan.groups[group - 1];
-        let overviews: Vec<_> =
-            cluster.hosts.statuses().filter_map(|status| status.group(group).cloned()).collect();
-        let is_lost = !settings.voters.is_empty()
-            && !settings.is_needed
-            && !overviews.is_empty()
-            && overviews.iter().all(|overview| overview.servers.len() < 3 && overview.leader.is_none());
-        if is_lost {
-            // If the removal is skipped, the next tick tries again.
-            let _begun = begin_operation(cluster, group, AdminOp::RemoveGroup, Via::Admin, Duration::ZERO);
-        }
-    }
-}
-
 /// Restarts the standalone server at `address` with `join`. That server gave this advice when it rejected the
 /// server on host `joiner`.
 fn prepare_growth(hosts: &mut Hosts, address: &str, joiner: usize) {
@@ -323,5 +291,22 @@ fn correct_addresses(hosts: &mut Hosts, at: usize) {
             host.options.bootstrap = Bootstrap::Join(members);
             host.options.takes_over |= host.was_member;
         }
+    }
+}
+
+/// Describes the problem if a server exits because the library rejects a workload's initial state.
+fn explain_rejected_state(exit: &Exit) -> Option<String> {
+    match exit {
+        Exit::NotStarted(ServerError::InitialStateTooLarge { max_bytes })
+        | Exit::GroupNotStarted(ServerError::InitialStateTooLarge { max_bytes }) => Some(format!(
+            "`TypedWorkload::state` returns more than the {max_bytes} bytes that a group can start with; return \
+             a smaller state"
+        )),
+        Exit::NotStarted(ServerError::Join(JoinError::InitialStatesDiffer { .. })) => Some(
+            "the servers cannot create a cluster from different initial states; return equal states from \
+             `TypedWorkload::state`"
+                .to_owned(),
+        ),
+        _ => None,
     }
 }

@@ -6,13 +6,12 @@ use quorate::admin::AdminError;
 
 use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
 use crate::{
+    context::{name_of, names},
     counts::Count,
     plan::{PowerLoss, Via},
     servers::{
         api::{self, AdminRequest},
         hosts::{Directory, Hosts, RESTART_AFTER},
-        names,
-        shared::name_of,
     },
 };
 
@@ -23,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: u32 = 3;
 
 impl Operators {
-    pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts) {
+    pub(crate) fn tick(&mut self, hosts: &mut Hosts) {
         self.follow_update_advice(hosts);
         let mut number = 0;
         while number < self.jobs.len() {

@@ -2,12 +2,13 @@
 
 use std::{path::Path, time::Duration};
 
-use super::{Goal, Job, Operators};
+use super::{Backup, Goal, Job, Operators};
 use crate::{
     counts::Count,
     disk::Unsynced,
+    history::History,
     os::Machine,
-    servers::{api, history::History, hosts::Hosts, program::STATUS_INTERVAL, scenarios::disaster::Backup},
+    servers::{config, hosts::Hosts, program::STATUS_INTERVAL},
 };
 
 /// The guarantee that an operation has taken effect when it reports success.
@@ -22,7 +23,7 @@ const DISRUPTION: Duration = Duration::from_secs(3);
 
 /// An admin operation that completed while no fault or other action disrupted the cluster. Its effect must
 /// appear in the server statuses by `deadline`.
-pub(in crate::servers) struct Expectation {
+pub(crate) struct Expectation {
     goal: Goal,
     group: usize,
     completed_at: Duration,
@@ -127,7 +128,7 @@ impl Operators {
 fn are_leaders_balanced(hosts: &Hosts) -> bool {
     let Some(status) = hosts.statuses().next() else { return true };
     let leaders: Vec<_> = (0..=hosts.context.plan.groups.len()).map(|group| hosts.leader_of(group)).collect();
-    let priority = |at: &usize| api::priority(&hosts.context.plan, *at);
+    let priority = |at: &usize| config::priority(&hosts.context.plan, *at);
     let is_balanced = |counted: &[Option<usize>]| {
         let groups_led = |at: usize| counted.iter().filter(|leader| **leader == Some(at)).count();
         (1..leaders.len()).all(|group| {

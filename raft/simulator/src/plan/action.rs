@@ -23,6 +23,9 @@ pub enum Target {
 ///
 /// Some actions wait for the cluster to settle or run checks before they complete, which delays all later
 /// actions.
+///
+/// Some test only the library, and are skipped with your workload: `Burst`, `CatchUp`, `CheckHealth`, `Congest`,
+/// `Disaster`, `GreedyClient`, `Panic`, `Pipeline`, `RestartClients`, `TestBackup`, and corruption of an entry's last copy.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {

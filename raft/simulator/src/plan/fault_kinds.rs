@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{Action, Fault, NetworkConditions, Plan};
+use super::{Action, Fault, NetworkConditions, Plan};
 
 /// The maximum clock drift, in parts per million, that the lease safety margin in the user guide tolerates.
 const DRIFT_MAX: i32 = 500;
@@ -67,7 +67,7 @@ impl Faults {
     }
 
     /// Removes all disabled faults from `plan`.
-    pub(super) fn restrict(self, plan: &mut Plan) {
+    pub(crate) fn restrict(self, plan: &mut Plan) {
         plan.actions.retain(|planned| self.has(&planned.action));
         if !self.broken_assumptions {
             for planned in &mut plan.actions {
@@ -160,7 +160,7 @@ impl Default for Faults {
 }
 
 /// Returns the assumptions that a plan breaks when it runs with a user's workload, without duplicates.
-pub(super) fn broken_assumptions(plan: &Plan) -> Vec<&'static str> {
+pub(crate) fn broken_assumptions(plan: &Plan) -> Vec<&'static str> {
     let mut broken = BTreeSet::new();
     for planned in &plan.actions {
         broken.extend(broken_assumption(&planned.action));

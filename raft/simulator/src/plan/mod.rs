@@ -3,12 +3,15 @@
 //! A [`Plan`] is generated from a seed and a profile before the simulation starts. It can be saved and
 //! loaded. It can also be shrunk, because removing any action leaves a valid plan.
 
+#![warn(clippy::wildcard_enum_match_arm, reason = "a new action or fault must be handled in each place")]
+
 mod action;
 mod burst;
 mod conditions;
 mod corruption;
 mod drawing;
 mod fault;
+mod fault_kinds;
 mod load;
 mod pipeline;
 mod profile;
@@ -29,8 +32,12 @@ pub use action::{
 pub use burst::Burst;
 pub use conditions::{ClientSettings, DiskSettings, NetworkConditions, Task};
 pub use corruption::Corruption;
-pub(crate) use drawing::{draw_for_workload, settings::for_catching_up};
+pub(crate) use drawing::draw_for_workload;
+#[doc(hidden)]
+pub use drawing::settings::for_catching_up;
 pub use fault::{Congestion, Direction, Fault, PowerLoss};
+pub use fault_kinds::Faults;
+pub(crate) use fault_kinds::broken_assumptions;
 pub use load::{Load, SlowPart};
 pub use pipeline::{HungRead, Pipeline, PipelineRequests, Waiting};
 pub use profile::{Profile, UnknownProfile};
@@ -182,7 +189,8 @@ const fn is_first(group: &usize) -> bool {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Planned {
-    /// The time since the start of the simulation.
+    /// The time since the start of the fault phase, not counting the time that earlier actions take. For a workload,
+    /// that phase starts once the cluster has formed.
     #[serde(with = "serde_micros")]
     pub at: Duration,
     /// The zero-based index of the group whose leader and membership the action refers to. Machine faults

@@ -71,7 +71,7 @@ pub enum HungRead {
 
 impl PipelineRequests {
     /// Returns the kind of the pipeline's request at index `number`. `Mixed` cycles through the other kinds.
-    pub(crate) const fn at(self, number: usize) -> Self {
+    pub const fn at(self, number: usize) -> Self {
         const KINDS: [PipelineRequests; 5] = {
             use PipelineRequests::{Commands, ExpensiveQueries, Queries, SequentialQueries, Watches};
             [Commands, Queries, ExpensiveQueries, SequentialQueries, Watches]

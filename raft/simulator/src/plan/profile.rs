@@ -3,33 +3,38 @@
 use std::{fmt, str::FromStr};
 
 use super::{Plan, drawing};
-use crate::counts::Count;
 
 /// The kind of plan to generate from a seed. In most profiles, the seed also randomizes the settings and
 /// enables a random subset of the network, process, disk and clock faults.
+///
+/// Each variant describes what your workload gets. The library's own tests also run the parts that a workload does not
+/// support.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum Profile {
     /// Frequent network, process, disk and clock faults, plus leadership transfers, on three servers.
     Mixed,
-    /// Cluster bootstrap with crashes, data loss and inconsistent member lists.
+    /// Crashes and data loss in a young cluster. The library's tests also disturb the bootstrap itself.
     Bootstrap,
     /// Servers join, leave, replace each other, and change addresses.
     Membership,
     /// Remote clients follow the leader over unreliable connections.
     Clients,
-    /// Any number of disks are lost at once, and a new cluster is recovered from the surviving disks.
+    /// Backups, membership changes and lost directories. The library's tests also lose many disks at once, and recover a
+    /// new cluster from the others.
     Disasters,
-    /// Groups are created, removed and moved while servers come and go.
+    /// Replicas of groups move while servers come and go. The library's tests also create and remove groups.
     Sharded,
-    /// State machine bugs, which must be detected and repaired.
+    /// Replicas are rebuilt, and with [`Faults::all`](super::Faults::all) they diverge first. The library's tests also
+    /// make the state machine panic.
     Bugs,
     /// Bits flip and pages are lost on all servers, which repair each other.
     Corruption,
-    /// Bare nodes, with a transport that drops, duplicates and reorders messages.
+    /// Frequent faults, role changes and crash loops. The library's tests run them on bare nodes, with a transport that
+    /// drops, duplicates and reorders messages.
     Nodes,
-    /// Large commands, large state machines, slow links, one slow server and graceful restarts, with no other
-    /// faults. Uses the default settings, with all byte limits scaled down by a common factor.
+    /// Slow links and graceful restarts, with no other faults. Uses the default settings, with all byte limits scaled down
+    /// by a common factor. The library's tests add large commands and one slow server.
     Heavy,
 }
 
@@ -76,12 +81,6 @@ impl Profile {
             Self::Nodes => "nodes",
             Self::Heavy => "heavy",
         }
-    }
-
-    /// Returns the profile's expected coverage: the events that must occur at least once, given enough seeds.
-    #[must_use]
-    pub fn expected(self) -> Vec<Count> {
-        drawing::expected(self)
     }
 
     /// Generates the plan for this seed. If `voters` is `None`, the profile and the seed determine the voter

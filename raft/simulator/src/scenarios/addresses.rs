@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use super::directories::after_power_failure;
 use crate::{
+    clients::probes::ProbeKind,
+    cluster::ServerCluster,
+    context::{Abort, Step, require},
     counts::Count,
     plan::PowerLoss,
     servers::{
-        Abort, Step,
         api::{Bootstrap, ServerOptions},
-        cluster::ServerCluster,
         hosts::{Directory, Hosts, RESTART_AFTER},
-        require,
-        shared::ProbeKind,
-        workload,
     },
 };
 
@@ -46,7 +44,7 @@ pub(super) fn move_server(
 }
 
 /// Changes the addresses of several servers, and checks that the cluster recovers.
-pub(super) fn renumber(
+pub(crate) fn renumber(
     cluster: &mut ServerCluster,
     rotates: bool,
     informs_all: bool,
@@ -66,7 +64,7 @@ pub(super) fn renumber(
         && can_spare_one(cluster)
         && !cluster.repairs.needs(&cluster.hosts, late)
     {
-        cluster.hosts.end_network_faults();
+        cluster.hosts.end_faults();
         cluster.hosts.keep_down(late, PowerLoss::None);
         cluster.probe(ProbeKind::Call, vec![0])?;
         cluster.while_idle(|cluster| cluster.run_for(LATE))?;
@@ -126,9 +124,10 @@ fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: boo
         hosts.truncate(2 + cluster.random.index(hosts.len()));
     }
     // Do not rotate if an admin operation is pending, because it would affect whichever server inherits the
-    // address, or with a user workload, because its database is not on the simulated disk.
-    let can_rotate =
-        have_all_data(&cluster.hosts) && cluster.operators.unfinished().is_none() && !workload::exists();
+    // address.
+    let can_rotate = have_all_data(&cluster.hosts)
+        && cluster.operators.unfinished().is_none()
+        && cluster.hosts.application.has_movable_data();
     if rotates && can_rotate && hosts.len() > 1 {
         rotate(cluster, &hosts);
     } else {
@@ -169,7 +168,7 @@ fn give_new_address(hosts: &mut Hosts, at: usize, is_reused: bool, downtime: Dur
 /// Moves each server's disk and options to the previous machine in `hosts`, so that the servers take over
 /// each other's addresses.
 fn rotate(cluster: &mut ServerCluster, hosts: &[usize]) {
-    cluster.hosts.end_network_faults();
+    cluster.hosts.end_faults();
     let mut servers = Vec::new();
     for at in hosts {
         cluster.hosts.crash(*at, PowerLoss::Whole, Duration::ZERO);

@@ -5,62 +5,31 @@
 //! of an entry or both copies of a record. A later fault may still cause such a loss, for example if the
 //! server with the last copy is removed or a power failure tears a write next to a corrupt page. The
 //! corruption is then reverted and the simulation continues.
-//!
-//! | file | |
-//! |---|---|
-//! | `places` | chooses a defect |
-//! | `last_copy` | scenarios in which no running server has an intact copy of an entry |
-
-mod last_copy;
-pub(in crate::servers) mod places;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate::{GroupId, consensus::EntryId};
 
-use self::{
-    last_copy::{corrupt_all_copies, corrupt_both_zones, corrupt_last_write},
-    places::{Defect, is_small_file},
-};
 use crate::{
     Random,
-    disk::Unsynced,
-    plan::{Corruption, PowerLoss, Target},
-    servers::{
-        Step,
-        checks::{
-            copies::{Copies, find, promises, read_log, read_log_with},
-            repairs::{CHECK_INTERVAL, REPAIR},
-        },
-        cluster::ServerCluster,
-        hosts::{Host, Hosts},
-        names,
+    cluster::ServerCluster,
+    context::{Step, names},
+    corruption::{
+        copies::{Copies, find, promises, read_log, read_log_with},
+        places::{Defect, is_small_file},
+        repairs::{CHECK_INTERVAL, REPAIR},
     },
+    disk::Unsynced,
+    plan::{PowerLoss, Target},
+    servers::hosts::{Host, Hosts},
 };
 
 /// The number of candidate defects to try per planned defect. Candidates that the cluster could not survive
 /// are discarded.
 const ATTEMPTS: u32 = 4;
 
-pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Corruption) -> Step {
-    match *corruption {
-        Corruption::Scattered { ref targets, places, choice, crash, down } => {
-            scatter_corruption(cluster, group, targets, places, choice, crash.map(|power| (power, down)))
-        }
-        Corruption::AllCopies { choice, are_running } => {
-            cluster.while_idle(|cluster| corrupt_all_copies(cluster, group, choice, are_running))
-        }
-        Corruption::BothZones { target, choice } => {
-            cluster.while_idle(|cluster| corrupt_both_zones(cluster, group, target, choice))
-        }
-        Corruption::LastWrite { target, choice, idle } => {
-            cluster.while_idle(|cluster| corrupt_last_write(cluster, group, target, choice, idle))
-        }
-    }
-}
-
 /// Applies up to `places` recoverable defects to each target server, optionally crashing the server first.
-fn scatter_corruption(
+pub(super) fn scatter_corruption(
     cluster: &mut ServerCluster,
     group: usize,
     targets: &[Target],

@@ -11,23 +11,22 @@ use quorate::{
     log::{FileSystem as _, OpenMode},
 };
 
-use super::corruption::places::Defect;
 use crate::{
     Random,
+    checks::repairs::require_no_corruption,
+    clients::probes::ProbeKind,
+    cluster::ServerCluster,
+    context::{Abort, Step, names, require},
+    corruption::{
+        copies::{promises, read_log},
+        places::Defect,
+    },
     counts::Count,
     disk::SimulatedFileSystem,
     plan::PowerLoss,
     servers::{
-        Abort, Step,
         api::{Bootstrap, DIRECTORY},
-        checks::{
-            copies::{promises, read_log},
-            repairs::require_no_corruption,
-        },
-        cluster::ServerCluster,
         hosts::{Directory, Hosts},
-        names, require,
-        shared::ProbeKind,
     },
 };
 
@@ -79,7 +78,7 @@ pub(super) fn lose_databases(
 
 /// Corruption of one file.
 #[derive(Debug)]
-pub(super) enum FileCorruption {
+pub enum FileCorruption {
     Defect(Defect),
     Truncate { path: PathBuf, size: u64 },
     Delete { path: PathBuf },
@@ -124,10 +123,7 @@ impl FileCorruption {
 }
 
 /// Returns a copy of an idle disk with one or two places in the data directory corrupted.
-pub(super) fn corrupt(
-    disk: &SimulatedFileSystem,
-    choice: u64,
-) -> Step<(SimulatedFileSystem, Vec<FileCorruption>)> {
+pub fn corrupt(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Vec<FileCorruption>)> {
     let copy = disk.fork(choice);
     let mut random = Random::new(choice, "defects");
     let log = read_log(disk).map_err(|_| Abort::Skipped("its log is already corrupt"))?;
@@ -141,7 +137,7 @@ pub(super) fn corrupt(
 }
 
 /// Returns a copy of a disk as a power failure would leave it.
-pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> SimulatedFileSystem {
+pub fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> SimulatedFileSystem {
     let copy = disk.fork(seed);
     copy.stop_failing();
     copy.restart();
@@ -180,7 +176,7 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
 
 /// Restarts a server with corrupt files. Its log must either fail to open, or open with the term, vote and
 /// last entry unchanged.
-pub(super) fn corrupt_directory(
+pub(crate) fn corrupt_directory(
     cluster: &mut ServerCluster,
     at: usize,
     choice: u64,
@@ -237,7 +233,7 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
 /// The server has forgotten votes and acknowledged entries, so it could help elect a replica that lacks
 /// committed entries, as the guide warns. To rule that out, all replicas converge first, and no other fault
 /// is injected until the server has caught up.
-pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
+pub(crate) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     require(cluster.hosts[at].copy.is_some(), "there is no copy of its directory")?;
     cluster.heal()?;
     check_can_lose_data(cluster, at)?;

@@ -1,10 +1,7 @@
 //! Checks that divergence caused by a nondeterministic command is detected, and that a rebuild repairs it.
-//! Without such a command, no server may report divergence.
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
     time::Duration,
 };
 
@@ -12,66 +9,30 @@ use quorate::admin::Comparison;
 
 use super::outage::complete_operations;
 use crate::{
+    checks::digests::{DIVERGENCE_DETECTION, verify},
+    cluster::ServerCluster,
+    commands::Command,
+    context::{Abort, Step, local, name_of, names, require},
     counts::Count,
-    os::Process,
+    ledger::bugs::Divergence,
+    operators::AdminTask,
     plan::{AdminOp, PowerLoss, Target, Via},
-    servers::{
-        Abort, Step,
-        api::Request,
-        cluster::ServerCluster,
-        hosts::RESTART_AFTER,
-        ledger::Command,
-        names,
-        operators::AdminTask,
-        require,
-        shared::{Context, name_of},
-        workload,
-    },
-    violation::ensure,
+    servers::{handle::Request, hosts::RESTART_AFTER},
 };
 
-const NO_FALSE_ALARMS: &str = "absence of false alarms";
-const DETECTION: &str = "divergence detection";
 const REBUILD: &str = "effect of a rebuild";
 
-/// The maximum number of attempts for a rebuild or a comparison in a healthy cluster.
+/// The maximum number of attempts for a rebuild in a healthy cluster.
 const ATTEMPTS: usize = 3;
 
 /// After the clients stop, a group keeps appending entries for this long, to expire leases and compare replicas.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
-thread_local! {
-    /// The command number of the nondeterministic command, and the machine on which its effect differs. All
-    /// simulated threads run on one OS thread, so they share this value.
-    static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
-}
-
-/// Returns whether the command with this number has a different effect on the current machine.
-pub(in crate::servers) fn is_planted(number: u64) -> bool {
-    PLANTED
-        .get()
-        .is_some_and(|(planted, host)| planted == number && Process::current().machine().host() == host)
-}
-
-/// Fixes the simulated application, so that replaying the command has the same effect on every replica.
-pub(in crate::servers) fn correct_program() {
-    PLANTED.set(None);
-}
-
-/// Reports a violation if a comparison shows divergence in a group without a nondeterministic command.
-pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
-    let planted = context.lock().diverged.map(name_of);
-    for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
-        let is_planted = planted.as_ref() == Some(&comparison.group);
-        context.report(0, ensure(is_planted, NO_FALSE_ALARMS, || comparison.to_string()));
-    }
-}
-
 /// For each host with a replica, whether the nondeterministic command has made its state diverge.
 type Marks = BTreeMap<usize, bool>;
 
 /// Makes one replica diverge, waits until the servers detect that, and repairs the replica.
-pub(super) fn diverge(
+pub(crate) fn diverge(
     cluster: &mut ServerCluster,
     group: usize,
     target: Target,
@@ -87,11 +48,11 @@ pub(super) fn diverge(
     let replicas = cluster.hosts.replica_hosts(group);
     let group = if replicas.len() > 1 && replicas.contains(&at) { group } else { 0 };
     require(cluster.hosts.wanted().len() > 1, "a single replica cannot differ")?;
-    cluster.context.lock().diverged = Some(group);
+    local::<Divergence>().borrow_mut().group = Some(group);
     let host = cluster.hosts[at].machine.host();
     cluster.run_one_shot(group, "a nondeterministic command", move |caller| {
         let number = caller.next_number();
-        PLANTED.set(Some((number, host)));
+        local::<Divergence>().borrow_mut().command = Some((number, host));
         caller.send(Request::Call(Command::Append(number)))
     })?;
     // A snapshot may have copied the diverged state to other replicas, or overwritten it.
@@ -104,12 +65,13 @@ pub(super) fn diverge(
         expect_difference(cluster, group, &marks, verifies)?;
         repair(cluster, group, &wrong, from, interrupt)?;
     }
-    correct_program();
+    // Fix the application, so that replaying the command has the same effect on every replica.
+    local::<Divergence>().borrow_mut().command = None;
     cluster.expect(|cluster| {
         let difference = cluster.hosts.statuses().find_map(|status| status.divergences.first().cloned());
         difference.map(|difference| format!("a server still reports that {difference}"))
     })?;
-    cluster.context.lock().diverged = None;
+    local::<Divergence>().borrow_mut().group = None;
     Ok(())
 }
 
@@ -130,7 +92,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     if verifies && !verify(cluster)?.iter().any(is_right) {
         return Err(cluster.context.violate(
             group,
-            DETECTION,
+            DIVERGENCE_DETECTION,
             format!("`verify` does not show the states {expected:?}"),
         ));
     }
@@ -143,7 +105,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     if let Some(at) = unaware(cluster) {
         return Err(cluster.context.violate(
             group,
-            DETECTION,
+            DIVERGENCE_DETECTION,
             format!("{} does not report the states {expected:?}", names::server(at)),
         ));
     }
@@ -228,39 +190,6 @@ pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, targe
     cluster.operators.rebuilds.push(task);
     cluster.hosts.disturb();
     Ok(())
-}
-
-/// Checks that a comparison finds all replicas equal. Call this only after the replicas have converged.
-pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
-    for comparison in verify(cluster)? {
-        // Comparisons of a user's state machine may be incomplete: it may have no digest, or be too large for
-        // the plan's network.
-        let has_one_replica = comparison.states.is_empty() && comparison.unchecked.len() == 1;
-        if !comparison.unchecked.is_empty() && !has_one_replica && !workload::exists() {
-            return Err(cluster.context.violate(
-                0,
-                DETECTION,
-                format!("incomplete comparison in a healthy cluster: {comparison}"),
-            ));
-        }
-        cluster.context.lock().counts.add(Count::Comparisons, comparison.states.len() as u64);
-    }
-    cluster.tick()
-}
-
-/// Compares the replicas of all groups, and retries if a server was left unchecked.
-fn verify(cluster: &mut ServerCluster) -> Step<Vec<Comparison>> {
-    let mut comparisons = Vec::new();
-    for _ in 0..ATTEMPTS {
-        let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.verify());
-        comparisons = cluster.await_admin(task, "a comparison")?.unwrap_or_default();
-        check_alarms(&cluster.context, &comparisons);
-        let is_complete = |it: &Comparison| it.unchecked.len() <= usize::from(it.states.is_empty());
-        if !comparisons.is_empty() && comparisons.iter().all(is_complete) {
-            break;
-        }
-    }
-    Ok(comparisons)
 }
 
 /// Waits until the replicas have applied the same commands, and returns which of them have diverged.

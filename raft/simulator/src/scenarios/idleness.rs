@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use super::outage::{complete_operations, connect_before_growth};
 use crate::{
+    clients::{caller::Caller, probes::ProbeKind},
+    cluster::ServerCluster,
+    context::{Step, require},
+    history::LOG_TIME,
     plan::{AdminOp, LeaderLoss, PowerLoss, Target, Via},
-    servers::{Step, clients::Caller, cluster::ServerCluster, history::LOG_TIME, require, shared::ProbeKind},
 };
 
 /// How long to wait for connected clients to learn new server addresses. Servers announce them within 250 ms.
@@ -48,7 +51,7 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
 
 /// Checks a lease in `group`, then checks how far the main group's log time falls behind when its leader
 /// fails.
-pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
+pub(crate) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
     if !cluster.context.plan.nodes.pre_vote {
         // Without pre-vote, a partitioned server deposes the leader when it reconnects. Log time stops during

@@ -5,18 +5,21 @@ use std::time::Duration;
 use quorate::{GroupId, NodeId, consensus::LogIndex};
 
 use super::{
-    inject,
+    faults::inject,
     outage::{check_service, set_up_joiner},
     slowness::{LARGE_BYTES, store},
 };
 use crate::{
+    cluster::ServerCluster,
+    context::{Step, TICK, require},
+    operators::Goal,
     os::Process,
     plan::{Fault, PowerLoss, Target, Via},
-    servers::{Step, TICK, cluster::ServerCluster, injector::UNTIL_ENDED, operators::Goal, require},
+    servers::injector::UNTIL_ENDED,
 };
 
 /// A server that is joining, or being promoted.
-pub(super) struct Joiner {
+pub(crate) struct Joiner {
     host: usize,
     node: NodeId,
     /// The host of the existing member that is kept down meanwhile, if any.
@@ -30,7 +33,7 @@ pub(super) struct Joiner {
 
 impl Joiner {
     /// Starts a join or a promotion, and slows the server's catch-up with the fault `delay`.
-    pub(super) fn start(
+    pub(crate) fn start(
         cluster: &mut ServerCluster,
         is_promoted: bool,
         down: Option<Target>,
@@ -79,7 +82,7 @@ impl Joiner {
     }
 
     /// Injects the fault `end` into the joiner. The other servers must still remove it and serve clients.
-    pub(super) fn lose(mut self, cluster: &mut ServerCluster, after: Duration, end: Fault) -> Step {
+    pub(crate) fn lose(mut self, cluster: &mut ServerCluster, after: Duration, end: Fault) -> Step {
         self.watch(cluster, after, |_| false)?;
         inject(cluster, 0, Target::Machine(self.host as u64 + 1), end, UNTIL_ENDED)?;
         self.watch(cluster, Duration::from_secs(2), |_| false)?;
@@ -92,7 +95,7 @@ impl Joiner {
         self.watch(cluster, cluster.context.plan.liveness_phase, |cluster| !cluster.hosts[host].is_wanted)?;
         cluster.expect(|cluster| cluster.operators.unfinished())?;
         cluster.hosts[host].downtime = None;
-        cluster.hosts.end_network_faults();
+        cluster.hosts.end_faults();
         store(cluster, 0)?;
         check_service(cluster, &cluster.hosts.groups_with_majority(self.down.as_slice()))?;
         cluster.heal()

@@ -5,18 +5,17 @@ use std::time::Duration;
 use quorate::GroupId;
 
 use crate::{
+    clients::probes::ProbeKind,
+    cluster::{ServerCluster, operations::begin_operation},
+    context::{Abort, Step, local, names, require},
+    corruption::copies::read_log,
     counts::Count,
+    operators::Goal,
     plan::{AdminOp, Fault, PowerLoss, Target, Via},
     servers::{
-        Abort, Step,
         api::Bootstrap,
-        checks::copies::read_log,
-        cluster::ServerCluster,
         hosts::{Host, Hosts},
-        names,
-        operators::{Goal, begin_operation},
-        require,
-        shared::ProbeKind,
+        program::DelayedGroups,
     },
 };
 
@@ -64,12 +63,7 @@ pub(super) fn connect_before_growth(cluster: &mut ServerCluster, at: usize) -> S
 }
 
 /// Runs each admin operation to completion, in order.
-pub(super) fn complete_operations(
-    cluster: &mut ServerCluster,
-    group: usize,
-    ops: &[AdminOp],
-    via: Via,
-) -> Step {
+pub fn complete_operations(cluster: &mut ServerCluster, group: usize, ops: &[AdminOp], via: Via) -> Step {
     for op in ops {
         match begin_operation(cluster, group, *op, via, Duration::ZERO) {
             Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
@@ -131,7 +125,7 @@ pub(super) fn lose_sole_voter(
 }
 
 /// Stops a minority of the voters, and often all read replicas, and checks that the others continue.
-pub(super) fn outage(
+pub(crate) fn outage(
     cluster: &mut ServerCluster,
     group: usize,
     first: usize,
@@ -247,7 +241,7 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     let joiner = set_up_joiner(&mut cluster.hosts)?;
     // The joiner's application may be slow to start the named groups.
     let delays_groups = is_alone || cluster.random.per_mille(300);
-    cluster.context.lock().without_groups = if delays_groups { Some(joiner) } else { None };
+    local::<DelayedGroups>().borrow_mut().host = if delays_groups { Some(joiner) } else { None };
     // Slow links prolong the catch-up, so that the power failure can interrupt it.
     cluster.hosts.add_fault(joiner, Fault::SlowLinks, Duration::from_secs(10));
     cluster.hosts.disturb();
@@ -261,8 +255,8 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     // A joiner that has not started its named groups must stay a learner, however long it runs.
     cluster.run_for(if is_alone { after + DETECTION } else { after })?;
     cluster.hosts.keep_down(joiner, PowerLoss::Whole);
-    cluster.context.lock().without_groups = None;
-    cluster.hosts.end_network_faults();
+    local::<DelayedGroups>().borrow_mut().host = None;
+    cluster.hosts.end_faults();
     cluster.run_for(Duration::from_secs(1))?;
     check_service(cluster, &cluster.context.wanted_groups())?;
     if let Ok(next) = set_up_joiner(&mut cluster.hosts)
@@ -310,7 +304,7 @@ pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, vi
     let goal =
         cluster.operators.prepare_replacement(&mut cluster.hosts, 0, Target::Machine(old as u64 + 1))?;
     let Goal::Replace { new, .. } = goal else { return Ok(()) };
-    cluster.context.lock().without_groups = Some(new);
+    local::<DelayedGroups>().borrow_mut().host = Some(new);
     cluster.hosts.disturb();
     cluster.operators.begin_job(&mut cluster.hosts, 0, goal, via, Duration::ZERO, false);
     cluster.expect(|cluster| {
@@ -321,7 +315,7 @@ pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, vi
     cluster.operators.abandon(|_| true);
     cluster.operators.begin_job(&mut cluster.hosts, 0, Goal::Remove(new), via, Duration::ZERO, false);
     cluster.heal()?;
-    cluster.context.lock().without_groups = None;
+    local::<DelayedGroups>().borrow_mut().host = None;
     Ok(())
 }
 

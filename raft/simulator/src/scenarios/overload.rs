@@ -10,18 +10,14 @@ use quorate::{
 };
 
 use crate::{
+    checks::leaders::await_preferred_leaders,
+    clients::probes::ProbeKind,
+    cluster::{ServerCluster, progress::PROGRESS},
+    commands::{Command, Query},
+    context::{Step, require},
     os,
     plan::Target,
-    servers::{
-        Step,
-        api::{self, Request},
-        checks::liveness::{PROGRESS, await_preferred_leaders},
-        cluster::ServerCluster,
-        hosts::Hosts,
-        ledger::{Command, Query},
-        require,
-        shared::ProbeKind,
-    },
+    servers::{config, handle::Request, hosts::Hosts},
 };
 
 /// The number of requests that each hostile client sends at once.
@@ -63,7 +59,7 @@ struct HostileClient {
 }
 
 /// Overloads a group through one server, which may have to forward the requests to the leader.
-pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
+pub(crate) fn overload(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
     cluster.heal()?;
     let id = cluster.context.lock().groups[group].id;
     let (group, id) = match id {
@@ -90,7 +86,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         let client = HostileClient {
             address: cluster.hosts[at].address(),
             options: TcpOptions {
-                secret: api::secret(&cluster.context.plan, Role::Client),
+                secret: config::secret(&cluster.context.plan, Role::Client),
                 ..TcpOptions::default()
             },
             group: id,
@@ -119,7 +115,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
     }
     // The guide's bound: a request waits for one admission window plus one request per connection. Double
     // that, because reads may take half of the state machine's time, and allow a second for queued reads.
-    let window = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX);
+    let window = u32::try_from(config::client_window(&cluster.context.plan)).unwrap_or(u32::MAX);
     let commands = window.min(WINDOW) + CONNECTIONS;
     if took > MODEST_REQUESTS * (2 * commands * COST + Duration::from_secs(1)) {
         return Err(cluster.context.violate(

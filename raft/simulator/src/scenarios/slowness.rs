@@ -6,17 +6,14 @@ use quorate::Consistency;
 
 use super::outage::{check_service, complete_operations};
 use crate::{
+    clients::probes::{ProbeKind, Probes},
+    cluster::ServerCluster,
+    commands::{Blob, Command, Query},
+    context::{Step, local},
+    ledger::load::{self, SLOW},
+    operators::Goal,
     plan::{AdminOp, Fault, Target, Via},
-    servers::{
-        Step,
-        api::Request,
-        cluster::ServerCluster,
-        injector::UNTIL_ENDED,
-        ledger::{Command, Query},
-        load::{self, Blob, SLOW},
-        operators::Goal,
-        shared::ProbeKind,
-    },
+    servers::{handle::Request, injector::UNTIL_ENDED},
 };
 
 /// The size of a command that takes longer than [`SLOW`] to cross a slow link.
@@ -44,13 +41,13 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     if blocked.is_none() || cluster.hosts.voters().len() >= 3 {
         // Other groups may share the thread that is blocked.
         let groups = cluster.hosts.groups_with_majority(blocked.as_slice());
-        cluster.context.lock().blocked = blocked;
+        local::<Probes>().borrow_mut().blocked_host = blocked;
         cluster.probe(ProbeKind::Call, groups.clone())?;
         check_service(cluster, &groups)?;
         if groups.contains(&group) {
             read_first_from(cluster, group, at)?;
         }
-        cluster.context.lock().blocked = None;
+        local::<Probes>().borrow_mut().blocked_host = None;
     }
     let runs = load::query_runs();
     load::release_queries();
@@ -92,14 +89,14 @@ pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
     cluster.converge()?;
     cluster.operators.begin_job(&mut cluster.hosts, 0, Goal::Backup, Via::Admin, Duration::ZERO, true);
     cluster.expect(|cluster| cluster.operators.unfinished())?;
-    cluster.hosts.end_network_faults();
+    cluster.hosts.end_faults();
     complete_operations(cluster, 0, &[AdminOp::Join], Via::Admin)?;
     store(cluster, 0)?;
     Ok(())
 }
 
 /// Stores a blob of `bytes` bytes in the main group, replacing the previous one.
-pub(super) fn store(cluster: &mut ServerCluster, bytes: usize) -> Step {
+pub fn store(cluster: &mut ServerCluster, bytes: usize) -> Step {
     let what = format!("a command of {bytes} bytes");
     cluster.run_one_shot(0, &what, move |caller| {
         caller.send(Request::Call(Command::Store(caller.next_number(), Blob::new(bytes))))

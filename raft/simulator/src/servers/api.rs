@@ -1,150 +1,74 @@
 //! Wraps the library's public API and hides the state machine type from the rest of the simulation.
 
-use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate::{
-    Client, Consistency, Group, GroupId, LocalGroup, NodeId, Server, ServerBuilder,
+    Client, GroupId, LocalGroup, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
-    client::{CallError, ClientBuilder, GroupLeadership, Pending, SessionUsage},
+    client::{ClientBuilder, SessionUsage},
     node::{NodeStatus, StopReason},
     server::ServerError,
     state::{OnDisk, State},
-    tcp::{Role, Secret},
+    tcp::Role,
 };
 use slog::Logger;
 
 use super::{
-    checks::feed::{Subscription, Summary},
-    database::Database,
-    ledger::{Argument, Command, Contents, LATEST, Ledger, Query, View},
-    shared::{Context, group_name},
-    workload::{self, on_disk::UserDatabase},
+    config,
+    handle::{AnyLedger, Handle, RemoteClient, local_handle},
 };
-use crate::{Random, plan::Plan};
+use crate::{
+    commands::LATEST,
+    context::{Context, group_name},
+    ledger::{Argument, Ledger, on_disk::UserDatabase},
+    plan::Plan,
+};
 
 /// The data directory of every server.
-pub(super) const DIRECTORY: &str = "/data";
+pub const DIRECTORY: &str = "/data";
 
 /// How long a starting server waits for its peers. After a timeout, the simulated operator decides how to
 /// proceed.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The time after which the cluster aborts a join that makes no progress.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
-
-/// Intervals between replica digest comparisons. The seed picks one for all servers. The last is the default.
-const VERIFY_INTERVALS: [Duration; 3] =
-    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
-
-/// Intervals between disk scrubs. The seed picks one. With the longer interval, a node often reads corrupt
-/// data before the scrubber finds it.
-const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
-
-/// Returns the maximum number of client commands that a server has in flight per group.
-pub(super) fn client_window(plan: &Plan) -> usize {
-    [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
-}
-
-/// Returns a host's leader priority. Priorities vary in a third of the plans, but never under heavy load.
-pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
-    let mut random = Random::new(plan.seed, "leader priorities");
-    if plan.load.is_some() || !random.per_mille(333) {
-        return 0;
-    }
-    std::iter::repeat_with(|| [0, 0, 1, 2][random.index(4)]).nth(host).unwrap_or_default()
-}
-
-/// For half of the seeds, returns small limits on the session count and cached reply bytes. Always returns
-/// `None` with a user workload, whose checks do not expect session evictions.
-pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
-    let has_small_limits = !workload::exists() && Random::new(plan.seed, "sessions").per_mille(500);
-    if has_small_limits { Some((25, 128 << 10)) } else { None }
-}
-
-/// Memory budgets for a server's clients, in bytes. The seed picks one. The last is the default.
-const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
-
-fn client_bytes(plan: &Plan) -> usize {
-    CLIENT_BYTES[Random::new(plan.seed, "budgets").index(3)]
-}
-
-/// Returns a lower bound on the number of small requests that a server buffers per connection.
-pub(super) fn requests_in_budget(plan: &Plan) -> usize {
-    // Each request needs just over 2 KiB. A connection gets 16 KiB plus half of the budget.
-    ((16 << 10) + client_bytes(plan) / 2) / (3 << 10)
-}
-
-/// Returns a lower bound on the number of small reads that a server runs concurrently per connection.
-pub(super) fn reads_at_a_time(plan: &Plan) -> usize {
-    // One connection gets four fifths of the read window, whose initial size is at most 64.
-    let in_window = (plan.nodes.max_pending_requests / 4).min(64) * 4 / 5;
-    requests_in_budget(plan).min(in_window).max(1)
-}
-
-pub(super) type RemoteClient = Client<Ledger<LATEST>>;
-
 /// The options with which an operator starts a server.
 #[derive(Clone, Debug)]
-pub(super) struct ServerOptions {
-    pub(super) address: String,
-    pub(super) bootstrap: Bootstrap,
-    pub(super) takes_over: bool,
+pub struct ServerOptions {
+    pub address: String,
+    pub bootstrap: Bootstrap,
+    pub takes_over: bool,
     /// Whether the server should be a read replica.
-    pub(super) is_learner: bool,
+    pub is_learner: bool,
     /// Whether the application supports the latest state machine version.
-    pub(super) is_latest: bool,
+    pub is_latest: bool,
     /// Whether the application passes a [different initial state](Argument::Later) to existing groups.
-    pub(super) has_later_state: bool,
+    pub has_later_state: bool,
 }
 
 /// How a server with an empty directory finds its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Bootstrap {
+pub enum Bootstrap {
     Create(Vec<String>),
     Join(Vec<String>),
 }
 
 /// One server's view of where a named group's replicas are.
 #[derive(Clone, Debug)]
-pub(super) struct Placement {
-    pub(super) name: String,
-    pub(super) id: GroupId,
+pub struct Placement {
+    pub(crate) name: String,
+    pub(crate) id: GroupId,
     /// The addresses of the group's voters.
-    pub(super) servers: Vec<String>,
-    pub(super) learners: Vec<String>,
+    pub servers: Vec<String>,
+    pub(crate) learners: Vec<String>,
     /// The servers with a replica of any kind.
-    pub(super) replicas: Vec<NodeId>,
-    pub(super) leader: Option<NodeId>,
-    pub(super) is_moving: bool,
-}
-
-/// A request to a group.
-#[derive(Clone, Debug)]
-pub(super) enum Request {
-    Call(Command),
-    Query(Consistency, Query),
-    /// Reads with a closure.
-    Read,
-    /// Waits until at least this many commands have been applied, using a closure as the condition.
-    WaitUntil(u64),
-    /// Waits until the state machine's view differs from the given one.
-    Watch(View),
-    /// Like `Watch`, but uses [`Query::SlowGet`].
-    SlowWatch(View),
-    /// Waits until the answer to the query is not the empty view.
-    WatchQuery(Consistency, Query),
-}
-
-impl Request {
-    /// Returns the number of the command that this request sends, if the ledger counts it.
-    pub(super) const fn command_number(&self) -> Option<u64> {
-        if let Self::Call(command) = self { command.number() } else { None }
-    }
+    pub(crate) replicas: Vec<NodeId>,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) is_moving: bool,
 }
 
 /// An administrative operation. Servers are given by their addresses.
 #[derive(Clone, Debug)]
-pub(super) enum AdminRequest {
+pub(crate) enum AdminRequest {
     Promote(String),
     Demote(String),
     Remove(String),
@@ -170,42 +94,8 @@ pub(super) enum AdminRequest {
     Backup(String),
 }
 
-/// A local or remote handle to a group.
-pub(super) trait Handle: Send + Sync {
-    /// Sends a request without waiting. Fails if the request is too new for this application version.
-    fn begin(&self, request: Request) -> Result<Pending<View>, CallError>;
-
-    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
-        self.begin(request)?.wait(timeout)
-    }
-
-    /// Blocks in [`Group::call`].
-    fn call(&self, command: Command, timeout: Duration) -> Result<View, CallError>;
-
-    /// Sends a command and returns its type-erased pending result.
-    fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
-
-    /// See [`Group::ordered`].
-    fn ordered(&self) -> Arc<dyn Handle>;
-
-    fn id(&self) -> Option<GroupId>;
-
-    /// Returns `None` for a remote handle.
-    fn leadership(&self) -> Option<GroupLeadership>;
-
-    /// Subscribes to the replica on this server, at whatever state it has.
-    fn subscribe(&self) -> Result<Subscription, CallError>;
-
-    /// Returns the status of the replica on this server, if there is one.
-    fn status(&self) -> Option<NodeStatus>;
-
-    /// Returns the state of the replica on this server. Only its [`View`] is copied, unless `is_complete` is
-    /// true.
-    fn local_state(&self, is_complete: bool) -> Result<Contents, CallError>;
-}
-
 /// A running server.
-pub(super) trait AnyServer: Send + Sync {
+pub trait AnyServer: Send + Sync {
     fn main_group(&self) -> Arc<dyn Handle>;
     fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError>;
     fn cluster_id(&self) -> u64;
@@ -220,44 +110,31 @@ pub(super) trait AnyServer: Send + Sync {
     fn admin(&self) -> Admin;
 }
 
-/// A ledger of any version, in memory or on disk.
-trait AnyLedger:
-    State<
-        Command: TryFrom<Command> + Into<Command> + Send,
-        Reply = View,
-        Query: TryFrom<Query>,
-        Answer = View,
-        View: AsRef<Contents>,
-    > + Clone
-{
-}
-
-impl<
-    S: State<
-            Command: TryFrom<Command> + Into<Command> + Send,
-            Reply = View,
-            Query: TryFrom<Query>,
-            Answer = View,
-            View: AsRef<Contents>,
-        > + Clone,
-> AnyLedger for S
-{
-}
-
-/// Starts a server in the current process. `place` is its host index and data directory.
-pub(super) fn start_server(
+/// Starts a server of an in-memory ledger in the current process. `place` is its host index and data directory.
+pub fn start_in_memory(
     context: &Context,
     place: (usize, &str),
     options: &ServerOptions,
     logger: Logger,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
-    match (context.is_on_disk(), options.is_latest) {
-        (false, false) => start(context, place, options, logger, ledger::<1>),
-        (false, true) => start(context, place, options, logger, ledger::<LATEST>),
-        (true, false) if workload::exists() => start(context, place, options, logger, user_database::<1>),
-        (true, true) if workload::exists() => start(context, place, options, logger, user_database::<LATEST>),
-        (true, false) => start(context, place, options, logger, database::<1>),
-        (true, true) => start(context, place, options, logger, database::<LATEST>),
+    if options.is_latest {
+        start(context, place, options, logger, ledger::<LATEST>)
+    } else {
+        start(context, place, options, logger, ledger::<1>)
+    }
+}
+
+/// Like [`start_in_memory`], but the ledger is stored in the user's database.
+pub(crate) fn start_on_disk(
+    context: &Context,
+    place: (usize, &str),
+    options: &ServerOptions,
+    logger: Logger,
+) -> Result<Box<dyn AnyServer>, ServerError> {
+    if options.is_latest {
+        start(context, place, options, logger, user_database::<LATEST>)
+    } else {
+        start(context, place, options, logger, user_database::<1>)
     }
 }
 
@@ -268,25 +145,6 @@ fn ledger<const VERSION: u32>(_: &Context, group: usize, argument: Argument) -> 
     Ledger::new(group, argument)
 }
 
-fn database<const VERSION: u32>(
-    context: &Context,
-    group: usize,
-    argument: Argument,
-) -> OnDisk<Database<VERSION>> {
-    let context = context.clone();
-    let incarnation = context.lock().groups[group].incarnation;
-    OnDisk::new(move |directory| {
-        // If the group was removed, `start` may recreate it, and all its voters must then seed their
-        // databases with identical contents.
-        let may_create = {
-            let state = &context.lock().groups[group];
-            group > 0 && (!state.is_wanted || state.incarnation != incarnation || !state.removed.is_empty())
-        };
-        let argument = if may_create { Argument::Original } else { argument };
-        Database::open_or_seed(directory, Contents::initial(group, argument))
-    })
-}
-
 fn user_database<const VERSION: u32>(
     _: &Context,
     group: usize,
@@ -295,14 +153,16 @@ fn user_database<const VERSION: u32>(
     OnDisk::new(move |directory| UserDatabase::open(group, directory))
 }
 
-fn start<S: AnyLedger>(
+/// Starts a server of any kind of ledger in the current process.
+pub fn start<S: AnyLedger>(
     context: &Context,
     place: (usize, &str),
     options: &ServerOptions,
     logger: Logger,
     state: NewState<S>,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
-    let builder = builder(context, place).listen(&options.address).logger(logger).timeout(START_TIMEOUT);
+    let builder =
+        config::builder(context, place).listen(&options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
         Bootstrap::Create(initial_members) => builder.cluster(initial_members),
         // Without any address, a server with an empty directory would create a cluster.
@@ -321,7 +181,7 @@ fn start<S: AnyLedger>(
 /// Runs an unrelated single-server cluster, with timeouts disabled, until its process is killed.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
     let builder = || {
-        let builder = builder(context, (0, directory)).logger(quorate::logging::discard());
+        let builder = config::builder(context, (0, directory)).logger(quorate::logging::discard());
         builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX)
     };
     // Create the cluster offline: a new server refuses to create one at an address that another cluster
@@ -335,54 +195,18 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
     }
 }
 
-fn builder<S: State>(context: &Context, (host, directory): (usize, &str)) -> ServerBuilder<S> {
-    let nodes = &context.plan.nodes;
-    Server::builder(directory).leader_priority(priority(&context.plan, host)).insecure().configure(|config| {
-        config.raft = nodes.config(NodeId(host as u64 + 1));
-        config.node = nodes.options();
-        config.tcp.secret = secret(&context.plan, Role::Server);
-        config.disk.segment_bytes = nodes.segment_bytes;
-        if context.plan.load.is_some() {
-            // Keep the ratios that these limits have in the default configuration.
-            config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
-            config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
-            return;
-        }
-        quorate::internals::set_session_limits(config, session_limits(&context.plan));
-        config.join_timeout = JOIN_TIMEOUT;
-        config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
-        config.max_client_bytes = client_bytes(&context.plan);
-        config.max_client_commands = client_window(&context.plan);
-        config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
-    })
-}
-
-/// Returns the secret of a role, if the plan uses secrets.
-pub(super) fn secret(plan: &Plan, role: Role) -> Option<Secret> {
-    if !plan.secrets {
-        return None;
-    }
-    let secret = Secret::from_bytes("the secret of the simulated cluster").ok()?;
-    secret.derive(role).ok()
-}
-
 fn with_role<T>(builder: ClientBuilder<T>, plan: &Plan, role: Role) -> ClientBuilder<T> {
-    match secret(plan, role) {
+    match config::secret(plan, role) {
         Some(secret) => builder.secret(secret),
         None => builder,
     }
 }
 
-pub(super) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
+pub(crate) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
     with_role(Admin::builder(addresses), plan, Role::Admin).cluster_id(cluster).build()
 }
 
-pub(super) fn connect(
-    plan: &Plan,
-    addresses: &[String],
-    cluster: Option<u64>,
-    timeout: Duration,
-) -> RemoteClient {
+pub fn connect(plan: &Plan, addresses: &[String], cluster: Option<u64>, timeout: Duration) -> RemoteClient {
     let builder = with_role(Client::builder(addresses), plan, Role::Client).timeout(timeout);
     match cluster {
         Some(cluster) => builder.cluster_id(cluster).build(),
@@ -390,14 +214,8 @@ pub(super) fn connect(
     }
 }
 
-/// Returns a handle to the named group, or to the main group if `name` is `None`.
-pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<dyn Handle> {
-    let group = name.map_or_else(|| Group::clone(client), |name| client.group(name));
-    Arc::new(TypedHandle { group, local: None })
-}
-
 /// Executes an admin operation and waits for it without a timeout.
-pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), AdminError> {
+pub(crate) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), AdminError> {
     let mut operation = match request {
         AdminRequest::Promote(address) => admin.promote(address),
         AdminRequest::Demote(address) => admin.demote(address),
@@ -519,97 +337,5 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         // The first call to `metrics` makes the server start polling the status of the other servers.
         drop(self.server.metrics().render());
         self.server.admin().with_timeout(START_TIMEOUT)
-    }
-}
-
-/// Converts a command or query. Fails if it is too new for this application version.
-fn known<T>(request: impl TryInto<T>) -> Result<T, CallError> {
-    request.try_into().map_err(|_| CallError::TypeMismatch)
-}
-
-fn view(ledger: &impl AsRef<Contents>) -> View {
-    ledger.as_ref().view.clone()
-}
-
-struct TypedHandle<S> {
-    group: Group<S>,
-    /// `group` as a local handle, or `None` for a remote client.
-    local: Option<LocalGroup<S>>,
-}
-
-fn local_handle<S: AnyLedger>(local: LocalGroup<S>) -> Arc<dyn Handle> {
-    Arc::new(TypedHandle { group: Group::clone(&local), local: Some(local) })
-}
-
-impl<S: AnyLedger> Handle for TypedHandle<S> {
-    fn begin(&self, request: Request) -> Result<Pending<View>, CallError> {
-        let in_background = match &request {
-            Request::Query(_, query) => *query == Query::BackgroundGet,
-            Request::Read => true,
-            Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
-            Request::Call(_) | Request::SlowWatch(_) | Request::WatchQuery(..) => false,
-        };
-        let group = if in_background { self.group.with_background_reads() } else { self.group.clone() };
-        let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
-        Ok(match request {
-            Request::Call(command) => group.call_async(known::<S::Command>(command)?),
-            Request::Query(consistency, query) => {
-                group.with_consistency(consistency).query_async(known::<S::Query>(query)?)
-            }
-            Request::Read => group.read_async(view),
-            Request::WaitUntil(least) => {
-                // A remote handle has no `wait_until`. The position is already committed, so a linearizable
-                // read sees it.
-                let Some(local) = &self.local else { return Ok(group.read_async(view)) };
-                let local = if in_background { local.with_background_reads() } else { local.clone() };
-                local.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))
-            }
-            Request::WatchQuery(consistency, query) => {
-                group.with_consistency(consistency).watch_async(known::<S::Query>(query)?, &View::default())
-            }
-            Request::SlowWatch(seen) => group.watch_async(known::<S::Query>(Query::SlowGet)?, &seen),
-            Request::Watch(seen) => group.watch_async(known::<S::Query>(Query::Get)?, &seen),
-        })
-    }
-
-    fn call(&self, command: Command, timeout: Duration) -> Result<View, CallError> {
-        self.group.with_timeout(timeout).call(known::<S::Command>(command)?)
-    }
-
-    fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
-        Box::new(known::<S::Command>(command).map(|command| self.group.call_async(command)))
-    }
-
-    fn ordered(&self) -> Arc<dyn Handle> {
-        match &self.local {
-            Some(local) => local_handle(local.ordered()),
-            None => Arc::new(Self { group: self.group.ordered(), local: None }),
-        }
-    }
-
-    fn id(&self) -> Option<GroupId> {
-        self.group.group_id()
-    }
-
-    fn leadership(&self) -> Option<GroupLeadership> {
-        self.local.as_ref().map(LocalGroup::leadership)
-    }
-
-    fn subscribe(&self) -> Result<Subscription, CallError> {
-        let local =
-            self.local.as_ref().ok_or(CallError::NoLocalReplica)?.with_consistency(Consistency::Local);
-        let (start, feed) = local.subscribe(|state| Summary::of(state.as_ref()))?;
-        Ok(Subscription::new(start, feed))
-    }
-
-    fn status(&self) -> Option<NodeStatus> {
-        // A restarting replica reports a stale status.
-        self.local.as_ref()?.status().filter(|status| !matches!(status.stopped, Some(StopReason::Requested)))
-    }
-
-    fn local_state(&self, is_complete: bool) -> Result<Contents, CallError> {
-        self.group.with_consistency(Consistency::Local).read(move |state| {
-            if is_complete { state.as_ref().clone() } else { Contents::of_view(view(state)) }
-        })
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
     ops::{Deref, DerefMut},
     sync::Arc,
     time::Duration,
@@ -12,100 +11,103 @@ use parking_lot::Mutex;
 use quorate::NodeId;
 
 use super::{
-    Abort, Step,
     api::{self, Bootstrap, ServerOptions},
     injector::Injector,
-    names,
+    leadership,
     network::Network,
-    program::{self, Exit, Output, Status},
-    shared::Context,
-    workload::{self, leadership},
+    observer::Observer,
+    program::{self, Application, Exit, Output, Status},
 };
 use crate::{
     Random,
-    checker::Observer,
+    context::{
+        Abort, Context, Step,
+        names::{self, ip},
+    },
     counts::Count,
     disk::{self, SimulatedFileSystem, Unsynced},
     os::{Machine, Process},
     plan::{Direction, Fault, PowerLoss, Target},
+    workload::releases,
 };
 
 /// The initial port of each server. A server that changes its address takes the next port.
 const FIRST_PORT: u16 = 7000;
 
 /// The restart delay for a server that exited on its own.
-pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
+pub const RESTART_AFTER: Duration = Duration::from_millis(500);
 
 /// All server hosts by index, their active faults, and the state of their cluster.
-pub(super) struct Hosts {
-    pub(super) context: Context,
+pub struct Hosts {
+    pub context: Context,
+    pub(crate) application: Arc<dyn Application>,
     random: Random,
     /// The random generator that picks the initial state each process passes to `start`.
     arguments: Random,
     all: Vec<Host>,
-    pub(super) faults: Injector,
-    pub(super) network: Network,
+    pub(crate) faults: Injector,
+    pub network: Network,
     /// The number of initial members of the current cluster, and the hosts whose servers have started in it.
-    pub(super) bootstrap: (usize, BTreeSet<usize>),
+    pub(crate) bootstrap: (usize, BTreeSet<usize>),
     /// The node ids that servers of the current cluster have had.
     nodes: BTreeSet<NodeId>,
     /// Whether the current cluster has been settled at any time.
-    pub(super) was_settled: bool,
+    pub was_settled: bool,
     /// Whether servers or replicas may have been added or removed since the cluster was last settled.
-    pub(super) is_reconfiguring: bool,
+    pub is_reconfiguring: bool,
     /// When a server last lost data, if that happened since the cluster last settled.
-    pub(super) lost_data_at: Option<Duration>,
+    pub(crate) lost_data_at: Option<Duration>,
     /// How many initial members have lost their data before the cluster was settled for the first time.
-    pub(super) emptied_initial_members: usize,
+    pub(crate) emptied_initial_members: usize,
     /// The time of the latest disruptive action. A status published before then may be stale.
-    pub(super) last_action: Duration,
+    pub(crate) last_action: Duration,
 }
 
 /// A machine on which a server can run, and what its operator knows about it.
-pub(super) struct Host {
-    pub(super) machine: Machine,
-    pub(super) port: u16,
-    pub(super) options: ServerOptions,
+pub struct Host {
+    pub machine: Machine,
+    pub(crate) port: u16,
+    pub options: ServerOptions,
     /// Whether the operators want a server here.
-    pub(super) is_wanted: bool,
+    pub is_wanted: bool,
     /// Whether a server has started here since `is_wanted` was set, possibly with an earlier data directory.
-    pub(super) was_member: bool,
+    pub(crate) was_member: bool,
     /// Whether the server with the current directory has been a voter, or has joined as a read replica.
-    pub(super) is_established: bool,
-    pub(super) directory: Directory,
+    pub is_established: bool,
+    pub directory: Directory,
     /// Whether the server must seed its database with the original initial state. Set after the server fails
     /// because its new database differs.
-    pub(super) needs_original_state: bool,
+    pub(crate) needs_original_state: bool,
     /// The incarnation of each group when the data directory was wiped, if the cluster was settled then.
     older_groups: Option<Vec<u64>>,
     /// The latest copy of the host's disk.
-    pub(super) copy: Option<SimulatedFileSystem>,
-    pub(super) running: Option<Running>,
+    pub(crate) copy: Option<SimulatedFileSystem>,
+    pub running: Option<Running>,
     /// When to start the server if it is not running. `None` keeps it down.
-    pub(super) start_at: Option<Duration>,
+    pub start_at: Option<Duration>,
     /// How long the server stays down after its process exits on its own.
-    pub(super) downtime: Option<Duration>,
-    pub(super) disk_history: DiskHistory,
+    pub(crate) downtime: Option<Duration>,
+    pub disk_history: DiskHistory,
 }
 
 /// The disk faults on a host since its process last started. Earlier faults do not justify an exit.
 #[derive(Clone, Copy, Default)]
-pub(super) struct DiskHistory {
+pub struct DiskHistory {
     /// Whether the disk was full or file descriptors were exhausted.
-    pub(super) was_exhausted: bool,
+    pub(crate) was_exhausted: bool,
     /// Whether the disk has stalled. If so, the server may be unable to fsync during shutdown.
-    pub(super) has_stalled: bool,
+    pub(crate) has_stalled: bool,
     /// Whether a page has become unreadable. Partial writes to that page fail.
-    pub(super) has_bad_block: bool,
+    pub has_bad_block: bool,
     /// Whether the server's files were deleted.
-    pub(super) was_deleted: bool,
+    pub(crate) was_deleted: bool,
     /// The number of I/O errors injected before the process started.
     failures_before: u64,
 }
 
 /// The state of a server's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Directory {
+pub enum Directory {
     /// No server has used the directory yet.
     New,
     /// The directory belongs to this node.
@@ -116,31 +118,24 @@ pub(super) enum Directory {
     Restored,
 }
 
-pub(super) struct Running {
-    pub(super) process: Process,
-    pub(super) output: Arc<Mutex<Output>>,
+pub struct Running {
+    pub(crate) process: Process,
+    pub output: Arc<Mutex<Output>>,
     /// When the process was started.
-    pub(super) since: Duration,
+    pub(crate) since: Duration,
     /// Whether the main thread has checked the server's identity.
     is_checked: bool,
 }
 
-/// Returns the IP address `10.0.network.number`. Network 0 holds the servers, and network 1 all other
-/// machines.
-pub(super) fn ip(network: u8, number: usize) -> IpAddr {
-    Ipv4Addr::new(10, 0, network, u8::try_from(number).unwrap_or(u8::MAX)).into()
-}
-
 impl Host {
     /// Creates the machines of a plan.
-    fn all(context: &Context) -> Vec<Self> {
+    fn all(context: &Context, application: &dyn Application) -> Vec<Self> {
         let plan = &context.plan;
         let mut random = Random::new(plan.seed, "hosts");
         let [initial_members, spares] =
             [plan.voters, plan.spares].map(|count| usize::try_from(count).unwrap_or(0));
         let address = |number| format!("{}:{FIRST_PORT}", ip(0, number));
-        let is_latest = workload::programs::starts_with_latest(plan).unwrap_or_else(|| random.per_mille(300));
-        let start_max = Duration::from_millis(if workload::exists() { 10 } else { 1_000 });
+        let is_latest = application.starts_with_latest(plan, &mut random);
         let host = |number: usize| {
             let machine = context.os.add_machine(&format!("m{number}"), ip(0, number));
             let bootstrap = Bootstrap::Create((1..=initial_members).map(address).collect());
@@ -163,7 +158,7 @@ impl Host {
                 older_groups: None,
                 copy: None,
                 running: None,
-                start_at: Some(random.duration(Duration::from_millis(1), start_max)),
+                start_at: Some(random.duration(Duration::from_millis(1), application.start_spread())),
                 downtime: None,
                 disk_history: DiskHistory::default(),
             }
@@ -171,12 +166,12 @@ impl Host {
         (1..=initial_members + spares).map(host).collect()
     }
 
-    pub(super) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         self.options.address.clone()
     }
 
     /// Returns whether the current process has had an I/O error injected or its files deleted.
-    pub(super) fn has_disk_fault(&self) -> bool {
+    pub(crate) fn has_disk_fault(&self) -> bool {
         self.disk_history.was_deleted || self.disk_failures() > self.disk_history.failures_before
     }
 
@@ -185,7 +180,7 @@ impl Host {
     }
 
     /// Returns the latest status of the server, if it is running and its identity has been checked.
-    pub(super) fn status(&self) -> Option<Arc<Status>> {
+    pub fn status(&self) -> Option<Arc<Status>> {
         let running = self.running.as_ref().filter(|running| running.is_checked)?;
         running.output.lock().status.clone()
     }
@@ -206,10 +201,11 @@ impl DerefMut for Hosts {
 }
 
 impl Hosts {
-    pub(super) fn new(context: &Context) -> Self {
-        let all = Host::all(context);
+    pub(crate) fn new(context: &Context, application: Arc<dyn Application>) -> Self {
+        let all = Host::all(context, &*application);
         Self {
             context: context.clone(),
+            application,
             random: Random::new(context.plan.seed, "servers"),
             arguments: Random::new(context.plan.seed, "start arguments"),
             faults: Injector::new(context, all.iter().map(|host| host.machine.clone())),
@@ -226,33 +222,33 @@ impl Hosts {
     }
 
     /// Returns the indexes of the hosts on which the operators want a server.
-    pub(super) fn wanted(&self) -> Vec<usize> {
+    pub fn wanted(&self) -> Vec<usize> {
         (0..self.all.len()).filter(|at| self.all[*at].is_wanted).collect()
     }
 
     /// Returns the hosts on which the operators want a voter.
-    pub(super) fn voters(&self) -> Vec<usize> {
+    pub fn voters(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| !self.all[*at].options.is_learner).collect()
     }
 
     /// Returns the hosts on which the operators want a read replica.
-    pub(super) fn learners(&self) -> Vec<usize> {
+    pub fn learners(&self) -> Vec<usize> {
         self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
 
     /// Returns the addresses of the members known to the operators, excluding host `at`.
-    pub(super) fn members_except(&self, at: usize) -> Vec<String> {
+    pub fn members_except(&self, at: usize) -> Vec<String> {
         let members = self.wanted().into_iter().filter(|other| *other != at && self.all[*other].was_member);
         members.map(|member| self.all[member].address()).collect()
     }
 
     /// Returns the statuses of all running servers.
-    pub(super) fn statuses(&self) -> impl Iterator<Item = Arc<Status>> {
+    pub fn statuses(&self) -> impl Iterator<Item = Arc<Status>> {
         self.all.iter().filter_map(Host::status)
     }
 
     /// Returns the index of a host whose server considers itself the group's leader.
-    pub(super) fn leader_of(&self, group: usize) -> Option<usize> {
+    pub fn leader_of(&self, group: usize) -> Option<usize> {
         self.all.iter().position(|host| {
             host.status().is_some_and(|status| match status.group(group) {
                 Some(overview) => overview.leader == Some(status.node),
@@ -262,7 +258,7 @@ impl Hosts {
     }
 
     /// Resolves an action's target to a host index.
-    pub(super) fn resolve(&mut self, group: usize, target: Target) -> Step<usize> {
+    pub fn resolve(&mut self, group: usize, target: Target) -> Step<usize> {
         let wanted = self.wanted();
         let leader = self.leader_of(group);
         let found = match target {
@@ -279,7 +275,7 @@ impl Hosts {
     }
 
     /// Publishes the server addresses for clients, and each named group's placement for the servers.
-    pub(super) fn publish_addresses(&self) {
+    pub(crate) fn publish_addresses(&self) {
         let is_listed = |host: &Host| {
             let is_initial_member =
                 !self.was_settled && matches!(host.options.bootstrap, Bootstrap::Create(_));
@@ -300,7 +296,7 @@ impl Hosts {
     }
 
     /// Returns whether the server on a host should be started now.
-    pub(super) fn is_due(&self, at: usize) -> bool {
+    pub(crate) fn is_due(&self, at: usize) -> bool {
         let host = &self.all[at];
         host.is_wanted
             && host.running.is_none()
@@ -309,7 +305,7 @@ impl Hosts {
     }
 
     /// Polls the server process on a host. Returns the exit reason if it exited on its own.
-    pub(super) fn poll(&mut self, at: usize) -> Option<Exit> {
+    pub(crate) fn poll(&mut self, at: usize) -> Option<Exit> {
         let running = self.all[at].running.as_ref()?;
         let (status, exit) = {
             let mut output = running.output.lock();
@@ -338,7 +334,7 @@ impl Hosts {
     }
 
     /// Starts the server process on a host. A replacement starts as a learner, and `replace` promotes it.
-    pub(super) fn start(&mut self, at: usize, is_replacement: bool) {
+    pub(crate) fn start(&mut self, at: usize, is_replacement: bool) {
         self.all[at].options.has_later_state = self.may_pass_later_state(at) && self.arguments.per_mille(700);
         let context = self.context.clone();
         let host = &mut self.all[at];
@@ -346,11 +342,7 @@ impl Hosts {
         let output = Arc::<Mutex<Output>>::default();
         options.is_learner |= is_replacement;
         context.note(format!("{} starts: {options:?}", names::server(at)));
-        if options.is_latest {
-            context.lock().earlier_programs.remove(&host.machine.host());
-        } else {
-            context.lock().earlier_programs.insert(host.machine.host());
-        }
+        releases::on_start(host.machine.host(), options.is_latest);
         host.disk_history = DiskHistory {
             was_exhausted: self.faults.has(at, Fault::FullDisk) || self.faults.has(at, Fault::NoDescriptors),
             has_stalled: self.faults.has(at, Fault::StallDisk),
@@ -365,7 +357,8 @@ impl Hosts {
         Observer::attach(&context, &process, at);
         self.faults.on_start(at, process.clone());
         let program_output = Arc::clone(&output);
-        process.spawn("main", move || program::run(&context, at, &options, &program_output));
+        let application = Arc::clone(&self.application);
+        process.spawn("main", move || program::run(context, application, at, &options, program_output));
         host.running = Some(Running { process, output, since, is_checked: false });
     }
 
@@ -383,7 +376,7 @@ impl Hosts {
     }
 
     /// Returns whether the server on a host is known to have joined after every group was created.
-    pub(super) fn is_younger_than_groups(&self, at: usize) -> bool {
+    pub(crate) fn is_younger_than_groups(&self, at: usize) -> bool {
         self.all[at].older_groups == Some(self.incarnations())
     }
 
@@ -392,12 +385,13 @@ impl Hosts {
     }
 
     /// Kills a server or cuts its power, and schedules a restart after `downtime`.
-    pub(super) fn crash(&mut self, at: usize, power: PowerLoss, downtime: Duration) {
+    pub fn crash(&mut self, at: usize, power: PowerLoss, downtime: Duration) {
         let now = self.context.now();
         let host = &mut self.all[at];
         self.context.on_exit(at);
         if let Some(running) = host.running.take() {
-            leadership::on_exit(&self.context, &running.output, &mut self.random);
+            let held = Arc::clone(&running.output.lock().guards);
+            leadership::on_exit(&self.context, &held, &mut self.random);
             if power == PowerLoss::None {
                 running.process.kill();
             }
@@ -409,7 +403,7 @@ impl Hosts {
     }
 
     /// Powers a machine off, replaces its disk, and schedules a restart after `downtime`.
-    pub(super) fn replace_disk(
+    pub(crate) fn replace_disk(
         &mut self,
         at: usize,
         disk: SimulatedFileSystem,
@@ -433,7 +427,7 @@ impl Hosts {
     }
 
     /// Replaces a host's disk with an empty one, and schedules a restart after `downtime`.
-    pub(super) fn empty(&mut self, at: usize, downtime: Duration) {
+    pub(crate) fn empty(&mut self, at: usize, downtime: Duration) {
         let disk = SimulatedFileSystem::new(self.random.number());
         self.replace_disk(at, disk, Directory::New, downtime);
         if self.context.lock().settled_since.is_some() {
@@ -442,7 +436,7 @@ impl Hosts {
     }
 
     /// Starts a new server on a spare machine, and returns its index.
-    pub(super) fn set_up(&mut self, bootstrap: Bootstrap) -> Step<usize> {
+    pub(crate) fn set_up(&mut self, bootstrap: Bootstrap) -> Step<usize> {
         let at = self
             .all
             .iter()
@@ -451,7 +445,7 @@ impl Hosts {
         let delay = self.random.duration(Duration::ZERO, Duration::from_millis(300));
         self.empty(at, delay);
         let is_latest = self.all.iter().any(|host| host.is_wanted && host.options.is_latest)
-            && (workload::exists() || self.random.per_mille(800));
+            && self.application.joins_with_latest(&mut self.random);
         let host = &mut self.all[at];
         host.is_wanted = true;
         host.was_member = false;
@@ -522,7 +516,7 @@ impl Hosts {
     }
 
     /// Forgets the current cluster. The next server that starts belongs to a new one.
-    pub(super) fn begin_cluster(&mut self) {
+    pub(crate) fn begin_cluster(&mut self) {
         self.bootstrap = (0, [].into());
         self.nodes.clear();
         self.was_settled = false;
@@ -537,26 +531,26 @@ impl Hosts {
     }
 
     /// Records that an action has just disrupted the cluster, which therefore no longer counts as settled.
-    pub(super) fn disturb(&mut self) {
+    pub fn disturb(&mut self) {
         self.last_action = self.context.now();
         self.context.lock().settled_since = None;
     }
 
     /// Returns the correct list of initial members.
-    pub(super) fn initial_members(&self) -> Vec<String> {
+    pub(crate) fn initial_members(&self) -> Vec<String> {
         let count = usize::try_from(self.context.plan.voters).unwrap_or(usize::MAX);
         self.all.iter().take(count).map(Host::address).collect()
     }
 
     /// Returns the addresses of the current members. Falls back to the initial members if there are none yet.
-    pub(super) fn contact_addresses(&self) -> Vec<String> {
+    pub fn contact_addresses(&self) -> Vec<String> {
         let mut members = self.members_except(usize::MAX);
         members.retain(|address| !self.network.has_foreign_server(address));
         if members.is_empty() { self.initial_members() } else { members }
     }
 
     /// Starts a new server on a spare machine, as a read replica or as a voter.
-    pub(super) fn set_up_as(&mut self, is_learner: bool) -> Step<usize> {
+    pub(crate) fn set_up_as(&mut self, is_learner: bool) -> Step<usize> {
         if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
             self.network.stop_foreign_servers();
         }
@@ -565,7 +559,7 @@ impl Hosts {
         Ok(at)
     }
 
-    pub(super) fn keep_down(&mut self, at: usize, power: PowerLoss) {
+    pub fn keep_down(&mut self, at: usize, power: PowerLoss) {
         self.context.note(format!("{} stops for a long time: {power:?}", names::server(at)));
         self.crash(at, power, Duration::ZERO);
         self.all[at].start_at = None;
@@ -575,7 +569,7 @@ impl Hosts {
 
     /// Returns the groups that must stay available while the `stopped` hosts are down. Automatically placed
     /// groups are always included.
-    pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
+    pub fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
         let mut groups = self.context.wanted_groups();
         groups.retain(|group| {
             let is_placed = *group > 0 && !self.context.plan.groups[group - 1].voters.is_empty();
@@ -591,17 +585,17 @@ impl Hosts {
         groups
     }
 
-    pub(super) fn is_address_taken(&self, at: usize) -> bool {
+    pub(crate) fn is_address_taken(&self, at: usize) -> bool {
         self.network.has_foreign_server(&self.all[at].options.address)
     }
 
-    pub(super) fn is_without_faults(&self) -> bool {
+    pub(crate) fn is_without_faults(&self) -> bool {
         let is_reliable = !self.network.is_unreliable || self.context.plan.network.lost == 0;
         is_reliable && self.faults.is_empty() && self.all.iter().all(|host| host.downtime.is_none())
     }
 
     /// Starts an unrelated single-server cluster at the address of a server that is down.
-    pub(super) fn start_foreign_server(&mut self, at: usize, lasts: Duration) {
+    pub(crate) fn start_foreign_server(&mut self, at: usize, lasts: Duration) {
         let context = self.context.clone();
         let address = self.all[at].address();
         let directory = format!("/foreign-{}", self.context.now().as_micros());
@@ -610,7 +604,8 @@ impl Hosts {
         process.spawn("main", move || api::run_foreign_server(&context, &directory, &address));
     }
 
-    pub(super) fn end_network_faults(&mut self) {
+    /// Ends all lasting faults and connection resets, and stops the servers of other clusters.
+    pub fn end_faults(&mut self) {
         self.network.is_unreliable = false;
         self.network.stop_foreign_servers();
         if !self.faults.is_empty() {
@@ -620,13 +615,13 @@ impl Hosts {
     }
 
     /// Records that a server has lost data. It restarts with unchanged settings.
-    pub(super) fn on_data_lost(&mut self) {
+    pub(crate) fn on_data_lost(&mut self) {
         self.lost_data_at = Some(self.context.now());
         self.network.stop_foreign_servers();
     }
 
     /// Injects a fault that ends after `lasts`.
-    pub(super) fn add_fault(&mut self, at: usize, fault: Fault, lasts: Duration) {
+    pub fn add_fault(&mut self, at: usize, fault: Fault, lasts: Duration) {
         let history = &mut self.all[at].disk_history;
         history.was_exhausted |= matches!(fault, Fault::FullDisk | Fault::NoDescriptors);
         history.has_stalled |= fault == Fault::StallDisk;
@@ -634,12 +629,12 @@ impl Hosts {
     }
 
     /// Cuts a server off from the other servers. Clients can still reach it.
-    pub(super) fn isolate(&mut self, at: usize, lasts: Duration) {
+    pub fn isolate(&mut self, at: usize, lasts: Duration) {
         self.add_fault(at, Fault::Isolate(Direction::Both), lasts);
     }
 
     /// Requests a graceful shutdown. A server that is still starting is killed.
-    pub(super) fn stop(&mut self, at: usize, downtime: Duration) {
+    pub fn stop(&mut self, at: usize, downtime: Duration) {
         match &self.all[at].running {
             Some(running) if self.all[at].status().is_some() => {
                 running.output.lock().should_stop = true;
@@ -652,7 +647,7 @@ impl Hosts {
 
     /// Restarts a standalone server with the `join` option, so that it admits other servers. Does nothing and
     /// returns false if the server is not configured to run alone.
-    pub(super) fn allow_growth(&mut self, at: usize, joiner: String) -> bool {
+    pub(crate) fn allow_growth(&mut self, at: usize, joiner: String) -> bool {
         let options = &mut self.all[at].options;
         if options.bootstrap != Bootstrap::Create(vec![options.address.clone()]) {
             return false;
@@ -664,7 +659,7 @@ impl Hosts {
     }
 
     /// Installs the latest or the previous release on a host, and restarts its server if it is running.
-    pub(super) fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
+    pub fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
         self.all[at].options.is_latest = is_latest;
         if self.all[at].running.is_some() {
             self.crash(at, PowerLoss::None, downtime);
@@ -673,7 +668,7 @@ impl Hosts {
     }
 
     /// Returns the hosts that should run a server with a replica of the group.
-    pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
+    pub fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
         let has_replica = |at: &usize| {
             let host = &self.all[*at];

@@ -2,20 +2,20 @@
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
-use super::{
-    hosts::ip,
-    names,
-    network::{CLIENTS, PROXY},
-    shared::Context,
-};
+use super::network::{CLIENTS, PROXY};
 use crate::{
+    context::{
+        Context, local,
+        names::{self, ip},
+    },
+    ledger::load::Delays,
     os::{Link, Machine, Process},
     plan::{Congestion, Direction, Fault, NetworkConditions},
     trace::RecordKind,
 };
 
 /// The duration of a fault that a scenario ends explicitly. It is longer than any action.
-pub(super) const UNTIL_ENDED: Duration = Duration::from_secs(3600);
+pub const UNTIL_ENDED: Duration = Duration::from_secs(3600);
 
 /// The properties of a [slow](Fault::SlowLinks) link.
 const SLOW: Link = Link {
@@ -34,7 +34,7 @@ const CONGESTED_BANDWIDTH: u64 = 100_000_000 / 8;
 const CONGESTED_BUFFER_BYTES: usize = 4 << 20;
 
 /// Tracks active faults. If identical faults overlap, the machine recovers when the last one ends.
-pub(super) struct Injector {
+pub struct Injector {
     context: Context,
     /// The server machines, each with its most recently started process.
     machines: Vec<(Machine, Option<Process>)>,
@@ -51,7 +51,7 @@ fn link(network: NetworkConditions) -> Link {
 }
 
 impl Injector {
-    pub(super) fn new(context: &Context, machines: impl Iterator<Item = Machine>) -> Self {
+    pub fn new(context: &Context, machines: impl Iterator<Item = Machine>) -> Self {
         context.os.set_default_link(link(context.plan.network));
         let machines = machines.map(|machine| (machine, None)).collect();
         let injector =
@@ -63,15 +63,15 @@ impl Injector {
     }
 
     /// Records a machine's new process, so that a later [`Fault::Pause`] can pause it.
-    pub(super) fn on_start(&mut self, at: usize, process: Process) {
+    pub fn on_start(&mut self, at: usize, process: Process) {
         self.machines[at].1 = Some(process);
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.active.is_empty()
     }
 
-    pub(super) fn has(&self, at: usize, fault: Fault) -> bool {
+    pub fn has(&self, at: usize, fault: Fault) -> bool {
         self.of(at).any(|active| active == fault)
     }
 
@@ -82,7 +82,7 @@ impl Injector {
 
     /// Returns the conditions set by the most recent active `DegradeNetwork` fault. Falls back to the plan's
     /// network conditions.
-    pub(super) fn conditions(&self) -> NetworkConditions {
+    pub fn conditions(&self) -> NetworkConditions {
         let degraded = self.active.iter().rev().find_map(|(_, fault, _)| match fault {
             Fault::DegradeNetwork(conditions) => Some(*conditions),
             _ => None,
@@ -91,7 +91,7 @@ impl Injector {
     }
 
     /// Returns whether the packets from one server to another are lost.
-    pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
+    pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.active.iter().any(|&(at, fault, _)| match fault {
             Fault::Isolate(way) => {
                 (at == from && way != Direction::Inbound) || (at == to && way != Direction::Outbound)
@@ -107,14 +107,14 @@ impl Injector {
         })
     }
 
-    pub(super) fn has_firewall(&self, one: usize, other: usize) -> bool {
+    pub fn has_firewall(&self, one: usize, other: usize) -> bool {
         let refuses = |at, peer: usize| {
             self.has(at, Fault::Firewall(None)) || self.has(at, Fault::Firewall(Some(peer as u64 + 1)))
         };
         refuses(one, other) || refuses(other, one)
     }
 
-    pub(super) fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
+    pub fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
         if fault == Fault::ClockJump {
             let (machine, _) = &self.machines[at];
             machine.jump_clock(lasts);
@@ -125,7 +125,7 @@ impl Injector {
     }
 
     /// Ends all faults that expire at or before `time`.
-    pub(super) fn end_until(&mut self, time: Duration) {
+    pub fn end_until(&mut self, time: Duration) {
         while let Some(position) = self.active.iter().position(|(.., end)| *end <= time) {
             let (at, fault, _) = self.active.remove(position);
             self.context.note(format!("{}: {fault:?} ends", names::server(at)));
@@ -180,7 +180,7 @@ impl Injector {
         machine.set_sync_time(disks.sync_min.max(sync), disks.sync_max.max(sync));
         machine.stall_disk(self.has(at, Fault::StallDisk));
         machine.set_clock_rate(rate.unwrap_or_default());
-        self.context.lock().apply_times.insert(machine.host(), apply);
+        local::<Delays>().borrow_mut().apply.insert(machine.host(), apply);
     }
 
     /// Adds a machine's congestion fault, if it has one, to its outgoing `link` to another server.

@@ -1,5 +1,5 @@
-//! The simulated server application. It starts the server and its groups, runs the local clients, and
-//! publishes the status reported by the public API.
+//! The main function of a server process. It starts the server and its groups, and publishes the status reported by the
+//! public API.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -7,10 +7,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{os, servers::api::Placement, violation::ensure};
 use parking_lot::Mutex;
 use quorate::{
-    FencingToken, GroupId, NodeId,
+    GroupId, NodeId,
     admin::{AdminError, Comparison},
     client::SessionUsage,
     node::{Failure, StateError, StopReason},
@@ -18,35 +17,86 @@ use quorate::{
 };
 
 use super::{
-    api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
-    checks::{counters::Counters, feed},
-    clients,
+    api::{self, AdminRequest, AnyServer, Placement, ServerOptions},
+    handle::Handle,
+    leadership::{self, HeldGuards},
+};
+use crate::{
+    Random,
+    context::{Context, group_name, local, names},
     history::{check_initial_state, check_rules},
-    ledger::Contents,
-    names,
-    operators::failures,
-    scenarios::divergence::check_alarms,
-    shared::{Context, group_name},
-    workload::{self, leadership},
+    ledger::{Contents, bugs::check_alarms},
+    os,
+    plan::Plan,
+    violation::ensure,
 };
 
 /// The interval at which the program publishes its status, and looks for groups to start.
-pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+pub const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval at which the program reads the states of its replicas.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The [incarnation](super::shared::GroupState::incarnation) of a group, and its handle.
+/// The [incarnation](crate::context::GroupState::incarnation) of a group, and its handle.
 type StartedGroup = (u64, Arc<dyn Handle>);
 
 /// The node ID of a group's current replica on this server, and the IDs of its deleted replicas.
 type ReplicaIds = (Option<NodeId>, BTreeSet<NodeId>);
 
+/// What the server processes run: a user's workload, or the library's own tests.
+pub trait Application: Send + Sync {
+    /// Returns the time within which all initial members start.
+    fn start_spread(&self) -> Duration;
+
+    /// Returns whether the initial members start with the latest release.
+    fn starts_with_latest(&self, plan: &Plan, random: &mut Random) -> bool;
+
+    /// Returns whether a new server gets the latest release, given that a member has it.
+    fn joins_with_latest(&self, random: &mut Random) -> bool;
+
+    /// Returns whether all data is on the simulated disk, so that it can move to another machine.
+    fn has_movable_data(&self) -> bool;
+
+    /// Starts a server in the current process. `place` is its host index and data directory.
+    fn start_server(
+        &self,
+        context: &Context,
+        place: (usize, &str),
+        options: &ServerOptions,
+    ) -> Result<Box<dyn AnyServer>, ServerError>;
+
+    /// Called when the server has started.
+    fn on_started(&self, _program: &Arc<Program>) {}
+
+    /// Called when the server has started an incarnation of a group.
+    fn on_group_started(&self, _program: &Program, _group: usize, _handle: &Arc<dyn Handle>) {}
+
+    /// Starts the application's leader-only code for a group. Called once per process.
+    fn spawn_leader_code(&self, _program: &Arc<Program>, _group: usize) {}
+
+    /// Called each time before the server publishes its status.
+    fn on_status(&self, _program: &Program) {}
+
+    /// Returns whether the failure of a replica is intended. After any other, the process exits.
+    fn expects(&self, _failure: &Failure) -> bool {
+        false
+    }
+}
+
+/// The host whose program must not start the named groups yet.
+#[derive(Default)]
+pub(crate) struct DelayedGroups {
+    pub(crate) host: Option<usize>,
+}
+
 /// A server and its groups. Only threads of the server's process may hold a strong reference to a `Program`.
-pub(super) struct Program {
-    server: Box<dyn AnyServer>,
+pub struct Program {
+    pub context: Context,
+    application: Arc<dyn Application>,
+    pub server: Box<dyn AnyServer>,
     /// The index of the server's machine.
-    host: usize,
+    pub host: usize,
+    output: Arc<Mutex<Output>>,
     /// The groups that were started.
     groups: Mutex<BTreeMap<usize, StartedGroup>>,
     replicas: Mutex<BTreeMap<GroupId, ReplicaIds>>,
@@ -54,57 +104,56 @@ pub(super) struct Program {
 
 /// State shared between a server process and the main thread.
 #[derive(Default)]
-pub(super) struct Output {
-    pub(super) program: Weak<Program>,
-    pub(super) status: Option<Arc<Status>>,
+pub struct Output {
+    pub(crate) program: Weak<Program>,
+    pub(crate) status: Option<Arc<Status>>,
     /// Recent state samples of each replica on this server, keyed by group, newest first.
-    pub(super) samples: BTreeMap<usize, VecDeque<Sample>>,
-    /// The leadership guards that this server holds, keyed by group.
-    pub(super) guards: BTreeMap<usize, (NodeId, FencingToken)>,
-    pub(super) exit: Option<Exit>,
+    pub samples: BTreeMap<usize, VecDeque<Sample>>,
+    pub(super) guards: Arc<Mutex<HeldGuards>>,
+    pub(crate) exit: Option<Exit>,
     /// The main thread sets this to make the program stop its server.
     pub(super) should_stop: bool,
     /// The main thread sets this to make the samples include the position of every command.
-    pub(super) wants_positions: bool,
+    pub(crate) wants_positions: bool,
 }
 
 /// A server's view of the cluster at one point in time.
-pub(super) struct Status {
-    pub(super) at: Duration,
-    pub(super) cluster: u64,
-    pub(super) node: NodeId,
-    pub(super) leader: Option<NodeId>,
+pub struct Status {
+    pub(crate) at: Duration,
+    pub(crate) cluster: u64,
+    pub node: NodeId,
+    pub leader: Option<NodeId>,
     /// The term of the main group.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The voters of the main group.
-    pub(super) voters: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
     /// The read replicas that have joined.
-    pub(super) learners: BTreeSet<NodeId>,
+    pub(crate) learners: BTreeSet<NodeId>,
     /// Whether any replica on this server is a voter.
-    pub(super) has_vote: bool,
+    pub(crate) has_vote: bool,
     /// Whether a replica on this server considers its disk full. Free space is only rechecked periodically.
-    pub(super) is_full: bool,
+    pub(crate) is_full: bool,
     /// Whether the main group's membership is changing: it has a joint configuration, or its learners are not
     /// exactly the read replicas.
-    pub(super) is_changing: bool,
-    pub(super) addresses: BTreeMap<NodeId, String>,
-    pub(super) groups: Vec<Placement>,
+    pub(crate) is_changing: bool,
+    pub(crate) addresses: BTreeMap<NodeId, String>,
+    pub groups: Vec<Placement>,
     /// The main group's session usage.
-    pub(super) sessions: Option<SessionUsage>,
-    pub(super) divergences: Vec<Comparison>,
+    pub sessions: Option<SessionUsage>,
+    pub(crate) divergences: Vec<Comparison>,
     /// The replica failures caused by injected bugs, by group.
-    pub(super) failures: BTreeMap<usize, Arc<Failure>>,
+    pub failures: BTreeMap<usize, Arc<Failure>>,
     /// The incarnation of each group that the program has started.
-    pub(super) started: BTreeMap<usize, u64>,
+    pub(crate) started: BTreeMap<usize, u64>,
 }
 
-pub(super) struct Sample {
-    pub(super) incarnation: u64,
-    pub(super) contents: Contents,
+pub struct Sample {
+    pub incarnation: u64,
+    pub contents: Contents,
 }
 
 /// The reason why a server application exited.
-pub(super) enum Exit {
+pub(crate) enum Exit {
     NotStarted(ServerError),
     GroupNotStarted(ServerError),
     /// The server or one of its replicas has stopped.
@@ -112,12 +161,12 @@ pub(super) enum Exit {
 }
 
 impl Status {
-    pub(super) fn is_voter(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         self.voters.contains(&self.node)
     }
 
     /// Returns what the server knows about a named group.
-    pub(super) fn group(&self, group: usize) -> Option<&Placement> {
+    pub fn group(&self, group: usize) -> Option<&Placement> {
         let name = group_name(group)?;
         self.groups.iter().find(|overview| overview.name == name)
     }
@@ -125,12 +174,12 @@ impl Status {
 
 impl Program {
     /// Returns the handle of a group and its incarnation, if the group was started.
-    pub(super) fn group(&self, group: usize) -> Option<StartedGroup> {
+    pub(crate) fn group(&self, group: usize) -> Option<StartedGroup> {
         self.groups.lock().get(&group).cloned()
     }
 
     /// Executes an admin operation. Returns whether replicas are still moving after it completes.
-    pub(super) fn administer(&self, request: &AdminRequest) -> Result<bool, AdminError> {
+    pub(crate) fn administer(&self, request: &AdminRequest) -> Result<bool, AdminError> {
         api::administer(&self.server.admin(), request)?;
         Ok(self.server.groups().iter().any(|group| group.is_moving))
     }
@@ -139,39 +188,47 @@ impl Program {
         self.groups.lock().clone()
     }
 
-    /// Stores a group's handle. The first time, also spawns the group's subscriber and leader-only threads if
-    /// the plan has them.
-    fn add_group(&self, context: &Context, group: usize, started: StartedGroup, output: &Arc<Mutex<Output>>) {
-        let context = context.clone();
+    /// Stores a group's handle. The first time, also spawns the thread that waits for leadership, if the plan has one.
+    fn add_group(self: &Arc<Self>, group: usize, started: StartedGroup) {
+        let plan = &self.context.plan;
         let handle = Arc::clone(&started.1);
-        let output = Arc::clone(output);
         let earlier = self.groups.lock().insert(group, started);
         // A named group is added once per incarnation, and the main group repeatedly.
-        if (earlier.is_none() || group > 0) && feed::has_subscribers(&context, self.host) {
-            let context = context.clone();
-            let handle = Arc::clone(&handle);
-            let host = self.host;
-            os::spawn("subscriber", move || feed::run(&context, host, group, &*handle));
+        if earlier.is_none() || group > 0 {
+            self.application.on_group_started(self, group, &handle);
         }
-        let keeps_guard =
-            if group == 0 { context.plan.keeps_guard } else { context.plan.groups[group - 1].keeps_guard };
+        let keeps_guard = if group == 0 { plan.keeps_guard } else { plan.groups[group - 1].keeps_guard };
         if earlier.is_none()
             && keeps_guard
             && let Some(node) = self.server.main_group().status().map(|status| status.core.id)
         {
             let cluster = self.server.cluster_id();
-            let program = output.lock().program.upgrade();
-            if let Some(program) = program
-                && workload::exists()
-            {
-                clients::spawn_leader_worker(&context, self.host, group, program);
-            }
-            os::spawn("leader", move || leadership::run(&context, (cluster, group), node, &*handle, &output));
+            self.application.spawn_leader_code(self, group);
+            let context = self.context.clone();
+            let held = Arc::clone(&self.output.lock().guards);
+            os::spawn("leader", move || leadership::run(&context, (cluster, group), node, &*handle, &held));
+        }
+    }
+
+    /// Starts the groups that should run here, once the main thread has accepted this server's cluster.
+    fn update_groups(self: &Arc<Self>) {
+        let cluster = Some(self.server.cluster_id());
+        if self.context.lock().cluster != cluster {
+            return;
+        }
+        let incarnation = self.context.lock().groups[0].incarnation;
+        self.add_group(0, (incarnation, self.server.main_group()));
+        if local::<DelayedGroups>().borrow().host == Some(self.host) {
+            return;
+        }
+        if let Err(error) = self.start_named_groups() {
+            self.output.lock().exit.get_or_insert(Exit::GroupNotStarted(error));
         }
     }
 
     /// Starts each wanted group whose current incarnation is not running here yet.
-    fn start_groups(&self, context: &Context, output: &Arc<Mutex<Output>>) -> Result<(), ServerError> {
+    fn start_named_groups(self: &Arc<Self>) -> Result<(), ServerError> {
+        let context = &self.context;
         for group in 1..=context.plan.groups.len() {
             let started = self.group(group).map(|(incarnation, _)| incarnation);
             let (incarnation, placement, removed) = match &context.lock().groups[group] {
@@ -186,7 +243,7 @@ impl Program {
                         || format!("`start` returned group {:?}, which was already removed", handle.id()),
                     );
                     context.report(group, is_new);
-                    self.add_group(context, group, (incarnation, handle), output);
+                    self.add_group(group, (incarnation, handle));
                 }
                 Err(
                     ServerError::GroupTimedOut { .. }
@@ -201,7 +258,8 @@ impl Program {
     }
 
     /// Reads the state of each replica on this server, and compares it with what clients have seen.
-    fn sample(&self, context: &Context, output: &Mutex<Output>) {
+    fn sample(&self) {
+        let Self { context, output, .. } = self;
         let with_positions = output.lock().wants_positions;
         if context.lock().is_idle && !with_positions {
             // Sampling would keep idle groups from quiescing.
@@ -228,7 +286,7 @@ impl Program {
 
     /// Checks that a deleted replica never reappears with the same node ID. Such a replica would have
     /// forgotten its votes.
-    fn check_replica_ids(&self, context: &Context) {
+    fn check_replica_ids(&self) {
         let server = self.server.status().core.id;
         for (group, (_, handle)) in self.all_groups() {
             let id = handle.id();
@@ -250,22 +308,20 @@ impl Program {
             *current = node;
             let is_new = node.is_none_or(|node| !deleted.contains(&node));
             let message = || format!("deleted replica {node:?} reappeared with the same ID");
-            context.report(group, ensure(is_new, "one node ID per replica", message));
+            self.context.report(group, ensure(is_new, "one node ID per replica", message));
         }
     }
 
     /// Publishes the server's status until it stops, and returns the reason.
-    fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
-        let mut counters = Counters::default();
+    fn watch(&self) -> StopReason {
+        let Self { context, output, .. } = self;
         loop {
             let status = self.server.status();
             if let Some(reason) = status.stopped {
                 return reason;
             }
-            self.check_replica_ids(context);
-            if !workload::exists() {
-                counters.check(context, &*self.server);
-            }
+            self.check_replica_ids();
+            self.application.on_status(self);
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =
@@ -274,7 +330,7 @@ impl Program {
                 return reason;
             }
             let failures = failures_of(&groups);
-            if let Some(failure) = failures.values().find(|failure| !failures::is_planted(failure)) {
+            if let Some(failure) = failures.values().find(|failure| !self.application.expects(failure)) {
                 // Exit, so that an operator restarts the server. The main thread checks that a disk fault
                 // explains the failure.
                 return StateError::new(failure.to_string()).into();
@@ -332,47 +388,44 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
     groups.iter().filter_map(|(group, (_, handle))| Some((*group, handle.status()?.failure?))).collect()
 }
 
-/// Runs the server application on a host. When the application stores an [`Exit`] in `output`, the simulator's
-/// main thread kills the process.
-pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
-    let server = match api::start_server(context, (host, api::DIRECTORY), options, context.logger()) {
+/// Runs the application's server on a host. When it stores an [`Exit`] in `output`, the simulator's main thread kills the
+/// process.
+pub(super) fn run(
+    context: Context,
+    application: Arc<dyn Application>,
+    host: usize,
+    options: &ServerOptions,
+    output: Arc<Mutex<Output>>,
+) {
+    let server = match application.start_server(&context, (host, api::DIRECTORY), options) {
         Ok(server) => server,
         Err(error) => {
             output.lock().exit = Some(Exit::NotStarted(error));
             return;
         }
     };
-    let program = Arc::new(Program { server, host, groups: Mutex::default(), replicas: Mutex::default() });
-    output.lock().program = Arc::downgrade(&program);
-    let repeat = |name: &str, interval, step: fn(&Program, &Context, usize, &Arc<Mutex<Output>>)| {
+    let program = Arc::new(Program {
+        context,
+        application,
+        server,
+        host,
+        output,
+        groups: Mutex::default(),
+        replicas: Mutex::default(),
+    });
+    program.output.lock().program = Arc::downgrade(&program);
+    let repeat = |name: &str, interval, step: fn(&Arc<Program>)| {
         let program = Arc::clone(&program);
-        let context = context.clone();
-        let output = Arc::clone(output);
         os::spawn(name, move || {
             loop {
-                step(&program, &context, host, &output);
+                step(&program);
                 os::sleep(interval);
             }
         });
     };
-    repeat("groups", STATUS_INTERVAL, |program, context, host, output| {
-        // Wait until the main thread has accepted this server's cluster.
-        let cluster = Some(program.server.cluster_id());
-        if context.lock().cluster != cluster {
-            return;
-        }
-        let incarnation = context.lock().groups[0].incarnation;
-        let main = (incarnation, program.server.main_group());
-        program.add_group(context, 0, main, output);
-        if context.lock().without_groups == Some(host) {
-            return;
-        }
-        if let Err(error) = program.start_groups(context, output) {
-            output.lock().exit.get_or_insert(Exit::GroupNotStarted(error));
-        }
-    });
-    repeat("samples", SAMPLE_INTERVAL, |program, context, _, output| program.sample(context, output));
-    clients::spawn_local(context, host, &program);
-    let reason = program.watch(context, output);
-    output.lock().exit = Some(Exit::Stopped(reason));
+    repeat("groups", STATUS_INTERVAL, Program::update_groups);
+    repeat("samples", SAMPLE_INTERVAL, |program| program.sample());
+    program.application.on_started(&program);
+    let reason = program.watch();
+    program.output.lock().exit = Some(Exit::Stopped(reason));
 }

@@ -19,7 +19,7 @@ mod tests;
 
 use std::ops::Range;
 
-use super::{plan::Plan, simulation::Report, trace::ClientActivity, violation::Violation};
+use super::{plan::Plan, trace::ClientActivity, trace::Report, violation::Violation};
 
 /// A run that ended with a violation.
 #[derive(Clone)]

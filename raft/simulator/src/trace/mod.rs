@@ -5,12 +5,14 @@
 
 mod html;
 mod record;
+mod report;
 mod story;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use html::html;
 pub use record::{Delivery, Record, RecordKind};
+pub use report::Report;
 pub(crate) use story::StateStep;
 pub use story::Story;
 

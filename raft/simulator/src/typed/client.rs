@@ -21,12 +21,12 @@ use quorate::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::erased::{decoded, encoded, encoded_command};
-use crate::simulation::fail;
+use super::encoding::{decoded, encoded, encoded_command};
+use crate::violation::fail;
 
 /// The release of the user's application that a client belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) enum Release {
+pub enum Release {
     /// The release that the servers are [upgraded from](super::Typed::upgraded_from).
     Earlier,
     Latest,

@@ -10,7 +10,7 @@ use quorate::{
 };
 
 use super::{
-    erased::{decoded, encoded},
+    encoding::{decoded, encoded},
     watchdog::{Held, Watchdog, WatchedCall},
 };
 

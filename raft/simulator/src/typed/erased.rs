@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     LeadershipGuard, NodeId, Replicated,
-    node::typed::internals::{decode_query, encode_answer, read_state},
+    node::typed::internals::{decode_query, read_state},
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,9 +18,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     ClientThread, SimulatedClient, TaskResult, TypedWorkload,
     database::{self, OpenDatabase},
+    encoding::{decoded, encoded},
     extreme,
 };
-use crate::{Leadership, Random, simulation::fail};
+use crate::{Leadership, Random, violation::fail};
 
 /// The maximum number of characters of a command or a reply in a trace.
 const TEXT_MAX: usize = 200;
@@ -321,13 +322,14 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 
     fn check(&self, state: &dyn Any) -> Result<(), String> {
+        // During a rolling upgrade, a replica may have the previous release's type.
         let Some(state) = state.downcast_ref() else { return Ok(()) };
         self.workload.check(state)
     }
 
     fn check_end(&self, state: &dyn Any) -> Result<(), String> {
-        let Some(state) = state.downcast_ref() else { return Ok(()) };
-        self.workload.check_end(state)
+        // All servers run the latest release by the end.
+        self.workload.check_end(state.downcast_ref().ok_or("the final state has another type than `State`")?)
     }
 
     fn for_another_group(&self, number: usize) -> Option<Typed> {
@@ -367,20 +369,4 @@ fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
         Some(json) => json.chars().take(TEXT_MAX).collect(),
         None => format!("{} bytes", bytes.len()),
     }
-}
-
-/// Encodes a query, a reply or an answer.
-pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
-    let encoded = encode_answer::<T>(value, usize::MAX);
-    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a query, reply or answer: {error}"))).into()
-}
-
-pub(super) fn encoded_command<T: Serialize + DeserializeOwned>(command: &T) -> Bytes {
-    let encoded = state::encode_new_command(command);
-    encoded.unwrap_or_else(|error| fail(&format!("cannot encode a command: {error}"))).into()
-}
-
-pub(super) fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
-    let decoded = state::decode(bytes);
-    decoded.unwrap_or_else(|error| fail(&format!("cannot decode a command, reply or state: {error}")))
 }

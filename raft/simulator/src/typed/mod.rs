@@ -71,6 +71,7 @@
 
 mod client;
 mod database;
+mod encoding;
 mod erased;
 mod extreme;
 #[cfg(test)]

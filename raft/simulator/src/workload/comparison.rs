@@ -10,10 +10,11 @@ use bytes::Bytes;
 use cbor4ii::core::{Value, dec::Decode as _, utils::SliceReader};
 use quorate::state::Digest;
 
-use super::{CONTEXT, get, programs};
+use super::{get, releases};
 use crate::{
+    commands::View,
+    context::{Context, local, names},
     os::Process,
-    servers::{ledger::Contents, names},
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -28,32 +29,42 @@ const VALUE_MAX: usize = 100;
 /// would be ambiguous, because restoring a backup rewinds it.
 type Key = (usize, u64, Duration, u64, u32);
 
+/// How far a replica has got. Replicas with equal progress must have equal states.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress<'a> {
+    pub(crate) view: &'a View,
+    pub(crate) clock: Duration,
+    pub(crate) epoch: u64,
+}
+
 /// The kind of step that changed the state.
 #[derive(Clone, Copy)]
-pub(in crate::servers) enum Cause<'a> {
+pub(crate) enum Cause<'a> {
     Command(&'a Bytes),
     Time,
     Version,
 }
 
 /// Compares this replica's state with the state of the first replica that took the same step.
-pub(super) fn compare(
+pub(crate) fn compare(
     group: usize,
-    contents: &Contents,
+    progress: Progress<'_>,
     cause: Cause<'_>,
     digest: impl FnOnce() -> Option<Digest>,
     encode: impl FnOnce() -> Option<Bytes>,
 ) {
     let process = Process::current();
-    let view = &contents.view;
-    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
-    if !process.is_alive() || !programs::is_comparable(view) {
+    let Progress { view, clock, epoch } = progress;
+    let Some(context) = Context::current() else { return };
+    if !process.is_alive() || !releases::is_comparable(view) {
         return;
     }
     let Some(digest) = digest() else { return };
-    let key = (group, view.digest, contents.clock, contents.epoch, view.upgrades);
+    let key = (group, view.digest, clock, epoch, view.upgrades);
     let server = names::current_server();
-    let Err(difference) = context.lock().first_states.compare(key, server, digest, encode) else { return };
+    let Err(difference) = local::<FirstStates>().borrow_mut().compare(key, server, digest, encode) else {
+        return;
+    };
     let position = view.position;
     let details = match cause {
         Cause::Command(command) => {
@@ -69,7 +80,7 @@ pub(super) fn compare(
 
 /// The state after each step, as recorded by the first replica to execute it.
 #[derive(Default)]
-pub(in crate::servers) struct FirstStates {
+struct FirstStates {
     /// Each state's digest, and the name of the server that recorded it.
     digests: BTreeMap<Key, (Digest, String)>,
     encoded: VecDeque<(Key, Bytes)>,
@@ -117,7 +128,7 @@ fn decode(state: &[u8]) -> Option<Value> {
 }
 
 /// The path of a field in which two states differ, followed by its value in each state.
-pub(super) type Difference = (String, String, String);
+pub(crate) type Difference = (String, String, String);
 
 /// Returns the fields that differ between two encoded states.
 pub(super) fn differences(one: &[u8], other: &[u8]) -> Vec<Difference> {

@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use crate::os;
 
 /// The name prefix of the simulator's own files.
-pub(super) const PREFIX: &str = "simulator-";
+pub(crate) const PREFIX: &str = "simulator-";
 const IMAGE: &str = "simulator-image";
 const MARKER: &str = "simulator-marker";
 
@@ -48,7 +48,7 @@ thread_local! {
 }
 
 /// Clears the thread-local state of the previous simulation.
-pub(super) fn reset() {
+pub(crate) fn reset() {
     LAST_NUMBER.set(0);
     LEFT.take();
 }
@@ -60,7 +60,7 @@ fn next_number() -> u64 {
 }
 
 /// The real temporary directory of an open database. It is deleted on drop.
-pub(super) struct Mirror {
+pub(crate) struct Mirror {
     simulated: PathBuf,
     real: TempDir,
     image: Option<u64>,
@@ -70,7 +70,7 @@ pub(super) struct Mirror {
 impl Mirror {
     /// Creates and populates the real directory for a `simulated` one. Uses the files from the last process exit
     /// if their marker survived, else the last image, else the files of a snapshot.
-    pub(super) fn open(simulated: &Path) -> Result<Self, DatabaseError> {
+    pub(crate) fn open(simulated: &Path) -> Result<Self, DatabaseError> {
         let (image, synced) = match read(&simulated.join(IMAGE))? {
             Some(encoded) => {
                 let (number, files): (u64, Files) = state::decode(&encoded)?;
@@ -89,12 +89,12 @@ impl Mirror {
         Ok(Self { simulated: simulated.to_owned(), real, image, marker: None })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.real.path()
     }
 
     /// Writes a new marker. Called before the database commits.
-    pub(super) fn mark(&mut self) -> io::Result<()> {
+    pub(crate) fn mark(&mut self) -> io::Result<()> {
         let files = os::file_system();
         let path = self.simulated.join(MARKER);
         let number = next_number();
@@ -106,7 +106,7 @@ impl Mirror {
     }
 
     /// Writes a new image after the database syncs. The library then fsyncs the simulated directory.
-    pub(super) fn sync(&mut self) -> Result<(), DatabaseError> {
+    pub(crate) fn sync(&mut self) -> Result<(), DatabaseError> {
         let files = os::file_system();
         let new = self.simulated.join(IMAGE).with_extension("new");
         let number = next_number();
@@ -123,7 +123,7 @@ impl Mirror {
 
     /// Saves the current files for the next process. Called before the database is closed, so that the next
     /// process sees no clean shutdown.
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         if let (Some(marker), Ok(files)) = (self.marker, read_files(self.path())) {
             LEFT.with_borrow_mut(|left| left.insert((self.image, marker), files));
         }
@@ -189,7 +189,7 @@ fn files_of_snapshot(directory: &Path) -> io::Result<Files> {
 }
 
 /// Returns the contents of a simulated file, or `None` if it does not exist.
-pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match os::file_system().open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,

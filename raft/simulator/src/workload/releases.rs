@@ -5,19 +5,24 @@
 //! maps to all state machine versions that the previous release supports, version 2 to the next state machine
 //! version, and version 3 to the rest.
 
-use std::{any::TypeId, cell::RefCell, collections::BTreeMap, ops::RangeInclusive, rc::Rc, time::Duration};
+use std::{
+    any::TypeId,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    ops::RangeInclusive,
+    rc::Rc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quorate::state::EncodingError;
 
-use super::{CONTEXT, WORKLOADS, get};
+use super::{all, get};
 use crate::{
+    commands::{LATEST, View},
+    context::{Context, local, names},
     os::Process,
     plan::{Action, Fault, Plan, Planned, Target},
-    servers::{
-        ledger::{LATEST, View},
-        names,
-    },
     typed::{AnyState, AnyTypedWorkload, Initial, IsChange, Release, UserRequest},
     violation::{BrokenGuarantee, Violation, ensure},
 };
@@ -27,13 +32,36 @@ const UPGRADE_TIME: Duration = Duration::from_millis(100);
 
 const COMPATIBILITY: &str = "compatibility of programs";
 
-thread_local! {
+/// What the checks of this module remember.
+#[derive(Default)]
+struct Releases {
+    /// The machines whose servers were last started with the previous release.
+    earlier_machines: BTreeSet<IpAddr>,
     /// How the watches of each group and release compare answers. Each watch sets its entry before it is sent.
-    static COMPARISONS: RefCell<BTreeMap<(usize, Release), IsChange>> = const { RefCell::new(BTreeMap::new()) };
+    comparisons: BTreeMap<(usize, Release), IsChange>,
+    /// The first reply to each command, and the name of the server that gave it. Keyed by the group and the digest of
+    /// all commands up to that one.
+    first_replies: BTreeMap<(usize, u64), (String, Bytes)>,
+}
+
+/// Records which release a server starts with on `machine`.
+pub(crate) fn on_start(machine: IpAddr, is_latest: bool) {
+    let releases = local::<Releases>();
+    let earlier = &mut releases.borrow_mut().earlier_machines;
+    if is_latest {
+        earlier.remove(&machine);
+    } else {
+        earlier.insert(machine);
+    }
+}
+
+/// Returns whether the server on `machine` was last started with the previous release.
+pub(crate) fn runs_earlier(machine: IpAddr) -> bool {
+    local::<Releases>().borrow().earlier_machines.contains(&machine)
 }
 
 /// Returns a group's workload for the given release.
-pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<Rc<dyn AnyTypedWorkload>> {
+fn workload_of(group: usize, release: Release) -> Option<Rc<dyn AnyTypedWorkload>> {
     match release {
         Release::Earlier => get(group)?.earlier(),
         Release::Latest => get(group),
@@ -41,7 +69,7 @@ pub(in crate::servers) fn workload_of(group: usize, release: Release) -> Option<
 }
 
 /// Returns the release whose state machine for `group` has the type `state`.
-pub(in crate::servers) fn release_of(group: usize, state: TypeId) -> Option<Release> {
+pub(crate) fn release_of(group: usize, state: TypeId) -> Option<Release> {
     let has_type =
         |release| workload_of(group, release).is_some_and(|workload| workload.state_type() == state);
     [Release::Latest, Release::Earlier].into_iter().find(|release| has_type(*release))
@@ -49,23 +77,18 @@ pub(in crate::servers) fn release_of(group: usize, state: TypeId) -> Option<Rele
 
 /// Records how a client of `release` compares answers. Only a watch knows that, because an answer type needs `PartialEq`
 /// for nothing else.
-pub(in crate::servers) fn register_watch(group: usize, release: Release, is_change: IsChange) {
-    COMPARISONS.with_borrow_mut(|comparisons| comparisons.insert((group, release), is_change));
+pub(crate) fn register_watch(group: usize, release: Release, is_change: IsChange) {
+    local::<Releases>().borrow_mut().comparisons.insert((group, release), is_change);
 }
 
 /// Returns whether a client of `release` sees no difference between two answers.
-pub(in crate::servers) fn is_same_answer(
-    group: usize,
-    release: Release,
-    seen: &Bytes,
-    answer: &Bytes,
-) -> bool {
-    let is_change = COMPARISONS.with_borrow(|comparisons| comparisons.get(&(group, release)).copied());
+pub(crate) fn is_same_answer(group: usize, release: Release, seen: &Bytes, answer: &Bytes) -> bool {
+    let is_change = local::<Releases>().borrow().comparisons.get(&(group, release)).copied();
     seen == answer || is_change.is_some_and(|is_change| !is_change(seen, answer))
 }
 
 /// Checks that the new release can decode a client's request.
-pub(in crate::servers) fn check_request(
+pub(crate) fn check_request(
     group: usize,
     release: Release,
     request: &UserRequest,
@@ -92,7 +115,7 @@ pub(in crate::servers) fn check_request(
 }
 
 /// Checks that a client can decode the reply or answer to its request.
-pub(in crate::servers) fn check_response(
+pub(crate) fn check_response(
     group: usize,
     release: Release,
     request: &UserRequest,
@@ -133,16 +156,13 @@ fn reason(error: &EncodingError) -> String {
 }
 
 /// Returns whether any workload is upgraded from a previous release.
-pub(in crate::servers) fn has_earlier() -> bool {
-    WORKLOADS.with_borrow(|all| all.iter().any(|workload| workload.earlier().is_some()))
+pub(crate) fn has_earlier() -> bool {
+    all().iter().any(|workload| workload.earlier().is_some())
 }
 
 /// Returns a group's initial state in the release that the current process runs.
-pub(super) fn initial_state(group: usize) -> Option<Initial> {
-    let host = Process::current().machine().host();
-    let is_earlier = CONTEXT.with_borrow(|context| {
-        context.as_ref().is_some_and(|context| context.lock().earlier_programs.contains(&host))
-    });
+pub(crate) fn initial_state(group: usize) -> Option<Initial> {
+    let is_earlier = runs_earlier(Process::current().machine().host());
     let workload = get(group)?;
     match workload.earlier() {
         Some(earlier) if is_earlier => Some(earlier.state()),
@@ -156,7 +176,7 @@ fn first_version(workload: &dyn AnyTypedWorkload) -> u32 {
 }
 
 /// Returns the versions of the user's state machine that are activated together with ledger version `of_ledger`.
-pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
+pub(crate) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
     let (first, latest) = match get(group) {
         Some(workload) => (first_version(&*workload), workload.version()),
         None => (1, 1),
@@ -169,7 +189,7 @@ pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
 }
 
 /// Returns the version of the ledger that a query needs.
-pub(in crate::servers) fn query_version(group: usize, query: &Bytes) -> u32 {
+pub(crate) fn query_version(group: usize, query: &Bytes) -> u32 {
     let Some(workload) = get(group) else { return 1 };
     let is_known = workload.earlier().is_none_or(|earlier| earlier.decode_query(query).is_ok());
     if is_known { 1 } else { 2 }
@@ -179,7 +199,7 @@ pub(in crate::servers) fn query_version(group: usize, query: &Bytes) -> u32 {
 ///
 /// # Errors
 /// Fails if the previous release cannot decode a command that is not gated on a new version.
-pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Result<u32, BrokenGuarantee> {
+pub(crate) fn needed_version(group: usize, command: &Bytes) -> Result<u32, BrokenGuarantee> {
     let Some(workload) = get(group) else { return Ok(1) };
     let upgrades_needed = workload.introduced_in(command).saturating_sub(first_version(&*workload));
     let needed = (upgrades_needed + 1).min(LATEST);
@@ -199,14 +219,14 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
 
 /// Returns whether the replicas' states can be compared. During a rolling upgrade they cannot, because the
 /// previous release may lack fields.
-pub(in crate::servers) fn is_comparable(view: &View) -> bool {
+pub(crate) fn is_comparable(view: &View) -> bool {
     view.upgrades > 0 || !has_earlier()
 }
 
 /// Checks that all replicas give the same reply to the last command in `view`. Comparing states is not enough,
 /// because replies can differ while the states are equal.
-pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
-    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+pub(crate) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
+    let Some(context) = Context::current() else { return };
     let advice = if has_earlier() {
         "the upgraded application must keep the old behavior until the new version is activated"
     } else {
@@ -215,8 +235,12 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
     let server = names::current_server();
     let Some(workload) = get(group) else { return };
     let own = || (server.clone(), reply.clone());
-    let (first_server, first) =
-        context.lock().first_replies.entry((group, view.digest)).or_insert_with(own).clone();
+    let (first_server, first) = local::<Releases>()
+        .borrow_mut()
+        .first_replies
+        .entry((group, view.digest))
+        .or_insert_with(own)
+        .clone();
     let is_equal = first == *reply || workload.reply_digest(&first) == workload.reply_digest(reply);
     let message = || {
         let first = workload.reply_text(&first);
@@ -233,7 +257,7 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
 /// Checks that the other release could load a snapshot of `state`. The previous release has to do so only until the new
 /// version is active.
 pub(super) fn check_snapshot(group: usize, view: &View, state: &dyn AnyState) {
-    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+    let Some(context) = Context::current() else { return };
     let (other, name) = match release_of(group, state.as_any().type_id()) {
         Some(Release::Earlier) => (Release::Latest, "new"),
         Some(Release::Latest) if view.upgrades == 0 => (Release::Earlier, "previous"),
@@ -278,9 +302,8 @@ pub(super) fn plan_rolling_upgrade(plan: &mut Plan) {
     }
 }
 
-/// Returns whether the servers start on the latest release, or `None` if there is no workload. They start on
-/// it if any state machine's version is above 1 and the plan contains no upgrades.
-pub(in crate::servers) fn starts_with_latest(plan: &Plan) -> Option<bool> {
-    let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
-    Some(version > 1 && !has_upgrades(plan))
+/// Returns whether the servers start on the latest release. They do if any state machine's version is above 1 and the
+/// plan contains no upgrades.
+pub(crate) fn starts_with_latest(plan: &Plan) -> bool {
+    all().iter().any(|workload| workload.version() > 1) && !has_upgrades(plan)
 }

@@ -12,10 +12,10 @@ use std::{
 use bytes::Bytes;
 use quorate::{node::typed::internals::SHARED_DATA, state::Digest};
 
-use super::comparison::first_difference;
+use super::{comparison::first_difference, input::Input};
 use crate::{
+    context::names,
     panics,
-    servers::names,
     typed::{AnyState, AnyTypedWorkload},
     violation::{BrokenGuarantee, Violation, ensure},
 };
@@ -26,67 +26,18 @@ const COMPLETE_SNAPSHOTS: &str = "completeness of snapshots";
 /// iteration orders, so a single replay could match by chance.
 const REPETITIONS: usize = 20;
 
-/// The input of one call into a user's state machine.
-#[derive(Clone, Copy)]
-pub(super) enum Input<'a> {
-    Command(&'a Bytes),
-    Query(&'a Bytes),
-    Time(Duration),
-    Version(u32),
-    Epoch(u64),
-}
-
-impl Input<'_> {
-    /// Passes this input to the state machine. Returns the reply to a command, or the answer to a query.
-    pub(super) fn give_to(self, state: &mut dyn AnyState) -> Option<Bytes> {
-        match self {
-            Self::Command(command) => return Some(state.apply(command)),
-            Self::Query(query) => return Some(state.query(query)),
-            Self::Time(passed) => state.advance_time(passed),
-            Self::Version(version) => state.begin_version(version),
-            Self::Epoch(epoch) => state.begin_epoch(epoch),
-        }
-        None
-    }
-
-    /// Formats the reply or the answer to this input.
-    pub(super) fn output_text(self, workload: &dyn AnyTypedWorkload, output: &Bytes) -> String {
-        match self {
-            Self::Query(_) => workload.answer_text(output),
-            _ => workload.reply_text(output),
-        }
-    }
-
-    fn output_digest(self, workload: &dyn AnyTypedWorkload, output: &Bytes) -> Option<Digest> {
-        match self {
-            Self::Query(_) => workload.answer_digest(output).ok(),
-            _ => workload.reply_digest(output).ok(),
-        }
-    }
-
-    pub(super) fn describe(self, workload: &dyn AnyTypedWorkload) -> String {
-        match self {
-            Self::Command(command) => format!("the command {}", workload.command_text(command)),
-            Self::Query(query) => format!("the query {}", workload.query_text(query)),
-            Self::Time(passed) => format!("`advance_time({passed:?})`"),
-            Self::Version(version) => format!("`begin_version({version})`"),
-            Self::Epoch(epoch) => format!("`begin_epoch({epoch})`"),
-        }
-    }
-}
-
 /// Checks that `state` still has the [full digest](AnyState::full_digest) that it had before a clone of it took a step.
 pub(super) fn check_unchanged(state: &dyn AnyState, earlier: Option<&Digest>) -> Result<(), BrokenGuarantee> {
     ensure(state.full_digest().as_ref() == earlier, "independence of clones", || SHARED_DATA.to_owned())
 }
 
 /// A step that a replica has taken.
-pub(super) struct TakenStep<'a> {
-    pub(super) workload: &'a dyn AnyTypedWorkload,
-    pub(super) before: &'a dyn AnyState,
-    pub(super) input: Input<'a>,
-    pub(super) after: &'a dyn AnyState,
-    pub(super) reply: Option<&'a Bytes>,
+pub(crate) struct TakenStep<'a> {
+    pub(crate) workload: &'a dyn AnyTypedWorkload,
+    pub(crate) before: &'a dyn AnyState,
+    pub(crate) input: Input<'a>,
+    pub(crate) after: &'a dyn AnyState,
+    pub(crate) reply: Option<&'a Bytes>,
 }
 
 /// A difference between a replica and its copy.
@@ -101,7 +52,7 @@ struct Disagreement {
 
 impl TakenStep<'_> {
     /// Checks that the step produces the same result when replayed on a state restored from a snapshot.
-    pub(super) fn check(&self) -> Result<(), BrokenGuarantee> {
+    pub(crate) fn check(&self) -> Result<(), BrokenGuarantee> {
         let Some(found) = self.repeat(|| self.before.restored()) else { return Ok(()) };
         let is_deterministic = (0..REPETITIONS).all(|_| {
             self.repeat(|| self.before.boxed_clone()).is_none()

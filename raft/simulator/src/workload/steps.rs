@@ -13,27 +13,27 @@ const CHANGES_MAX: usize = 8;
 
 /// The latest steps of a user's state machine. They are recorded only when tracing is enabled.
 #[derive(Default)]
-pub(in crate::servers) struct Steps {
-    latest: Option<Step>,
+pub(crate) struct Steps {
+    latest: Option<RecordedStep>,
     /// The latest command, as executed by the first replica to apply it.
-    latest_command: Option<Step>,
+    latest_command: Option<RecordedStep>,
 }
 
 /// One call into the user's state machine on one replica.
-pub(super) struct Step {
-    pub(super) at: Duration,
-    pub(super) server: String,
-    pub(super) input: String,
+pub(crate) struct RecordedStep {
+    pub(crate) at: Duration,
+    pub(crate) server: String,
+    pub(crate) input: String,
     /// Whether the input is a command that no replica has applied before.
     pub(super) is_new_command: bool,
     /// The encoded state before the call, or `None` for an on-disk state machine.
-    pub(super) before: Option<Bytes>,
+    pub(crate) before: Option<Bytes>,
     /// The reply as text and the encoded state after the call. `None` until the call returns.
-    pub(super) end: Option<(Option<String>, Option<Bytes>)>,
+    pub(crate) end: Option<(Option<String>, Option<Bytes>)>,
 }
 
 impl Steps {
-    pub(super) fn begin(&mut self, step: Step) {
+    pub(crate) fn begin(&mut self, step: RecordedStep) {
         let earlier = self.latest.replace(step);
         if let Some(earlier) = earlier
             && earlier.is_new_command
@@ -42,14 +42,14 @@ impl Steps {
         }
     }
 
-    pub(super) fn end(&mut self, reply: Option<String>, after: Option<Bytes>) {
+    pub(crate) fn end(&mut self, reply: Option<String>, after: Option<Bytes>) {
         if let Some(step) = &mut self.latest {
             step.end = Some((reply, after));
         }
     }
 
     /// Returns the step that caused a violation, or the last command if no step did.
-    pub(in crate::servers) fn explain(self, violation: &Violation) -> Option<StateStep> {
+    pub(crate) fn explain(self, violation: &Violation) -> Option<StateStep> {
         // The latest step failed if it never returned, or if the violation has its timestamp. Timestamps are
         // unique to a scheduler time slice.
         let has_failed =

@@ -3,35 +3,50 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{
+use quorate_simulator::{
+    context::local,
     os::heap,
-    servers::{api::AnyServer, shared::Context},
+    servers::program::Program,
     violation::{BrokenGuarantee, ensure},
 };
 
 /// The metrics scrape interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The counters of each host's current server process.
+#[derive(Default)]
+struct Scrapes {
+    by_host: BTreeMap<usize, Counters>,
+}
+
 /// The counters that one server process has exported.
 #[derive(Default)]
-pub(in crate::servers) struct Counters {
+struct Counters {
     due: Duration,
     /// The latest value of each series, including series that are no longer exported.
     values: BTreeMap<String, f64>,
 }
 
-impl Counters {
-    /// Scrapes the server's metrics once per [`INTERVAL`], and compares them with the previous values.
-    pub(in crate::servers) fn check(&mut self, context: &Context, server: &dyn AnyServer) {
-        if context.now() < self.due {
-            return;
-        }
-        self.due = context.now() + INTERVAL;
-        let page = server.render_metrics();
-        let checked = heap::uncounted(|| self.compare(&page));
-        context.report(0, checked);
-    }
+/// Forgets the counters of the host's previous process.
+pub(crate) fn reset(host: usize) {
+    heap::uncounted(|| local::<Scrapes>().borrow_mut().by_host.remove(&host));
+}
 
+/// Scrapes the server's metrics once per [`INTERVAL`], and compares them with the previous values.
+pub(crate) fn check(Program { context, server, host, .. }: &Program) {
+    if with_counters(*host, |counters| context.now() < counters.due) {
+        return;
+    }
+    with_counters(*host, |counters| counters.due = context.now() + INTERVAL);
+    let page = server.render_metrics();
+    context.report(0, with_counters(*host, |counters| counters.compare(&page)));
+}
+
+fn with_counters<T>(host: usize, access: impl FnOnce(&mut Counters) -> T) -> T {
+    heap::uncounted(|| access(local::<Scrapes>().borrow_mut().by_host.entry(host).or_default()))
+}
+
+impl Counters {
     fn compare(&mut self, page: &str) -> Result<(), BrokenGuarantee> {
         let mut is_counter = false;
         for line in page.lines() {

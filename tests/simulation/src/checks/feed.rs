@@ -5,18 +5,13 @@
 
 use std::time::Duration;
 
-use quorate::{CallError, Change, FeedError, LogIndex, state::State};
-
-use crate::{
-    Random,
-    counts::Count,
+use quorate::{CallError, Change, LogIndex};
+use quorate_simulator::{
+    Count, Random,
+    commands::{Command, Known, View},
+    context::Context,
     os,
-    servers::{
-        api::Handle,
-        ledger::{Command, Contents, Known, LATEST, Ledger, View},
-        shared::Context,
-        workload,
-    },
+    servers::handle::{Feed, Handle, LedgerChange, NextChange, Summary},
     violation::{BrokenGuarantee, ensure},
 };
 
@@ -26,13 +21,8 @@ const COMPLETE_FEED: &str = "completeness of the change feed";
 const LIFETIME_MIN: Duration = Duration::from_millis(200);
 const LIFETIME_MAX: Duration = Duration::from_secs(5);
 
-type LedgerChange = Change<Ledger<LATEST>>;
-
-/// A feed of any kind of ledger: [`quorate::Feed::next_timeout`].
-type NextChange = dyn FnMut(Duration) -> Result<Option<LedgerChange>, FeedError> + Send;
-
 /// A feed, and what its subscriber knows about the state.
-pub(in crate::servers) struct Subscription {
+struct Subscription {
     next: Box<NextChange>,
     /// `None` after a gap.
     mirror: Option<Summary>,
@@ -42,27 +32,14 @@ pub(in crate::servers) struct Subscription {
     position: u64,
 }
 
-/// The part of a ledger that determines the digests in its replies.
-pub(in crate::servers) struct Summary {
-    seed: u64,
-    view: View,
-    clock: Duration,
-}
-
-impl Summary {
-    pub(in crate::servers) fn of(contents: &Contents) -> Self {
-        Self { seed: contents.seed, view: contents.view.clone(), clock: contents.clock }
-    }
-}
-
 /// Returns whether the server on `host` has subscribers. Half of them do, so that both cases are simulated.
-pub(in crate::servers) fn has_subscribers(context: &Context, host: usize) -> bool {
+pub(crate) fn has_subscribers(context: &Context, host: usize) -> bool {
     let is_chosen = Random::new(context.plan.seed, &format!("feeds on {host}")).per_mille(500);
-    is_chosen && context.plan.load.is_none() && !workload::exists()
+    is_chosen && context.plan.load.is_none()
 }
 
 /// Follows the feed of a group until the group is removed.
-pub(in crate::servers) fn run(context: &Context, host: usize, group: usize, handle: &dyn Handle) {
+pub(crate) fn run(context: &Context, host: usize, group: usize, handle: &dyn Handle) {
     let mut random =
         Random::new(context.plan.seed, &format!("feed {host} of {group} at {:?}", context.now()));
     let mut current: Option<Subscription> = None;
@@ -71,7 +48,8 @@ pub(in crate::servers) fn run(context: &Context, host: usize, group: usize, hand
         let is_idle = context.lock().is_idle;
         if !is_idle {
             match handle.subscribe() {
-                Ok(new) => {
+                Ok(feed) => {
+                    let new = Subscription::new(feed);
                     let position = new.position;
                     if let Some(mut old) = current.replace(new) {
                         context.report(group, old.check_has_reached(context, position));
@@ -90,16 +68,8 @@ pub(in crate::servers) fn run(context: &Context, host: usize, group: usize, hand
 }
 
 impl Subscription {
-    pub(in crate::servers) fn new<S: State<Command: Into<Command>, Reply = View>>(
-        start: Summary,
-        mut feed: quorate::Feed<S>,
-    ) -> Self {
-        Self {
-            next: Box::new(move |timeout| Ok(feed.next_timeout(timeout)?.map(erase))),
-            position: start.view.position,
-            mirror: Some(start),
-            last: (LogIndex::ZERO, false),
-        }
+    fn new(Feed { start, next }: Feed) -> Self {
+        Self { next, position: start.view.position, mirror: Some(start), last: (LogIndex::ZERO, false) }
     }
 
     /// Checks the changes that arrive before `end`, and those that are already buffered.
@@ -185,17 +155,5 @@ impl Subscription {
                 essence(reply)
             )
         })
-    }
-}
-
-fn erase<S: State<Command: Into<Command>, Reply = View>>(change: Change<S>) -> LedgerChange {
-    match change {
-        Change::Applied { index, command, reply } => {
-            Change::Applied { index, command: Known(command.into()), reply }
-        }
-        Change::TimeAdvanced { index, passed } => Change::TimeAdvanced { index, passed },
-        Change::VersionBegan { index, version } => Change::VersionBegan { index, version },
-        Change::EpochBegan { index, epoch } => Change::EpochBegan { index, epoch },
-        _ => Change::Gap,
     }
 }

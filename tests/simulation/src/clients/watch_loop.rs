@@ -4,14 +4,16 @@
 //! not expose unchanged answers, so the check infers that one arrived if replicas have evaluated the watch
 //! and the same handle has then completed several consecutive queries.
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
 use quorate::{CallError, Consistency, node::RejectionReason};
-
-use super::{Caller, Client, POLL, waiting::wait_while};
-use crate::{
+use quorate_simulator::{
+    clients::{Client, POLL, caller::Caller, waiting::wait_while},
+    commands::Query,
+    context::local,
+    ledger::load::Evaluations,
     os,
-    servers::{api::Request, ledger::Query},
+    servers::handle::Request,
     violation::BrokenGuarantee,
 };
 
@@ -28,21 +30,8 @@ const QUERIES_IN_A_ROW: u32 = 10;
 /// as a query, and is resent once the client has received the unchanged answer.
 const EVALUATIONS_MIN: u32 = 2;
 
-thread_local! {
-    /// The id of the watch in progress. All simulated threads share one OS thread.
-    static CURRENT_WATCH: Cell<Option<u64>> = const { Cell::new(None) };
-    static EVALUATIONS: Cell<u32> = const { Cell::new(0) };
-}
-
-/// Records that a replica has evaluated the watch with this id.
-pub(in crate::servers) fn record_evaluation(watch: u64) {
-    if CURRENT_WATCH.get() == Some(watch) {
-        EVALUATIONS.set(EVALUATIONS.get() + 1);
-    }
-}
-
 /// Repeatedly watches a query whose answer never changes. Pauses while clients must be idle.
-pub(super) fn run(mut client: Client) {
+pub(crate) fn run(mut client: Client) {
     let requests_max = client.context.plan.clients.requests;
     loop {
         client.wait_for_turn(|shared| shared.cluster.is_some() && shared.requests < requests_max);
@@ -55,8 +44,8 @@ pub(super) fn run(mut client: Client) {
 
 fn check_watch(client: &mut Client, caller: &Caller) {
     let id = client.random.number();
-    CURRENT_WATCH.set(Some(id));
-    EVALUATIONS.set(0);
+    let evaluations = local();
+    evaluations.replace(Evaluations { watch: Some(id), count: 0 });
     let request = Request::WatchQuery(Consistency::Linearizable, Query::Constant(id));
     let Ok(mut watch) = caller.handle.begin(request) else { return };
     let mut successes = 0;
@@ -64,7 +53,7 @@ fn check_watch(client: &mut Client, caller: &Caller) {
         if client.is_suspended() {
             return false;
         }
-        if EVALUATIONS.get() >= EVALUATIONS_MIN && successes < QUERIES_IN_A_ROW {
+        if evaluations.borrow().count >= EVALUATIONS_MIN && successes < QUERIES_IN_A_ROW {
             let query = Request::Query(Consistency::Linearizable, Query::Get);
             match caller.handle.send(query, QUERY_TIMEOUT) {
                 Ok(_) => successes += 1,

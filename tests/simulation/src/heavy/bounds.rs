@@ -7,13 +7,13 @@ use quorate::{
     admin::{ServerStatus, Severity},
     consensus::{LogIndex, Term},
 };
-
-use super::{Cluster, Host};
-use crate::{
+use quorate_simulator::{
+    context::names,
     plan::SlowPart,
-    servers::names,
     violation::{BrokenGuarantee, ensure},
 };
+
+use super::{Cluster, Host};
 
 type Checked = Result<(), BrokenGuarantee>;
 
@@ -33,7 +33,7 @@ fn lag_max(cluster: &Cluster) -> Duration {
     15 * (nodes.tick * nodes.election_ticks).max(Duration::from_secs(1))
 }
 
-pub(super) struct Bounds {
+pub(crate) struct Bounds {
     cluster: Cluster,
     /// The samples taken within the last [`lag_max`], oldest first.
     samples: VecDeque<Sample>,
@@ -50,11 +50,11 @@ struct Sample {
 }
 
 impl Bounds {
-    pub(super) fn new(cluster: &Cluster) -> Self {
+    pub(crate) fn new(cluster: &Cluster) -> Self {
         Self { cluster: cluster.clone(), samples: VecDeque::new(), stopped_at: Duration::ZERO }
     }
 
-    pub(super) fn check(&mut self) -> Checked {
+    pub(crate) fn check(&mut self) -> Checked {
         let cluster = self.cluster.clone();
         let hosts = cluster.hosts.lock();
         self.check_elections(&hosts)?;

@@ -7,27 +7,28 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quorate::GroupId;
-
-use self::bounds::Bounds;
-use super::{
-    Abort, Step,
-    api::{self, Bootstrap, DIRECTORY, Handle, Request, ServerOptions},
+use quorate_simulator::{
+    Count, Random, Violation,
+    commands::{Blob, Command},
+    context::{
+        Abort, Context, Step, execute_counted, group_name, local,
+        names::{self, ip},
+        require,
+    },
     history::check_rules,
-    hosts::ip,
-    ledger::Command,
-    load::Blob,
-    network::CLIENTS,
-    shared::{Context, group_name},
-};
-use crate::{
-    Random,
-    checker::Observer,
-    counts::Count,
+    ledger::load::Delays,
     os::{self, Link, Machine, Process, Task},
     plan::{Action, ClientRoute, Fault, Load, SlowPart, Target},
-    servers::names,
-    violation::Violation,
+    servers::{
+        api::{self, Bootstrap, DIRECTORY, ServerOptions},
+        handle::{Handle, Request, remote_group},
+        network::CLIENTS,
+        observer::Observer,
+    },
 };
+
+use self::bounds::Bounds;
+use crate::application::start_server;
 
 /// The interval at which servers publish their status and the bounds are checked.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -57,7 +58,7 @@ struct Cluster {
 }
 
 /// Executes the plan.
-pub(super) fn run(context: &Context, load: Load) -> Step {
+pub(crate) fn run(context: &Context, load: Load) -> Step {
     let plan = &context.plan;
     let cluster = Cluster::new(context, load);
     let mut bounds = Bounds::new(&cluster);
@@ -68,7 +69,7 @@ pub(super) fn run(context: &Context, load: Load) -> Step {
         while context.now() < begin + planned.at {
             cluster.tick(&mut bounds)?;
         }
-        super::execute_counted(context, number, planned, || cluster.restart(&planned.action, number))?;
+        execute_counted(context, number, planned, || cluster.restart(&planned.action, number))?;
     }
     cluster.await_health(&mut bounds, &clients)
 }
@@ -107,20 +108,19 @@ impl Cluster {
             SlowPart::Read => slow.set_read_time(load.slow_time),
             SlowPart::Sync => slow.set_sync_time(load.slow_time / 2, load.slow_time),
             SlowPart::Stall => {
-                let context = context.clone();
                 let host = slow.host();
                 os::spawn("stall", move || {
                     for time in [load.slow_time, Duration::from_millis(5)] {
                         os::sleep(Duration::from_secs(5));
-                        context.lock().apply_times.insert(host, time);
+                        local::<Delays>().borrow_mut().apply.insert(host, time);
                     }
                 });
             }
             SlowPart::Apply => {
-                context.lock().apply_times.insert(slow.host(), load.slow_time);
+                local::<Delays>().borrow_mut().apply.insert(slow.host(), load.slow_time);
             }
             SlowPart::Restore => {
-                context.lock().restore_times.insert(slow.host(), load.slow_time);
+                local::<Delays>().borrow_mut().restore.insert(slow.host(), load.slow_time);
             }
         }
         Self { context: context.clone(), load, hosts: Arc::new(Mutex::new(hosts)) }
@@ -186,7 +186,7 @@ impl Cluster {
         };
         let mut hosts = self.hosts.lock();
         let is_complete = hosts.iter().all(|host| host.process.is_some() && host.downtime.is_none());
-        super::require(is_complete, "another server is down")?;
+        require(is_complete, "another server is down")?;
         let (leader, _) = self.context.lock().checker.leader(GroupId::MAIN).unwrap_or_default();
         let position = match target {
             Target::Machine(machine) => usize::try_from(machine.saturating_sub(1)).unwrap_or_default(),
@@ -209,8 +209,7 @@ impl Cluster {
             is_latest: true,
             has_later_state: false,
         };
-        let logger = context.logger();
-        let server: Arc<_> = api::start_server(context, (at, DIRECTORY), &options, logger)?.into();
+        let server: Arc<_> = start_server(context, (at, DIRECTORY), &options)?.into();
         let mut starts = Vec::new();
         for group in 1..=context.plan.groups.len() {
             let server: Arc<dyn api::AnyServer> = Arc::clone(&server);
@@ -268,7 +267,7 @@ impl Cluster {
                 let plan = &cluster.context.plan;
                 let group = number % (plan.groups.len() + 1);
                 let client = api::connect(plan, &cluster.addresses(), None, plan.clients.timeout);
-                cluster.send_commands(group, &*api::remote_group(&client, group_name(group)), end);
+                cluster.send_commands(group, &*remote_group(&client, group_name(group)), end);
             })
         };
         (0..self.context.plan.clients.count).map(start).collect()

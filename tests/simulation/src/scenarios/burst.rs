@@ -2,7 +2,7 @@
 //!
 //! Without a fault, the log entries that are rejected as out of order must stay within [a bound](waste_max), and a
 //! backup must succeed. With a fault, the client gives up on its commands and then reads, and the
-//! [history](crate::servers::history) checks that none takes effect after the read.
+//! [history](quorate_simulator::history) checks that none takes effect after the read.
 
 use std::{
     collections::VecDeque,
@@ -12,25 +12,23 @@ use std::{
 };
 
 use quorate::{CallError, Consistency, GroupId, admin::AdminError, internals::sessions::SessionOptions};
-
-use super::inject;
-use crate::{
-    counts::Count,
+use quorate_simulator::{
+    Count,
+    checks::leaders::await_preferred_leaders,
+    clients::{
+        caller::{Caller, Outstanding},
+        probes::ProbeKind,
+    },
+    cluster::{
+        ServerCluster,
+        progress::{PROGRESS, backlog_time},
+    },
+    commands::{Command, Query, View},
+    context::Step,
     os,
     plan::{Burst, Fault, NetworkConditions, Plan, Target},
-    servers::{
-        Step,
-        api::Request,
-        checks::liveness::{PROGRESS, await_preferred_leaders, backlog_time},
-        clients::{Caller, Outstanding},
-        cluster::ServerCluster,
-        hosts::RESTART_AFTER,
-        injector::UNTIL_ENDED,
-        ledger::{Command, Query, View},
-        require,
-        shared::ProbeKind,
-        workload,
-    },
+    scenarios::faults::inject,
+    servers::{handle::Request, hosts::RESTART_AFTER, injector::UNTIL_ENDED},
 };
 
 const COST: &str = "bounded cost of commands";
@@ -68,7 +66,6 @@ struct Signals {
 }
 
 pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
-    require(!workload::exists(), "user workloads do not support it")?;
     prepare(cluster, burst.upgrades)?;
     let signals = Arc::new(Signals::default());
     let own = Arc::clone(&signals);
@@ -102,7 +99,7 @@ pub(super) fn burst(cluster: &mut ServerCluster, burst: Burst) -> Step {
     if let Some(process) = remote {
         process.kill();
     }
-    cluster.hosts.end_network_faults();
+    cluster.hosts.end_faults();
     let has_same_leader = cluster.context.lock().checker.leader(GroupId::MAIN) == leader;
     if burst.fault.is_none() && has_same_leader {
         let count = signals.sent.get().copied().unwrap_or_default();
@@ -133,7 +130,7 @@ fn back_up(cluster: &mut ServerCluster) -> Step<Result<(), AdminError>> {
         .operators
         .start_admin(&cluster.hosts, |admin| admin.backup_to(io::sink()).wait(Duration::MAX));
     let result = cluster.await_admin(task, "a backup beside a burst")?;
-    cluster.hosts.end_network_faults();
+    cluster.hosts.end_faults();
     set_latency(cluster, LATENCY);
     Ok(result)
 }

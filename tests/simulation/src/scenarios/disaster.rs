@@ -2,64 +2,44 @@
 //! backup, following the recovery guide.
 
 use std::{
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use quorate::{
-    GroupId, log as storage,
-    log::{FileSystem as _, GroupReport, OpenMode},
+    GroupId,
+    log::{self as storage, GroupReport},
     recovery::{GroupPlan, RecoveryError, RecoveryPlan},
 };
-
-use super::{
-    directories::{after_power_failure, corrupt},
-    outage::complete_operations,
-};
-use crate::{
-    checker::Checker,
-    counts::Count,
+use quorate_simulator::{
+    Count,
+    clients::caller::Caller,
+    cluster::ServerCluster,
+    commands::Command,
+    context::{Abort, Context, Step, names, require},
     disk::SimulatedFileSystem,
+    history::History,
     os,
     plan::{AdminOp, PowerLoss, Target, Via},
+    scenarios::{
+        directories::{after_power_failure, corrupt},
+        outage::complete_operations,
+        restore::{OldServer, RECOVERY, choose_backup, continue_on, restore, run_tool, stop_all, write},
+    },
     servers::{
-        Abort, Step,
         api::{self, Bootstrap, DIRECTORY},
-        clients::Caller,
-        cluster::ServerCluster,
-        history::History,
-        hosts::{Directory, Host, Hosts, RESTART_AFTER},
-        ledger::Command,
-        names, require,
-        shared::Context,
-        workload,
+        handle::Request,
+        hosts::{Directory, Host, Hosts},
     },
 };
 
-const RECOVERY: &str = "disaster recovery";
-
-/// The path of a backup on the machine on which it is restored.
-const BACKUP: &str = "/backup";
+use crate::application::start_server;
 
 /// The data directory for a server of the previous cluster that restarts after the recovery.
 const OLD: &str = "/earlier";
 
-/// How long servers of the previous cluster run before the new cluster starts, in runs where they restart
-/// first.
-const HEAD_START: Duration = Duration::from_secs(2);
-
 /// The maximum time to wait for a new leader after isolating the old one.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-
-/// A backup that completed successfully.
-#[derive(Clone)]
-pub(in crate::servers) struct Backup {
-    pub(in crate::servers) file: Vec<u8>,
-    pub(in crate::servers) began: Duration,
-    /// Each group's client history when the backup started.
-    pub(in crate::servers) histories: Vec<History>,
-}
 
 /// The host index and the disk of a stopped server.
 type OldDisk = (usize, SimulatedFileSystem);
@@ -114,8 +94,9 @@ pub(super) fn lose_disks(
     let of_intact = histories_of(&intact);
     let of_none = histories_of(&[]);
     let first = cluster.hosts.resolve(0, target)?;
-    let mut disks = stop_all(cluster, &survivors);
-    let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
+    stop_all(cluster);
+    let mut disks: Vec<_> = survivors.iter().map(|at| old_disk(&cluster.hosts, *at)).collect();
+    let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().map(old_server).collect();
     if let Some((at, choice)) = hit
         && let Some((_, disk)) = disks.iter_mut().find(|(other, _)| *other == at)
         && let Ok((copy, corruption)) = corrupt(disk, choice)
@@ -165,36 +146,23 @@ pub(super) fn depose_leader(cluster: &mut ServerCluster) -> Step<Option<u64>> {
     Ok(Some(old as u64 + 1))
 }
 
-/// Stops all servers, and restores a backup.
-pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Step {
-    cluster.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
-    let backup = cluster
-        .random
-        .pick(&cluster.operators.backups)
-        .cloned()
-        .ok_or(Abort::Skipped("there is no backup"))?;
+/// Stops all servers, and restores a backup. Some of the old servers return.
+pub(super) fn restore_beside_old_servers(cluster: &mut ServerCluster, target: Target) -> Step {
+    let backup = choose_backup(cluster)?;
     let first = cluster.hosts.resolve(0, target)?;
     let mut members = cluster.hosts.wanted();
     members.retain(|at| cluster.hosts[*at].is_established);
-    let mut old = stop_all(cluster, &members);
-    if workload::exists() {
-        // A user's checks may assume that the operators have stopped the old servers for good.
-        old.clear();
-        cluster.clients.start();
-        cluster.context.lock().cluster = None;
-        workload::on_restore(backup.began);
-    }
-    let disk = SimulatedFileSystem::new(cluster.random.number());
-    write(&disk, Path::new(BACKUP), &backup.file)
-        .map_err(|error| cluster.context.violate(0, RECOVERY, error.to_string()))?;
-    let restored = run_tool(&mut cluster.hosts, first, disk, || {
-        let restored =
-            quorate::recovery::Backup::open(BACKUP).and_then(|backup| backup.restore(DIRECTORY, |_| ()));
-        restored.map(drop).map_err(|error| error.to_string())
-    });
-    restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
-    cluster.context.count(Count::BackupsRestored);
-    continue_on(cluster, first, backup.histories, old)
+    stop_all(cluster);
+    let old = members.into_iter().map(|at| old_server(old_disk(&cluster.hosts, at))).collect();
+    restore(cluster, first, backup, old)
+}
+
+fn old_disk(hosts: &Hosts, at: usize) -> OldDisk {
+    (at, after_power_failure(&hosts[at].machine.disk(), 0))
+}
+
+fn old_server((host, disk): OldDisk) -> OldServer {
+    OldServer { host, start: Box::new(move |cluster, least| bring_back(cluster, host, &disk, least)) }
 }
 
 /// Tests a backup while the cluster keeps running: stops one server, and runs a cluster that is restored from the
@@ -261,17 +229,6 @@ fn surviving_history(hosts: &Hosts, group: usize, intact: &[usize]) -> History {
     state.history.truncated(durable.max().unwrap_or_default())
 }
 
-/// Cuts the power of all server machines, and returns the disks of the `kept` hosts.
-fn stop_all(cluster: &mut ServerCluster, kept: &[usize]) -> Vec<OldDisk> {
-    cluster.hosts.end_network_faults();
-    cluster.operators.abandon(|_| true);
-    cluster.hosts.disturb();
-    for at in 0..cluster.hosts.len() {
-        cluster.hosts.crash(at, PowerLoss::Whole, Duration::ZERO);
-    }
-    kept.iter().map(|at| (*at, after_power_failure(&cluster.hosts[*at].machine.disk(), 0))).collect()
-}
-
 /// Copies the surviving data directories to a new disk on host `first`, and runs the recovery there.
 fn recover(
     cluster: &mut ServerCluster,
@@ -292,88 +249,6 @@ fn recover(
     }
     let context = cluster.context.clone();
     run_tool(&mut cluster.hosts, first, new, move || run_recovery(&context, &places))
-}
-
-/// Runs an operator's tool on host `at` with this disk. Cuts the power afterwards, to check that the tool's
-/// output is durable.
-fn run_tool<T: Send + 'static>(
-    hosts: &mut Hosts,
-    at: usize,
-    disk: SimulatedFileSystem,
-    tool: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    hosts.replace_disk(at, disk, Directory::New, Duration::ZERO);
-    let result = hosts[at].machine.start_process("tool").spawn("main", tool).join();
-    hosts.crash(at, PowerLoss::Whole, Duration::ZERO);
-    result.unwrap_or_else(|| Err("the program was killed".to_owned()))
-}
-
-/// Starts the first server of the new cluster and has the other servers join it. Some of them may first be
-/// restarted by mistake with their `old` disks.
-fn continue_on(
-    cluster: &mut ServerCluster,
-    first: usize,
-    histories: Vec<History>,
-    mut old: Vec<OldDisk>,
-) -> Step {
-    let earlier = cluster.context.lock().cluster;
-    let address = cluster.hosts[first].address();
-    cluster.hosts.begin_cluster();
-    cluster.context.lock().checker = Checker::default();
-    cluster.hosts.lost_data_at = None;
-    cluster.hosts.network.is_unreliable = true;
-    cluster.hosts[first].options.is_learner = false;
-    {
-        let mut shared = cluster.context.lock();
-        shared.predecessors.extend(earlier);
-        for (state, history) in shared.groups.iter_mut().zip(histories) {
-            state.history = history;
-        }
-    }
-    for at in 0..cluster.hosts.len() {
-        if at != first {
-            let delay = cluster.random.duration(Duration::ZERO, 6 * RESTART_AFTER);
-            cluster.hosts.empty(at, delay);
-        }
-        let host = &mut cluster.hosts[at];
-        host.was_member = at == first;
-        host.copy = None;
-        host.downtime = None;
-        host.options.bootstrap = Bootstrap::Join(vec![address.clone()]);
-        host.options.takes_over = false;
-    }
-    old.retain(|(at, _)| *at != first);
-    let is_early = cluster.random.per_mille(500);
-    if is_early {
-        // The old servers restart before the new cluster does, so clients reconnect to the old cluster first.
-        let chance = if cluster.random.per_mille(500) { 1_000 } else { 500 };
-        for (at, disk) in old.drain(..) {
-            if cluster.random.per_mille(chance) {
-                bring_back(cluster, at, &disk, 2 * HEAD_START);
-            }
-        }
-        cluster.hosts[first].start_at = Some(cluster.now() + HEAD_START);
-    }
-    cluster.expect(|cluster| {
-        cluster.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
-    })?;
-    let is_known = {
-        let shared = cluster.context.lock();
-        shared.cluster.is_some_and(|id| shared.predecessors.contains(&id))
-    };
-    if is_known {
-        return Err(cluster.context.violate(
-            0,
-            RECOVERY,
-            "the new cluster reuses a previous cluster's ID".to_owned(),
-        ));
-    }
-    for (at, disk) in old {
-        if cluster.hosts[at].running.is_none() && cluster.random.per_mille(400) {
-            bring_back(cluster, at, &disk, Duration::from_secs(1));
-        }
-    }
-    cluster.run_for(if is_early { HEAD_START } else { Duration::ZERO })
 }
 
 /// Runs a server of the previous cluster from a separate data directory, for a random duration between
@@ -453,8 +328,7 @@ fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
 /// Runs a server of a predecessor or successor of the current cluster, and sends commands to its named groups. The
 /// current cluster must not apply these commands. `place` is the host index and the data directory.
 fn run_other_cluster(context: &Context, place: (usize, &str), options: &api::ServerOptions) {
-    let logger = context.logger();
-    let Ok(server) = api::start_server(context, place, options, logger) else { return };
+    let Ok(server) = start_server(context, place, options) else { return };
     let groups = 1..=context.plan.groups.len();
     let handles: Vec<_> =
         groups.filter_map(|group| Some((group, server.start_group(group, &[]).ok()?))).collect();
@@ -462,13 +336,8 @@ fn run_other_cluster(context: &Context, place: (usize, &str), options: &api::Ser
         for (group, handle) in &handles {
             let number = context.next_number();
             context.lock().groups[*group].history.rejected.insert(number);
-            let _any = handle.send(api::Request::Call(Command::Append(number)), Duration::from_secs(1));
+            let _any = handle.send(Request::Call(Command::Append(number)), Duration::from_secs(1));
         }
         os::sleep(Duration::from_millis(500));
     }
-}
-
-fn write(disk: &SimulatedFileSystem, path: &Path, contents: &[u8]) -> io::Result<()> {
-    disk.create_directories(path.parent().unwrap_or(Path::new("/")))?;
-    disk.open(path, OpenMode::CreateNew)?.write_all_at(contents, 0)
 }

@@ -4,40 +4,26 @@
 //! A fixed application can apply such a command. The resulting state change is not visible in any reply, so
 //! the history stays linearizable even if the only server that applied the command is lost.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    panic::resume_unwind,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate::{
     admin::{AdminError, FailureCause},
     node::Failure,
 };
-
-use super::{AdminTask, Operators};
-use crate::{
-    Random,
-    counts::Count,
-    os::{self, Process},
+use quorate_simulator::{
+    Count, Random,
+    clients::machines::{Clients, OneShot},
+    cluster::Operator,
+    commands::Command,
+    context::{Context, Step, TICK, local, name_of, names},
+    ledger::bugs::{MESSAGE, Poisons, with_planted},
+    operators::{AdminTask, Operators},
+    os,
     plan::{Bug, PowerLoss, Target},
-    servers::{
-        Step, TICK,
-        clients::{Clients, OneShot},
-        hosts::Hosts,
-        ledger::Command,
-        names,
-        program::STATUS_INTERVAL,
-        shared::{Context, name_of},
-    },
+    servers::{hosts::Hosts, program::STATUS_INTERVAL},
 };
 
 const FINALITY: &str = "finality of a skip";
-
-/// The panic message of a planted bug.
-const MESSAGE: &str = "a planted bug";
 
 /// How long a server that applied the command stays down. The skip cannot succeed during this time.
 const DOWNTIME: Duration = Duration::from_secs(15);
@@ -49,27 +35,6 @@ const LATE: Duration = Duration::from_secs(10);
 /// the skip.
 const FAILED_SKIPS_MAX: u32 = 5;
 
-thread_local! {
-    /// The commands with a planted bug, keyed by command number. All simulated threads share one OS thread.
-    static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
-}
-
-/// The status of one planted command.
-#[derive(Default)]
-struct Planted {
-    /// The machines that run the fixed application, which can apply the command.
-    corrected: BTreeSet<IpAddr>,
-    /// The machines that have applied the command.
-    applied: BTreeSet<IpAddr>,
-    /// Whether the bug triggers in the state machine's timer instead of in the command itself.
-    is_timer: bool,
-    /// Whether a skip of the command reported success.
-    is_skipped: bool,
-    /// Whether the membership may have changed since the command was planted. If so, a replica that applied
-    /// the command may have left before the skip.
-    has_new_members: bool,
-}
-
 /// A power failure that interrupts a skip. The server restarts with the fixed application.
 struct ScheduledCrash {
     due: Duration,
@@ -79,44 +44,13 @@ struct ScheduledCrash {
     downtime: Duration,
 }
 
-/// Panics or aborts after the command has modified the state, unless this machine runs the fixed application.
-pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
-    let process = Process::current();
-    let (host, is_alive) = (process.machine().host(), process.is_alive());
-    let is_corrected = with(number, |planted| {
-        let is_corrected = planted.corrected.contains(&host);
-        if is_corrected && is_alive {
-            planted.applied.insert(host);
-        }
-        is_corrected
-    });
-    if !is_corrected {
-        if bug == Bug::Abort {
-            process.kill();
-        }
-        fail();
-    }
-}
-
-/// Panics in the state machine's timer, unless this machine runs the fixed application.
-pub(in crate::servers) fn fail_in_timer(number: u64) {
-    if !with(number, |planted| planted.corrected.contains(&Process::current().machine().host())) {
-        fail();
-    }
-}
-
-/// Panics without invoking the panic hook, so that the simulator does not report the panic.
-fn fail() {
-    resume_unwind(Box::new(MESSAGE));
-}
-
 /// Returns whether a planted bug explains this failure.
-pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
+pub(crate) fn is_planted(failure: &Failure) -> bool {
     // These causes are temporary. When a failed batch is retried, the actual cause is reported.
     let is_temporary = matches!(failure.cause, FailureCause::Promise | FailureCause::BatchCommit);
     failure.message == MESSAGE
         || (failure.cause == FailureCause::Abort && number_in(failure).is_some())
-        || (is_temporary && PLANTED.with_borrow(|planted| !planted.is_empty()))
+        || (is_temporary && !local::<Poisons>().borrow().by_number.is_empty())
 }
 
 /// Returns the number of the planted command that caused a failure, if any.
@@ -127,13 +61,8 @@ fn number_in(failure: &Failure) -> Option<u64> {
     Some(number)
 }
 
-/// Runs `change` on the status of a planted command, creating the status if necessary.
-fn with<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T {
-    PLANTED.with_borrow_mut(|planted| change(planted.entry(number).or_default()))
-}
-
 /// The operator who handles failures, one at a time.
-pub(in crate::servers) struct FailureOperator {
+pub(crate) struct FailureOperator {
     context: Context,
     random: Random,
     /// The clients that send the planted commands.
@@ -156,9 +85,7 @@ pub(in crate::servers) struct FailureOperator {
 }
 
 impl FailureOperator {
-    /// Creates the operator, and clears the commands planted by any previous simulation on this thread.
-    pub(in crate::servers) fn new(context: &Context) -> Self {
-        PLANTED.take();
+    pub(crate) fn new(context: &Context) -> Self {
         Self {
             context: context.clone(),
             random: Random::new(context.plan.seed, "failures"),
@@ -177,7 +104,7 @@ impl FailureOperator {
     /// `corrected` specifies a server and a delay. When the delay has elapsed after the skip starts, the
     /// server loses power and gets the fixed application. With a delay of zero, the server has the fix from
     /// the start, so it can apply the command.
-    pub(in crate::servers) fn plant(
+    pub(super) fn plant(
         &mut self,
         hosts: &mut Hosts,
         clients: &Clients,
@@ -192,11 +119,11 @@ impl FailureOperator {
             _ => None,
         };
         let number = self.context.next_number();
-        with(number, |planted| planted.is_timer = bug == Bug::Timer);
+        with_planted(number, |planted| planted.is_timer = bug == Bug::Timer);
         if let Some((at, after)) = corrected {
             if after.is_zero() {
                 let host = hosts[at].machine.host();
-                with(number, |planted| planted.corrected.insert(host));
+                with_planted(number, |planted| planted.corrected.insert(host));
             }
             self.interruptions.insert(number, (at, after));
         }
@@ -215,15 +142,6 @@ impl FailureOperator {
         }
     }
 
-    /// Describes a planted bug that is not handled yet, if there is one.
-    pub(in crate::servers) fn unhandled(&self, hosts: &Hosts) -> Option<String> {
-        if let Some(known) = self.known(hosts) {
-            return Some(known);
-        }
-        let suspect = self.suspects.keys().next()?;
-        Some(format!("group {suspect} has applied nothing since the bug was injected"))
-    }
-
     /// Describes a failure that a server reports or that the operator is still handling, if there is one.
     fn known(&self, hosts: &Hosts) -> Option<String> {
         let FailureOperator { senders, task, due, crash, .. } = &self;
@@ -232,38 +150,6 @@ impl FailureOperator {
             .find_map(|status| Some(format!("{} says: {}", status.node, status.failures.values().next()?)));
         let is_busy = !senders.is_empty() || task.is_some() || crash.is_some() || self.context.now() < *due;
         reported.or_else(|| is_busy.then(|| "an operator is still handling a failure".to_owned()))
-    }
-
-    pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
-        let now = self.context.now();
-        for sender in self.senders.extract_if(.., |sender| sender.is_finished()).collect::<Vec<_>>() {
-            sender.kill();
-            // Sometimes delay the operator, so that other groups keep writing for a long time while this one
-            // is halted.
-            let is_late = self.context.wanted_groups().len() > 1 && self.random.per_mille(300);
-            self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
-        }
-        if let Some(crash) = self.crash.take_if(|crash| crash.due <= now) {
-            let ScheduledCrash { host: at, number, downtime, .. } = crash;
-            self.context.note(format!(
-                "{} loses power and gets a fixed application that can apply command {number}",
-                names::server(at)
-            ));
-            with(number, |planted| planted.corrected.insert(hosts[at].machine.host()));
-            hosts.crash(at, PowerLoss::Whole, downtime);
-            hosts.disturb();
-        }
-        if let Some(((process, task), number)) = self.task.take_if(|((_, task), _)| task.is_finished()) {
-            let end = task.join().unwrap_or(Err(AdminError::Aborted));
-            process.kill();
-            self.on_operation_ended(hosts, number, &end);
-            self.due = now + 2 * STATUS_INTERVAL;
-        }
-        if self.task.is_none() && now >= self.due {
-            self.begin_handling(hosts, operators);
-        }
-        self.check_suspects(hosts, clients);
-        check_promises(hosts);
     }
 
     /// Sends a follow-up command to expose latent failures: a planted command may still be unapplied, and a
@@ -334,11 +220,9 @@ impl FailureOperator {
             || (number.is_none() && rejection.contains("has applied"))
         {
             let machines = || hosts.iter().map(|host| host.machine.host());
-            PLANTED.with_borrow_mut(|planted| {
-                for timer_bug in planted.values_mut().filter(|it| it.is_timer) {
-                    timer_bug.corrected.extend(machines());
-                }
-            });
+            for timer_bug in local::<Poisons>().borrow_mut().by_number.values_mut().filter(|it| it.is_timer) {
+                timer_bug.corrected.extend(machines());
+            }
             self.context.count(Count::TimersCorrected);
             return restart(hosts, failed_hosts(hosts, |failure| failure.command.is_none()));
         }
@@ -353,7 +237,7 @@ impl FailureOperator {
         self.failed_skips = 0;
         // Deploy the fix even if the skip succeeded. A server that starts later must still skip the command,
         // although it could now apply it.
-        with(number, |planted| {
+        with_planted(number, |planted| {
             planted.is_skipped |= end.is_ok();
             planted.corrected.extend(hosts.iter().map(|host| host.machine.host()));
         });
@@ -385,6 +269,48 @@ impl FailureOperator {
     }
 }
 
+impl Operator for FailureOperator {
+    fn unfinished(&self, hosts: &Hosts) -> Option<String> {
+        if let Some(known) = self.known(hosts) {
+            return Some(known);
+        }
+        let suspect = self.suspects.keys().next()?;
+        Some(format!("group {suspect} has applied nothing since the bug was injected"))
+    }
+
+    fn tick(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
+        let now = self.context.now();
+        for sender in self.senders.extract_if(.., |sender| sender.is_finished()).collect::<Vec<_>>() {
+            sender.kill();
+            // Sometimes delay the operator, so that other groups keep writing for a long time while this one
+            // is halted.
+            let is_late = self.context.wanted_groups().len() > 1 && self.random.per_mille(300);
+            self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
+        }
+        if let Some(crash) = self.crash.take_if(|crash| crash.due <= now) {
+            let ScheduledCrash { host: at, number, downtime, .. } = crash;
+            self.context.note(format!(
+                "{} loses power and gets a fixed application that can apply command {number}",
+                names::server(at)
+            ));
+            with_planted(number, |planted| planted.corrected.insert(hosts[at].machine.host()));
+            hosts.crash(at, PowerLoss::Whole, downtime);
+            hosts.disturb();
+        }
+        if let Some(((process, task), number)) = self.task.take_if(|((_, task), _)| task.is_finished()) {
+            let end = task.join().unwrap_or(Err(AdminError::Aborted));
+            process.kill();
+            self.on_operation_ended(hosts, number, &end);
+            self.due = now + 2 * STATUS_INTERVAL;
+        }
+        if self.task.is_none() && now >= self.due {
+            self.begin_handling(hosts, operators);
+        }
+        self.check_suspects(hosts, clients);
+        check_promises(hosts);
+    }
+}
+
 /// Returns the hosts whose servers report a failure for which `is_corrected` returns true.
 fn failed_hosts(hosts: &Hosts, is_corrected: impl Fn(&Failure) -> bool) -> Vec<usize> {
     (0..hosts.len())
@@ -403,31 +329,29 @@ fn restart(hosts: &mut Hosts, failed: Vec<usize>) {
 
 /// Checks that a skipped command was never applied by any server that had to agree to the skip.
 fn check_promises(hosts: &Hosts) {
-    let broken = PLANTED.with_borrow_mut(|planted| {
-        for (number, planted) in planted {
-            planted.has_new_members |= hosts.is_reconfiguring;
-            if planted.is_skipped
-                && !planted.has_new_members
-                && let Some(host) = planted.applied.first()
-            {
-                return Some((*number, *host));
-            }
+    for (number, planted) in &mut local::<Poisons>().borrow_mut().by_number {
+        planted.has_new_members |= hosts.is_reconfiguring;
+        if planted.is_skipped
+            && !planted.has_new_members
+            && let Some(host) = planted.applied.first()
+        {
+            hosts.context.violate(
+                0,
+                FINALITY,
+                format!("command {number} was skipped, but {host} applied it"),
+            );
         }
-        None
-    });
-    if let Some((number, host)) = broken {
-        hosts.context.violate(0, FINALITY, format!("command {number} was skipped, but {host} applied it"));
     }
 }
 
 /// Checks that no replica contains a skipped command. Call this only after the replicas have converged.
-pub(in crate::servers) fn check_skips(hosts: &Hosts) -> Step {
+pub(crate) fn check_skips(hosts: &Hosts) -> Step {
     for (at, host) in hosts.iter().enumerate() {
         let Some(running) = &host.running else { continue };
         let output = running.output.lock();
         let samples = output.samples.values().filter_map(|samples| samples.front());
         let mut applied = samples.flat_map(|sample| &sample.contents.poisons);
-        if let Some(number) = applied.find(|number| with(**number, |planted| planted.is_skipped)) {
+        if let Some(number) = applied.find(|number| with_planted(**number, |planted| planted.is_skipped)) {
             return Err(hosts.context.violate(
                 0,
                 FINALITY,

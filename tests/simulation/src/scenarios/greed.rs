@@ -11,24 +11,23 @@ use std::{
 };
 
 use quorate::client::CallError;
-
-use crate::{
-    counts::Count,
+use quorate_simulator::{
+    Count,
+    clients::{caller::Caller, machines::OneShot},
+    cluster::{ServerCluster, progress::backlog_time},
+    commands::{Command, View},
+    context::{Step, local},
     os,
     servers::{
-        Step,
-        api::{self, Request},
-        checks::liveness::backlog_time,
-        clients::{Caller, OneShot},
-        cluster::ServerCluster,
+        api,
+        config::SessionLimits,
+        handle::{Request, remote_group},
         hosts::Hosts,
-        ledger::{Command, View},
-        require, workload,
     },
 };
 
 /// The number of sessions that the greedy client opens. Both this number and the total size of the client's
-/// large replies exceed the [small session limits](api::session_limits).
+/// large replies exceed the [small session limits](SessionLimits).
 const SESSIONS: usize = 40;
 const LARGE_REPLIES: usize = 8;
 const LARGE_REPLY_BYTES: usize = 20_000;
@@ -48,7 +47,6 @@ const LATE_SESSIONS: u64 = 4;
 /// must still get its reply, unless its session was evicted. The second client's sessions must be closed when
 /// it exits.
 pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
-    require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
     // Drain the other clients' commands, which could open sessions and distort the count.
     cluster.run_for(backlog_time(&cluster.hosts))?;
@@ -87,7 +85,7 @@ fn lose_reply(cluster: &mut ServerCluster) -> Step<OneShot> {
             caller.context.os.block(*server, own);
         }
         has_blocked.store(true, Ordering::Relaxed);
-        let may_be_evicted = api::session_limits(&caller.context.plan).is_some();
+        let may_be_evicted = local::<SessionLimits>().borrow().small.is_some();
         match caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES))) {
             // An eviction makes the outcome unknown. The history check still detects a duplicate execution.
             Err(error) if may_be_evicted && error.may_have_taken_effect() => caller.append(),
@@ -106,8 +104,7 @@ fn lose_reply(cluster: &mut ServerCluster) -> Step<OneShot> {
 }
 
 fn open_many_sessions(caller: &Caller, addresses: &[String]) -> Result<View, CallError> {
-    let connect =
-        || api::remote_group(&api::connect(&caller.context.plan, addresses, None, Duration::MAX), None);
+    let connect = || remote_group(&api::connect(&caller.context.plan, addresses, None, Duration::MAX), None);
     let mut handles = Vec::new();
     for _ in 0..SESSIONS {
         let handle = connect();

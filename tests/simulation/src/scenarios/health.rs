@@ -7,23 +7,16 @@ use quorate::{
     Consistency,
     admin::{ClusterStatus, Health, MAIN_GROUP},
 };
-
-use super::outage::complete_operations;
-use crate::{
-    counts::Count,
+use quorate_simulator::{
+    Count, Violation,
+    clients::machines::OneShot,
+    cluster::ServerCluster,
+    commands::{Command, Query},
+    context::{Step, require},
+    ledger::load,
     plan::{AdminOp, Fault, Impairment, PowerLoss, Target, Via},
-    servers::{
-        Step,
-        api::Request,
-        clients::OneShot,
-        cluster::ServerCluster,
-        injector::UNTIL_ENDED,
-        ledger::{Command, Query},
-        load,
-        program::Status,
-        require, workload,
-    },
-    violation::Violation,
+    scenarios::outage::complete_operations,
+    servers::{handle::Request, injector::UNTIL_ENDED, program::Status},
 };
 
 const TRUTH: &str = "status accuracy";
@@ -43,14 +36,13 @@ const VOTERS_MIN: usize = 3;
 
 /// Optionally impairs a server, then kills as many voters as the reported fault tolerance allows, starting
 /// with `victim`. The cluster must still commit commands.
-pub(super) fn check_health(
+pub(crate) fn check_health(
     cluster: &mut ServerCluster,
     group: usize,
     impairment: Option<Impairment>,
     target: Target,
     victim: Target,
 ) -> Step {
-    require(!workload::exists(), "a user's state may be slow enough for a warning")?;
     cluster.heal()?;
     let additions = vec![AdminOp::Add; VOTERS_MIN.saturating_sub(cluster.hosts.voters().len())];
     complete_operations(cluster, 0, &additions, Via::Admin)?;
@@ -162,7 +154,7 @@ fn impair(
 }
 
 /// Waits until the status reports no problems. Call this only while no faults are active.
-pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
+pub(crate) fn await_health(cluster: &mut ServerCluster) -> Step {
     let end = cluster.now() + cluster.context.plan.liveness_phase;
     loop {
         let problems = status(cluster)?.health.problems;

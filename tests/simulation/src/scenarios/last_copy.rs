@@ -3,23 +3,19 @@
 use std::time::Duration;
 
 use quorate::{GroupId, consensus::EntryId};
-
-use super::places::Defect;
-use crate::{
-    Random,
-    counts::Count,
-    plan::{PowerLoss, Target},
-    servers::{
-        Abort, Step,
-        checks::{
-            copies::{Item, find, promises, read_log},
-            repairs::{REPAIR, await_repairs, require_no_corruption},
-        },
-        clients::Caller,
-        cluster::ServerCluster,
-        hosts::RESTART_AFTER,
-        names, require, workload,
+use quorate_simulator::{
+    Count, Random,
+    checks::repairs::require_no_corruption,
+    clients::caller::Caller,
+    cluster::ServerCluster,
+    context::{Abort, Step, local, names, require},
+    corruption::{
+        copies::{Item, find, promises, read_log},
+        places::Defect,
+        repairs::REPAIR,
     },
+    plan::{PowerLoss, Target},
+    servers::{hosts::RESTART_AFTER, logger::Logs},
 };
 
 /// The time that an idle log needs to mark its last write as confirmed, plus a margin for slow fsyncs.
@@ -124,7 +120,7 @@ pub(super) fn corrupt_both_zones(
         cluster.run_for(Duration::from_secs(1))?;
         if read_log(&disk).is_ok() {
             cluster.context.count(Count::LogsEvacuated);
-            await_repairs(cluster)?;
+            cluster.await_repairs()?;
             cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
             return finish_scenario(cluster);
         }
@@ -138,7 +134,6 @@ pub(super) fn corrupt_both_zones(
 
 /// Heals all faults and returns the group's ID.
 fn prepare_scenario(cluster: &mut ServerCluster, group: usize) -> Step<GroupId> {
-    require(!workload::exists(), "user workloads do not support it")?;
     cluster.heal()?;
     require(
         cluster.repairs.copies(&cluster.hosts).logs.len() == cluster.hosts.wanted().len(),
@@ -252,7 +247,7 @@ fn expect_wait(
 ) -> Step {
     cluster.hosts.disturb();
     cluster.repairs.is_loss_intended = true;
-    cluster.context.lock().corruption_warnings.clear();
+    local::<Logs>().borrow_mut().corruption_warnings.clear();
     for (at, defect) in defects {
         cluster.repairs.apply_defect(&mut cluster.hosts, *at, defect);
     }
@@ -270,8 +265,8 @@ fn expect_wait(
     for (at, _) in defects {
         let host = cluster.hosts[*at].machine.host();
         let is_silent = {
-            let shared = cluster.context.lock();
-            !shared.corruption_warnings.contains(&host) && !shared.blocked_logs.contains(&host)
+            let logs = local::<Logs>();
+            !logs.borrow().corruption_warnings.contains(&host) && !logs.borrow().blocked.contains(&host)
         };
         if is_silent {
             return Err(cluster.context.violate(

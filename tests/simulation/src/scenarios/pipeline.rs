@@ -15,22 +15,20 @@ use quorate::{
     client::CallError,
     internals::env::thread::{self, Thread},
 };
-
-use super::inject;
-use crate::{
-    counts::Count,
+use quorate_simulator::{
+    Count,
+    clients::{
+        caller::{Caller, Outstanding},
+        machines::OneShot,
+    },
+    cluster::{ServerCluster, progress::backlog_time},
+    commands::{Command, Query, View},
+    context::Step,
+    ledger::load,
     os,
     plan::{Fault, HungRead, NetworkConditions, Pipeline, PipelineRequests, Plan, Target, Waiting},
-    servers::{
-        Step,
-        api::{self, Request},
-        checks::liveness::backlog_time,
-        clients::{Caller, OneShot, Outstanding},
-        cluster::ServerCluster,
-        injector::UNTIL_ENDED,
-        ledger::{Command, Query, View},
-        load, require, workload,
-    },
+    scenarios::faults::inject,
+    servers::{config, handle::Request, injector::UNTIL_ENDED},
 };
 
 const PROMPT_END: &str = "prompt completion of outstanding requests";
@@ -73,8 +71,7 @@ enum Phase {
     Ended,
 }
 
-pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipeline) -> Step {
-    require(!workload::exists(), "user workloads do not support it")?;
+pub(crate) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipeline) -> Step {
     cluster.heal()?;
     let hung_read = if cluster.hosts.voters().len() >= 3 { pipeline.hung_read } else { None };
     let is_usable = hung_read.is_none() && cluster.context.wanted_groups().contains(&group);
@@ -111,7 +108,7 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     check_prompt_end(cluster, program, pipeline, &phase)?;
     let runs = load::query_runs();
     load::release_queries();
-    cluster.hosts.end_network_faults();
+    cluster.hosts.end_faults();
     if runs > 1 {
         return Err(cluster.context.violate(
             0,
@@ -148,13 +145,14 @@ fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     let commands = requests().filter(|kind| *kind == PipelineRequests::Commands).count();
     let expensive = requests().filter(|kind| *kind == PipelineRequests::ExpensiveQueries).count();
     // The log's limits may be so small that each command needs its own round trip.
-    let rounds = FIRST_ROUNDS + commands + (pipeline.count - commands).div_ceil(api::reads_at_a_time(plan));
+    let rounds =
+        FIRST_ROUNDS + commands + (pipeline.count - commands).div_ceil(config::reads_at_a_time(plan));
     // A round trip has up to six hops: client to server, server to leader, leader to followers, and back.
     let round = 6 * plan.network.delay_max.max(pipeline.latency) + 2 * plan.disks.sync_max;
     let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
     // A server stops reading from a connection that has exhausted its memory budget. If the state machine
     // hangs, commands hold their share of the budget until they time out.
-    let in_budget = api::requests_in_budget(plan);
+    let in_budget = config::requests_in_budget(plan);
     let is_throttled = pipeline.hung_read.is_some() && pipeline.count > in_budget;
     let timeouts = if is_throttled { commands.div_ceil(in_budget) } else { 0 };
     SILENCE + PAUSE + times(rounds, round) + times(expensive, COST) + times(timeouts, REQUEST_TIMEOUT)

@@ -14,14 +14,6 @@
 //! `QUORATE_SEEDS` sets the number of seeds. To reproduce a failure, set `QUORATE_SEED` and
 //! `QUORATE_OPERATION`. `QUORATE_TRACE` prints each action and the number of disk operations before it.
 
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test should fail at once if an assumption is wrong"
-)]
-#![expect(clippy::print_stdout, reason = "the tests print coverage statistics")]
-
 mod corruption;
 mod crashes;
 mod failed_writes;

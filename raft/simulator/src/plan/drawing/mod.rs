@@ -20,7 +20,6 @@ use std::time::Duration;
 use self::actions::{Drawing, Kind};
 use crate::{
     Random,
-    counts::Count,
     plan::{
         Action, AdminOp, Burst, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion,
         Direction, DiskSettings, Fault, GroupSettings, NetworkConditions, NodeSettings, Plan, Planned,
@@ -80,58 +79,6 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Health, 4), (Kind::LoseJoiner, 3),
         ],
     }
-}
-
-/// Returns the profile's expected coverage: the events that must occur at least once, given enough seeds.
-pub(super) fn expected(profile: Profile) -> Vec<Count> {
-    let own: &[Count] = match profile {
-        Profile::Mixed => {
-            &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards, Count::FeedChanges, Count::FeedGaps]
-        }
-        Profile::Heavy => &[Count::SnapshotsInstalled, Count::CommandsTimed],
-        Profile::Bootstrap => &[Count::AdviceTaken],
-        Profile::Membership => &[
-            Count::ServersJoined,
-            Count::ServersRemoved,
-            Count::ServersReplaced,
-            Count::AddressesRotated,
-            Count::ReadReplicasJoined,
-            Count::Promotions,
-            Count::Demotions,
-            Count::OperationsRetried,
-        ],
-        Profile::Clients => &[
-            Count::CommandsUnknown,
-            Count::ConnectionsBroken,
-            Count::ChangesDelivered,
-            Count::RequestsForbidden,
-            Count::ForeignServers,
-            Count::GreedyClients,
-            Count::Pipelines,
-            Count::Bursts,
-        ],
-        Profile::Disasters => {
-            &[Count::Disasters, Count::BackupsRestored, Count::BackupsTested, Count::OldServersReturned]
-        }
-        Profile::Sharded => {
-            &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved, Count::SoleVotersLost]
-        }
-        Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
-        Profile::Corruption => &[
-            Count::BitsFlipped,
-            Count::PagesZeroed,
-            Count::PagesUnreadable,
-            Count::EntriesCorrupt,
-            Count::SnapshotsCorrupt,
-            Count::AllCopiesReplaced,
-            Count::WaitsForCopy,
-            Count::DatabasesLost,
-        ],
-        Profile::Nodes => {
-            &[Count::MessagesLost, Count::MessagesDuplicated, Count::MessagesReordered, Count::ConfChanges]
-        }
-    };
-    [&[Count::Leaders, Count::Commits, Count::Commands], own].concat()
 }
 
 /// Generates the profile's plan for this seed.

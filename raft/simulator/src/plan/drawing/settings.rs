@@ -79,7 +79,7 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
 
 /// Returns the settings for the [catch-up scenario](crate::plan::Action::CatchUp). The small limits make the
 /// leader take snapshots during the catch-up, and read the follower's missing entries from disk.
-pub(crate) fn for_catching_up() -> NodeSettings {
+pub fn for_catching_up() -> NodeSettings {
     NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }
 

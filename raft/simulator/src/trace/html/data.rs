@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::{
     Count,
     plan::Plan,
-    simulation::Report,
+    trace::Report,
     trace::{Record, RecordKind, Story, Trace, place},
     violation::Violation,
 };

@@ -16,7 +16,7 @@
 
 mod data;
 
-use super::super::{plan::Plan, simulation::Report};
+use super::super::{plan::Plan, trace::Report};
 
 const PAGE: &str = include_str!("page.html");
 /// The placeholders in the page, and the text that replaces them.

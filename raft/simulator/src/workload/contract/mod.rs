@@ -5,7 +5,7 @@
 //! database: first undisturbed, as the [`Reference`], and then once for each [`Rule`].
 
 mod replay;
-pub(in crate::servers) mod script;
+pub(crate) mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +94,7 @@ const DETERMINISM_RULE: &str =
     "results must not depend on the order of a `HashMap` or `HashSet`, a clock or random numbers";
 
 /// Checks the database of one group. Does nothing if the workload has none.
-pub(in crate::servers) fn check(
+pub(crate) fn check(
     workload: &dyn AnyTypedWorkload,
     script: &Script,
     counts: &mut Counts,
@@ -116,7 +116,7 @@ pub(in crate::servers) fn check(
 }
 
 /// Checks that no view or snapshot has blocked a database on this thread since the last check.
-pub(in crate::servers) fn check_blocked_calls() -> Result<(), BrokenGuarantee> {
+pub(crate) fn check_blocked_calls() -> Result<(), BrokenGuarantee> {
     let Some(what) = Watchdog::current().take_report() else { return Ok(()) };
     let message = format!("{}, but {what}", Rule::ReleasedLocks.text());
     Err(BrokenGuarantee::new(Violation::DATABASE_CONTRACT, message))

@@ -12,31 +12,31 @@ use tempfile::TempDir;
 use super::script::{Call, Script};
 use crate::{
     panics,
-    servers::workload::{
-        mirror::{read_settled_files, write_files},
-        snapshot_check::Input,
-    },
     typed::{AnyDatabase, AnyTypedWorkload, AnyView, Held, OpenDatabase, Watchdog},
+    workload::{
+        input::Input,
+        mirror::{read_settled_files, write_files},
+    },
 };
 
 /// What can be seen of a state. A digest alone would miss what the database caches in memory.
 #[derive(PartialEq, Eq)]
-pub(super) struct Observation {
-    pub(super) digest: Option<Digest>,
+pub(crate) struct Observation {
+    pub(crate) digest: Option<Digest>,
     /// The digest of each query's answer, if the query succeeds.
     pub(super) answers: Vec<Option<Digest>>,
     deadline: Option<Duration>,
 }
 
 /// The result of a step. The error describes the failure for the user.
-pub(super) type Checked<T = ()> = Result<T, String>;
+pub(crate) type Checked<T = ()> = Result<T, String>;
 
 /// A user's type of database, and the script to replay on it.
 #[derive(Clone, Copy)]
-pub(super) struct Subject<'a> {
-    pub(super) workload: &'a dyn AnyTypedWorkload,
-    pub(super) open: &'a OpenDatabase,
-    pub(super) script: &'a Script,
+pub(crate) struct Subject<'a> {
+    pub(crate) workload: &'a dyn AnyTypedWorkload,
+    pub(crate) open: &'a OpenDatabase,
+    pub(crate) script: &'a Script,
 }
 
 impl Subject<'_> {
@@ -47,7 +47,7 @@ impl Subject<'_> {
     }
 
     /// Describes how `state` differs from `expected`, if it does.
-    pub(super) fn difference(self, state: &Observation, expected: &Observation) -> Option<String> {
+    pub(crate) fn difference(self, state: &Observation, expected: &Observation) -> Option<String> {
         if state.digest != expected.digest {
             return Some("the digest differs".to_owned());
         }
@@ -72,7 +72,7 @@ impl Subject<'_> {
     }
 
     /// Describes the call at `index`.
-    pub(super) fn describe(self, index: usize) -> String {
+    pub(crate) fn describe(self, index: usize) -> String {
         self.script.calls[index].input().describe(self.workload)
     }
 }
@@ -80,22 +80,22 @@ impl Subject<'_> {
 /// An open database that has executed a prefix of the script.
 ///
 /// The metadata is only the length of that prefix. It is thus equal wherever the states must be equal.
-pub(super) struct Replay<'a> {
+pub(crate) struct Replay<'a> {
     subject: Subject<'a>,
     /// An earlier view, and its position.
     pub(super) held_view: Option<(usize, Box<dyn AnyView>)>,
     /// An earlier snapshot, and its contents.
     pub(super) held_snapshot: Option<(Held, Vec<u8>)>,
     /// Declared before `directory`, so that it is closed before its files are deleted.
-    pub(super) database: Box<dyn AnyDatabase>,
+    pub(crate) database: Box<dyn AnyDatabase>,
     directory: TempDir,
     /// The number of calls executed, including uncommitted ones.
-    pub(super) position: usize,
+    pub(crate) position: usize,
 }
 
 impl<'a> Replay<'a> {
     /// Creates a new database, or restores one from a `snapshot` at `position`.
-    pub(super) fn create(subject: Subject<'a>, snapshot: Option<&[u8]>, position: usize) -> Checked<Self> {
+    pub(crate) fn create(subject: Subject<'a>, snapshot: Option<&[u8]>, position: usize) -> Checked<Self> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let method = if snapshot.is_some() { "restore" } else { "open" };
         let database = open(subject, method, directory.path(), snapshot)?;
@@ -127,13 +127,13 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns whether the next call must be alone in its transaction.
-    pub(super) fn needs_own_commit(&self) -> Checked<bool> {
+    pub(crate) fn needs_own_commit(&self) -> Checked<bool> {
         let Call::Command(command) = &self.subject.script.calls[self.position] else { return Ok(false) };
         attempt("needs_own_commit", || Ok(self.database.needs_own_commit(command)))
     }
 
     /// Executes the next call without committing it. Returns the reply if the call is a command.
-    pub(super) fn apply(&mut self) -> Checked<Option<Bytes>> {
+    pub(crate) fn apply(&mut self) -> Checked<Option<Bytes>> {
         let database = &mut self.database;
         self.position += 1;
         match &self.subject.script.calls[self.position - 1] {
@@ -144,7 +144,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Commits. If the database rejects the last command, commits again and returns its new reply.
-    pub(super) fn commit(&mut self) -> Checked<Option<Bytes>> {
+    pub(crate) fn commit(&mut self) -> Checked<Option<Bytes>> {
         let mut commit = || attempt("commit", || self.database.commit(0, &self.position.to_le_bytes()));
         let rejection = commit()?;
         if rejection.is_some() {
@@ -154,31 +154,31 @@ impl<'a> Replay<'a> {
     }
 
     /// Executes and commits the next call. Returns the reply if the call is a command.
-    pub(super) fn step(&mut self) -> Checked<Option<Bytes>> {
+    pub(crate) fn step(&mut self) -> Checked<Option<Bytes>> {
         let reply = self.apply()?;
         Ok(self.commit()?.or(reply))
     }
 
-    pub(super) fn sync(&mut self) -> Checked {
+    pub(crate) fn sync(&mut self) -> Checked {
         attempt("sync", || self.database.sync())
     }
 
     /// Syncs with `begin_sync`. Returns false if the database does not implement it.
-    pub(super) fn sync_in_two_steps(&mut self) -> Checked<bool> {
+    pub(crate) fn sync_in_two_steps(&mut self) -> Checked<bool> {
         attempt("begin_sync", || self.database.sync_in_two_steps())
     }
 
     /// Syncs, and takes a snapshot for [`read_snapshot`].
-    pub(super) fn snapshot(&mut self) -> Checked<Held> {
+    pub(crate) fn snapshot(&mut self) -> Checked<Held> {
         self.sync()?;
         attempt("snapshot", || Watchdog::current().hold(self.database.snapshot()?))
     }
 
-    pub(super) fn view(&self) -> Checked<Box<dyn AnyView>> {
+    pub(crate) fn view(&self) -> Checked<Box<dyn AnyView>> {
         attempt("view", || self.database.view())
     }
 
-    pub(super) fn observe(&self) -> Checked<Observation> {
+    pub(crate) fn observe(&self) -> Checked<Observation> {
         let deadline = attempt("time_until_deadline", || Ok(self.database.time_until_deadline()))?;
         let view = self.view()?;
         let digest = attempt("digest", || view.digest())?;
@@ -204,7 +204,7 @@ fn open(
 }
 
 /// Calls a method of the user's database, and describes any error or panic.
-pub(super) fn attempt<T>(method: &str, call: impl FnOnce() -> Result<T, DatabaseError>) -> Checked<T> {
+pub(crate) fn attempt<T>(method: &str, call: impl FnOnce() -> Result<T, DatabaseError>) -> Checked<T> {
     match panics::listen(call) {
         (Ok(result), _) => result.map_err(|error| format!("`{method}` fails: {error}")),
         (Err(message), located) => Err(format!("`{method}` panics: {}", located.unwrap_or(message))),

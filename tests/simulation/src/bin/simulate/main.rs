@@ -6,13 +6,14 @@
 //! | [`cases`] | the simulation for each seed |
 //! | [`attempt`] | one simulation, with an optional determinism check |
 //! | [`batch`], [`progress`] | parallel simulations and the progress bar |
-//! | [`summary`] | coverage statistics |
+//! | [`summary`], [`coverage`] | coverage statistics, and the events that they must include |
 //! | [`finding`] | shrinking and failure artifacts |
 //! | [`replay`] | executes a plan from a file |
 
 mod attempt;
 mod batch;
 mod cases;
+mod coverage;
 mod finding;
 mod options;
 mod progress;

@@ -8,7 +8,7 @@ use std::{
 
 use quorate_simulator::{Count, Counts, Report, plan::Profile};
 
-use crate::cases::Case;
+use crate::{cases::Case, coverage::expected};
 
 /// The number of seeds after which a profile must have triggered all of its expected events.
 pub(crate) const SEEDS_ENOUGH: u64 = 30;
@@ -91,7 +91,7 @@ impl Summary {
             if seeds < SEEDS_ENOUGH {
                 continue;
             }
-            for what in profile.expected() {
+            for what in expected(*profile) {
                 if group.counts.of(what) == 0 {
                     let name = what.name();
                     gaps.push(format!("missing coverage in profile {profile} after {seeds} seeds: {name}"));
@@ -208,7 +208,7 @@ mod tests {
         }
         summary.add(case(Profile::Bugs), &report(None));
         let told = summary.not_exercised();
-        assert_eq!(told.len(), Profile::Bugs.expected().len());
+        assert_eq!(told.len(), expected(Profile::Bugs).len());
         let line = "missing coverage in profile bugs after 30 seeds: failed commands skipped";
         assert!(told.iter().any(|told| told == line), "{told:?}");
     }

@@ -12,6 +12,7 @@ use std::{
 use crate::{
     attempt::{Times, attempt},
     cases::Case,
+    coverage::expected,
     simulate,
     summary::{SEEDS_ENOUGH, Summary},
 };
@@ -40,7 +41,7 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
 /// Runs a profile's seeds, stopping once any profile fails. With at least `THOROUGH_SEEDS` seeds, runs extra
 /// seeds until coverage is complete or `SEEDS_ENOUGH` seeds have run.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
-    let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
+    let (seeds, mut missing) = (number_of_seeds(SEEDS), expected(profile));
     for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
         if seed > seeds && (seeds < THOROUGH_SEEDS || missing.is_empty() || seed > SEEDS_ENOUGH) {
             break;

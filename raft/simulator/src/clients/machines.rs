@@ -5,28 +5,41 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::client::CallError;
 
-use super::{caller::Caller, programs, spawn_remote};
+use super::{
+    caller::{Caller, ClientId},
+    probes::{Probe, ProbeKind, Probes},
+};
 use crate::{
-    Random,
+    commands::View,
+    context::{Abort, Context, Step, group_name, local, names::ip},
     disk::Unsynced,
+    history::TimeSample,
     os::{Machine, Process, Task},
-    plan::ClientRoute,
+    plan::ClientProgram,
     servers::{
-        Abort, Step,
-        api::{self, Handle},
-        history::TimeSample,
-        hosts::{Host, ip},
-        ledger::View,
-        network::{CLIENTS, CLIENTS_BEHIND_PROXY, PROXY, run_proxy},
-        shared::{ClientId, Context, Probe, ProbeKind, group_name},
+        api,
+        handle::{Handle, remote_group},
+        hosts::Host,
+        network::{CLIENTS, CLIENTS_BEHIND_PROXY},
     },
 };
 
+/// The long-running clients of a simulation.
+pub struct Roster {
+    /// The program of each client that answers probes, by its number.
+    pub programs: Vec<ClientProgram>,
+    /// Starts the remote clients, on the machine that connects directly or on the one behind the proxy.
+    pub spawn: fn(&Context, inside: &Machine, outside: &Machine),
+}
+
 /// The machines of the remote clients.
-pub(in crate::servers) struct Clients {
+pub struct Clients {
     context: Context,
-    /// One machine for directly connected clients and one for clients behind the proxy.
-    machines: [Machine; 2],
+    pub roster: Roster,
+    /// The machine of the clients that connect directly.
+    inside: Machine,
+    /// The machine of the clients behind the proxy.
+    pub outside: Machine,
     /// The operators' machine, which never fails.
     operators: Machine,
     /// The sequence number of the latest probe.
@@ -34,55 +47,38 @@ pub(in crate::servers) struct Clients {
 }
 
 /// A client process that runs a single task, with no request timeout.
-pub(in crate::servers) struct OneShot {
-    pub(in crate::servers) process: Process,
-    pub(in crate::servers) task: Task<Result<TimeSample, CallError>>,
-    pub(in crate::servers) group: usize,
+pub struct OneShot {
+    pub process: Process,
+    pub task: Task<Result<TimeSample, CallError>>,
+    pub group: usize,
 }
 
 impl OneShot {
-    pub(in crate::servers) fn is_finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.task.is_finished()
     }
 
     /// Returns whether the task succeeded, and kills the process. The task must have finished.
-    pub(in crate::servers) fn has_succeeded(self) -> bool {
+    pub fn has_succeeded(self) -> bool {
         let result = self.task.join();
         self.process.kill();
         matches!(result, Some(Ok(_)))
     }
 
-    pub(in crate::servers) fn kill(self) {
+    pub fn kill(self) {
         self.process.kill();
     }
 }
 
 impl Clients {
-    pub(in crate::servers) fn new(context: &Context, hosts: &[Host], operators: Machine) -> Self {
-        let os = &context.os;
-        let mut random = Random::new(context.plan.seed, "proxy");
-        let machines = [("clients", CLIENTS), ("outside", CLIENTS_BEHIND_PROXY)]
-            .map(|(name, number)| os.add_machine(name, ip(1, number)));
-        if programs(&context.plan).any(|(_, program)| program.route == ClientRoute::Proxy) {
-            let proxy = os.add_machine("proxy", ip(1, PROXY)).start_process("proxy");
-            let refuses = random.per_mille(500);
-            for (at, host) in hosts.iter().enumerate() {
-                let outside = machines[1].host();
-                let server = host.machine.host();
-                let context = context.clone();
-                if refuses {
-                    os.set_refusing(outside, server, true);
-                } else {
-                    os.block(outside, server);
-                }
-                proxy.spawn("listener", move || run_proxy(&context, at));
-            }
-        }
-        Self { context: context.clone(), machines, operators, probes: 0 }
+    pub(crate) fn new(context: &Context, operators: Machine, roster: Roster) -> Self {
+        let inside = context.os.add_machine("clients", ip(1, CLIENTS));
+        let outside = context.os.add_machine("outside", ip(1, CLIENTS_BEHIND_PROXY));
+        Self { context: context.clone(), roster, inside, outside, operators, probes: 0 }
     }
 
     /// Starts a one-shot client on the operators' machine, configured with `addresses`.
-    pub(in crate::servers) fn start_one_shot(
+    pub fn start_one_shot(
         &self,
         group: usize,
         addresses: Vec<String>,
@@ -96,7 +92,7 @@ impl Clients {
         };
         let task = process.spawn("client", move || {
             let client = api::connect(&context.plan, &addresses, cluster, Duration::MAX);
-            let handle = api::remote_group(&client, group_name(group));
+            let handle = remote_group(&client, group_name(group));
             let caller = one_shot_caller(context, None, group, incarnation, handle);
             run_timed(&Caller { client: Some(client), given: addresses.len(), ..caller }, run)
         });
@@ -104,7 +100,7 @@ impl Clients {
     }
 
     /// Starts a one-shot client of the main group in the process of the server on host `at`.
-    pub(in crate::servers) fn start_on_server(
+    pub fn start_on_server(
         &self,
         hosts: &[Host],
         at: usize,
@@ -121,23 +117,21 @@ impl Clients {
     }
 
     /// Tells all clients to send requests to these groups.
-    pub(in crate::servers) fn begin_probe(&mut self, kind: ProbeKind, groups: Vec<usize>) {
+    pub(crate) fn begin_probe(&mut self, kind: ProbeKind, groups: Vec<usize>) {
         self.context.note(format!("the clients probe the groups {groups:?}: {kind:?}"));
         self.probes += 1;
-        {
-            let mut shared = self.context.lock();
-            shared.probe = Some(Probe { number: self.probes, kind, groups });
-            shared.probe_results.clear();
-        }
+        let probes = local::<Probes>();
+        probes.borrow_mut().current = Some(Probe { number: self.probes, kind, groups });
+        probes.borrow_mut().results.clear();
     }
 
     /// Starts the remote clients. If they are already running, powers off their machines first.
-    pub(in crate::servers) fn start(&self) {
-        let [inside, outside] = &self.machines;
+    pub fn start(&self) {
+        let Self { inside, outside, .. } = self;
         for machine in [inside, outside].into_iter().filter(|machine| machine.is_on()) {
             machine.power_off(Unsynced::Lost);
         }
-        spawn_remote(&self.context, inside, outside);
+        (self.roster.spawn)(&self.context, inside, outside);
     }
 }
 
