@@ -8,6 +8,7 @@ mod golden_files;
 mod guarantees;
 mod layers;
 mod monitoring;
+mod phrases;
 mod source;
 
 use source::{Source, is_library, repository, sources};
