@@ -2,16 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate::{
-    internals::env::logging::Pairs,
-    logging::{Level, Logger},
-};
+use quorate_env::logging::Pairs;
+use quorate_node::logging::{Level, Logger};
 use slog::{Drain, Never, OwnedKVList, Record, o};
 
 use super::try_os;
 
 /// Returns a logger that writes to the trace of the simulation. In real time, a failed test shows its warnings.
-pub(crate) fn to_trace() -> Logger {
+pub fn to_trace() -> Logger {
     match try_os() {
         Some(_) => Logger::root(ToTrace, o!()),
         None => Logger::root(ToTestOutput.filter_level(Level::Warning).ignore_res(), o!()),
@@ -45,7 +43,7 @@ impl Drain for ToTrace {
 
 /// Keeps log messages, from level info on. The mutexes are those of the standard library because a logger must be unwind safe.
 #[derive(Clone, Default)]
-pub(crate) struct Log {
+pub struct Log {
     messages: Arc<Mutex<Vec<(Level, String)>>>,
     text: Arc<Mutex<String>>,
 }
@@ -65,23 +63,23 @@ impl Drain for Log {
 }
 
 impl Log {
-    pub(crate) fn logger(&self) -> Logger {
+    pub fn logger(&self) -> Logger {
         Logger::root(self.clone(), o!())
     }
 
-    pub(crate) fn lines(&self) -> Vec<(Level, String)> {
-        quorate::logging::flush();
+    pub fn lines(&self) -> Vec<(Level, String)> {
+        quorate_node::logging::flush();
         self.messages.lock().unwrap().clone()
     }
 
     /// Returns the messages of all levels, with their key-value pairs.
-    pub(crate) fn text(&self) -> String {
-        quorate::logging::flush();
+    pub fn text(&self) -> String {
+        quorate_node::logging::flush();
         self.text.lock().unwrap().clone()
     }
 
     /// How many messages contain `what`.
-    pub(crate) fn count(&self, what: &str) -> usize {
+    pub fn count(&self, what: &str) -> usize {
         self.lines().iter().filter(|(_, line)| line.contains(what)).count()
     }
 }

@@ -3,42 +3,45 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read},
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use quorate::{
-    GroupId, NodeId,
-    consensus::{
-        Config, Entries, EntryId, LogIndex, MemStorage, Membership, RaftState, Ready, Snapshot,
-        SnapshotSaver, StateRole, Storage, StorageError, StorageWriter, Term, WriteSnapshotFn,
-    },
-    internals::env::{
-        sync::{Condvar, Mutex},
-        thread,
-    },
-    node::{
-        BoxError, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine, internals::HostExt as _,
-    },
-    tcp::{TcpOptions, TcpTransport},
-    transport::MemNetwork,
+use quorate_consensus::{
+    Config, Entries, EntryId, LogIndex, MemStorage, Membership, NodeId, RaftState, Ready, Snapshot,
+    SnapshotSaver, StateRole, Storage, StorageError, StorageWriter, Term, WriteSnapshotFn,
 };
-use quorate_simulator::os::{Machine, Process};
+use quorate_env::{
+    sync::{Condvar, Mutex},
+    thread,
+};
+use quorate_node::{
+    BoxError, GroupId, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine,
+    internals::HostExt as _, transport::MemNetwork,
+};
+use quorate_simulated_os::os::{Machine, Process};
+use quorate_tcp::{TcpOptions, TcpTransport};
 
 use super::{MILLISECOND, ON_MACHINES, SECOND, endpoints, eventually, outcome, sleep, try_os, wait_until};
 
-pub(crate) const N1: NodeId = NodeId(1);
-pub(crate) const N2: NodeId = NodeId(2);
-pub(crate) const N3: NodeId = NodeId(3);
+pub const N1: NodeId = NodeId(1);
+pub const N2: NodeId = NodeId(2);
+pub const N3: NodeId = NodeId(3);
 
 /// The default tick, and the shortest election timeout that follows from it.
-pub(crate) const TICK: Duration = Duration::from_millis(50);
-pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+pub const TICK: Duration = Duration::from_millis(50);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns the address of the machine that has the number of this node.
+pub fn host(id: NodeId) -> IpAddr {
+    [10, 0, 0, id.0.try_into().unwrap()].into()
+}
 
 /// Blocks the threads that want to pass while it is closed.
 #[derive(Clone, Default)]
-pub(crate) struct Gate(Arc<Mutex<GateState>>, Arc<Condvar>);
+pub struct Gate(Arc<Mutex<GateState>>, Arc<Condvar>);
 
 #[derive(Default)]
 struct GateState {
@@ -48,16 +51,16 @@ struct GateState {
 }
 
 impl Gate {
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.0.lock().is_closed = true;
     }
 
-    pub(crate) fn open(&self) {
+    pub fn open(&self) {
         self.0.lock().is_closed = false;
         self.1.notify_all();
     }
 
-    pub(crate) fn pass(&self) {
+    pub fn pass(&self) {
         let mut state = self.0.lock();
         state.threads.insert(match try_os() {
             Some(_) => format!("{:?}", thread::current().id()),
@@ -70,12 +73,12 @@ impl Gate {
         state.waiting -= 1;
     }
 
-    pub(crate) fn wait_until_it_blocks(&self) {
+    pub fn wait_until_it_blocks(&self) {
         wait_until("a thread waits at the gate", || self.0.lock().waiting > 0);
     }
 
     /// Returns the names of the threads that have come to the gate. Simulated threads have only numbers.
-    pub(crate) fn threads(&self) -> Vec<String> {
+    pub fn threads(&self) -> Vec<String> {
         self.0.lock().threads.iter().cloned().collect()
     }
 }
@@ -83,18 +86,18 @@ impl Gate {
 /// Records all commands, and responds with their number. The commands `panic`, `panic when dropped`, `slow` and `endless
 /// snapshots` make it misbehave.
 #[derive(Clone, Default)]
-pub(crate) struct Journal {
-    pub(crate) gate: Gate,
-    pub(crate) snapshot_gate: Gate,
+pub struct Journal {
+    pub gate: Gate,
+    pub snapshot_gate: Gate,
     /// How long each command takes.
-    pub(crate) apply_time: Arc<Mutex<Duration>>,
+    pub apply_time: Arc<Mutex<Duration>>,
     lines: Arc<Mutex<Vec<String>>>,
     panics_when_dropped: bool,
     has_endless_snapshots: bool,
 }
 
 impl Journal {
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         self.lines.lock().clone()
     }
 }
@@ -153,8 +156,8 @@ impl StateMachine for Journal {
 
 /// A storage whose syncs pass a gate, and whose writes can be made to fail.
 #[derive(Clone)]
-pub(crate) struct Disk<W = MemStorage> {
-    pub(crate) gate: Gate,
+pub struct Disk<W = MemStorage> {
+    pub gate: Gate,
     inner: W,
     may_block: bool,
     faults: Faults,
@@ -162,7 +165,7 @@ pub(crate) struct Disk<W = MemStorage> {
 
 /// The methods of a storage that can be made to fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Method {
+pub enum Method {
     Stage,
     Sync,
     Save,
@@ -190,7 +193,7 @@ impl Faults {
     }
 }
 
-pub(crate) struct Reader<S>(S, Faults);
+pub struct Reader<S>(S, Faults);
 
 impl<S: Storage> Storage for Reader<S> {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
@@ -242,27 +245,27 @@ impl SnapshotSaver for Saver {
 type Fault = fn() -> StorageError;
 
 impl<W: StorageWriter> Disk<W> {
-    pub(crate) fn new(inner: W) -> Self {
+    pub fn new(inner: W) -> Self {
         Self { gate: Gate::default(), may_block: inner.may_block(), inner, faults: Faults::default() }
     }
 
-    pub(crate) fn fail_with(&self, fault: Fault) {
+    pub fn fail_with(&self, fault: Fault) {
         self.fail_in(Method::Stage, fault);
     }
 
-    pub(crate) fn fail_in(&self, method: Method, fault: Fault) {
+    pub fn fail_in(&self, method: Method, fault: Fault) {
         *self.faults.failing.lock() = Some((method, fault));
     }
 
-    pub(crate) fn set_read_time(&self, time: Duration) {
+    pub fn set_read_time(&self, time: Duration) {
         *self.faults.read_time.lock() = time;
     }
 
-    pub(crate) fn set_sync_time(&self, time: Duration) {
+    pub fn set_sync_time(&self, time: Duration) {
         *self.faults.sync_time.lock() = time;
     }
 
-    pub(crate) fn stop_failing(&self) {
+    pub fn stop_failing(&self) {
         *self.faults.failing.lock() = None;
     }
 }
@@ -305,21 +308,16 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
 
 /// A process with a TCP transport and a host. The nodes of several groups can share it.
 #[derive(Clone)]
-pub(crate) struct Site {
-    pub(crate) process: Process,
-    pub(crate) transport: TcpTransport,
-    pub(crate) host: Host,
+pub struct Site {
+    pub process: Process,
+    pub transport: TcpTransport,
+    pub host: Host,
 }
 
 impl Site {
     /// Starts the site `number` of those at [`ON_MACHINES`]. With `dead_after`, its groups quiesce, and it considers a site
     /// dead that is silent for so long.
-    pub(crate) fn start(
-        machine: &Machine,
-        number: u64,
-        tcp: &TcpOptions,
-        dead_after: Option<Duration>,
-    ) -> Self {
+    pub fn start(machine: &Machine, number: u64, tcp: &TcpOptions, dead_after: Option<Duration>) -> Self {
         let tcp = tcp.clone();
         let start = move || {
             let transport = endpoints::bind_on_machine(number, tcp);
@@ -334,34 +332,34 @@ impl Site {
     }
 
     /// Runs `action` in the process. That is necessary for calls that start threads or open sockets or files.
-    pub(crate) fn run<T: Send + 'static>(&self, action: impl FnOnce(Self) -> T + Send + 'static) -> T {
+    pub fn run<T: Send + 'static>(&self, action: impl FnOnce(Self) -> T + Send + 'static) -> T {
         let site = self.clone();
         self.process.spawn("test", move || action(site)).join().unwrap()
     }
 }
 
 /// The nodes of one group. The public fields decide how nodes are started.
-pub(crate) struct Nodes {
+pub struct Nodes {
     // The nodes come first, so that they stop before their transports.
     running: BTreeMap<NodeId, (Node<Journal>, Journal)>,
     disks: BTreeMap<NodeId, Disk>,
     /// Each node gets its own id and seed, and the same ones after a restart.
-    pub(crate) config: Config,
-    pub(crate) options: Options,
+    pub config: Config,
+    pub options: Options,
     /// Whether a writer thread writes the log, and not the main loop.
-    pub(crate) has_writer: bool,
+    pub has_writer: bool,
     /// A node with a site runs there, as a replica of `group`.
-    pub(crate) sites: BTreeMap<NodeId, Site>,
-    pub(crate) group: GroupId,
+    pub sites: BTreeMap<NodeId, Site>,
+    pub group: GroupId,
     /// Nodes without a site use this network. They run on `host` if it is set, and on their own threads
     /// otherwise.
-    pub(crate) network: MemNetwork,
-    pub(crate) host: Option<Host>,
+    pub network: MemNetwork,
+    pub host: Option<Host>,
 }
 
 impl Nodes {
     /// Creates the storages of the voters 1 to `size`, and starts nothing.
-    pub(crate) fn new(size: u64) -> Self {
+    pub fn new(size: u64) -> Self {
         let voters = (1..=size).map(NodeId);
         Self {
             running: BTreeMap::new(),
@@ -381,11 +379,11 @@ impl Nodes {
     }
 
     /// Starts the voters 1 to `size`, and has node 1 elected.
-    pub(crate) fn start(size: u64) -> Self {
+    pub fn start(size: u64) -> Self {
         Self::start_with(size, |_| {})
     }
 
-    pub(crate) fn start_with(size: u64, configure: impl FnOnce(&mut Self)) -> Self {
+    pub fn start_with(size: u64, configure: impl FnOnce(&mut Self)) -> Self {
         let mut nodes = Self::new(size);
         configure(&mut nodes);
         nodes.start_all();
@@ -394,19 +392,19 @@ impl Nodes {
         nodes
     }
 
-    pub(crate) fn start_all(&mut self) {
+    pub fn start_all(&mut self) {
         self.disks.clone().into_keys().for_each(|id| self.start_node(id));
     }
 
     /// Starts a node with an empty journal. The storage of a new node is empty too.
-    pub(crate) fn start_node(&mut self, id: NodeId) {
+    pub fn start_node(&mut self, id: NodeId) {
         self.disks.entry(id).or_insert_with(|| Disk::new(MemStorage::new()));
         let journal = Journal::default();
         self.running.insert(id, (self.launch(id, journal.clone()), journal));
     }
 
     /// Starts a node with any state machine, and leaves it to the caller.
-    pub(crate) fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
+    pub fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
         let disk = Disk { may_block: self.has_writer, ..self.disks[&id].clone() };
         let group = self.group;
         let mut builder = Node::builder(id).logger(endpoints::quiet_logger()).configure(|config| {
@@ -428,42 +426,42 @@ impl Nodes {
     }
 
     /// Gives a new node its storage.
-    pub(crate) fn add_storage(&mut self, id: NodeId, storage: MemStorage) {
+    pub fn add_storage(&mut self, id: NodeId, storage: MemStorage) {
         self.disks.insert(id, Disk::new(storage));
     }
 
     /// Removes a running node from the group, and returns it.
-    pub(crate) fn take(&mut self, id: NodeId) -> Node<Journal> {
+    pub fn take(&mut self, id: NodeId) -> Node<Journal> {
         self.running.remove(&id).unwrap().0
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.running.keys().copied()
     }
 
-    pub(crate) fn handle(&self, id: NodeId) -> Handle<Journal> {
+    pub fn handle(&self, id: NodeId) -> Handle<Journal> {
         self.running[&id].0.handle()
     }
 
-    pub(crate) fn status(&self, id: NodeId) -> NodeStatus {
+    pub fn status(&self, id: NodeId) -> NodeStatus {
         self.handle(id).status()
     }
 
-    pub(crate) fn journal(&self, id: NodeId) -> Journal {
+    pub fn journal(&self, id: NodeId) -> Journal {
         self.running[&id].1.clone()
     }
 
-    pub(crate) fn disk(&self, id: NodeId) -> Disk {
+    pub fn disk(&self, id: NodeId) -> Disk {
         self.disks[&id].clone()
     }
 
     /// Waits until a node leads and has applied its log, and all others know it.
-    pub(crate) fn leader(&self) -> NodeId {
+    pub fn leader(&self) -> NodeId {
         self.leader_without(NodeId(0))
     }
 
     /// Like [`leader`](Self::leader), but ignores a node that is cut off.
-    pub(crate) fn leader_without(&self, ignored: NodeId) -> NodeId {
+    pub fn leader_without(&self, ignored: NodeId) -> NodeId {
         eventually("a node leads, and the others know it", || {
             let cores: Vec<_> =
                 self.ids().filter(|id| *id != ignored).map(|id| self.status(id).core).collect();
@@ -476,7 +474,7 @@ impl Nodes {
 
     /// Proposes a command once, and returns the response.
     #[track_caller]
-    pub(crate) fn apply(&self, id: NodeId, command: &str) -> usize {
+    pub fn apply(&self, id: NodeId, command: &str) -> usize {
         match outcome(self.handle(id).propose(command.to_owned())) {
             Outcome::Applied(response) => response,
             other @ (Outcome::Rejected(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
@@ -484,7 +482,7 @@ impl Nodes {
     }
 
     /// Proposes a command until it is applied, perhaps more than once. Then waits until all nodes [agree](Self::agree).
-    pub(crate) fn apply_everywhere(&self, command: &str) {
+    pub fn apply_everywhere(&self, command: &str) {
         let handle = self.handle(self.ids().next().unwrap());
         eventually("the command is applied", || {
             // A command that is waiting for a leader would be applied in addition to its retry.
@@ -496,7 +494,7 @@ impl Nodes {
     }
 
     /// Waits until all running nodes have the same journal, and returns it.
-    pub(crate) fn agree(&self) -> Vec<String> {
+    pub fn agree(&self) -> Vec<String> {
         eventually("all journals are equal", || {
             let mut journals = self.running.values().map(|(_, journal)| journal.lines());
             journals.next().filter(|first| journals.all(|other| other == *first))

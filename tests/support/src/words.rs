@@ -4,23 +4,23 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use quorate::{LocalGroup, Replicated, Server};
+use quorate_typed::Replicated;
 use serde::{Deserialize, Serialize};
 
-use super::{MILLISECOND, sleep, timeout};
+use super::{MILLISECOND, sleep};
 
 /// Counts how often each word was added.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Words {
+pub struct Words {
     #[serde(default)]
-    pub(crate) counts: BTreeMap<String, u64>,
+    pub counts: BTreeMap<String, u64>,
 }
 
 /// A [`Hold`] of this word stops `clone`, which a replica calls when it starts.
-pub(crate) const CLONE: &str = "(clone)";
+pub const CLONE: &str = "(clone)";
 
 /// Adding this word takes 50 ms.
-pub(crate) const SLOW: &str = "(slow)";
+pub const SLOW: &str = "(slow)";
 
 impl Clone for Words {
     fn clone(&self) -> Self {
@@ -30,13 +30,13 @@ impl Clone for Words {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub enum Command {
     Add(String),
     Panic,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum Query {
+pub enum Query {
     Count(String),
 }
 
@@ -67,17 +67,12 @@ impl Replicated for Words {
     }
 }
 
-pub(crate) fn add(word: &str) -> Command {
+pub fn add(word: &str) -> Command {
     Command::Add(word.to_owned())
 }
 
-pub(crate) fn count(word: &str) -> Query {
+pub fn count(word: &str) -> Query {
     Query::Count(word.to_owned())
-}
-
-/// Starts the replica of a named group.
-pub(crate) fn start_on(server: &Server<Words>, name: &str) -> LocalGroup<Words> {
-    server.group(name).timeout(timeout()).start(Words::default()).unwrap().with_timeout(timeout())
 }
 
 thread_local! {
@@ -86,22 +81,22 @@ thread_local! {
 }
 
 /// While this exists, the simulated state machines do not return from a command or a query with its word.
-pub(crate) struct Hold(String, Arc<Mutex<u32>>);
+pub struct Hold(String, Arc<Mutex<u32>>);
 
 impl Hold {
-    pub(crate) fn new(word: &str) -> Self {
+    pub fn new(word: &str) -> Self {
         let calls = Arc::default();
         HELD.with(|held| held.lock().insert(word.to_owned(), Arc::clone(&calls)));
         Self(word.to_owned(), calls)
     }
 
     /// Returns how many calls have begun to wait.
-    pub(crate) fn calls(&self) -> u32 {
+    pub fn calls(&self) -> u32 {
         *self.1.lock()
     }
 
     /// Blocks while `word` is held.
-    pub(crate) fn wait(word: &str) {
+    pub fn wait(word: &str) {
         let calls = || HELD.with(|held| held.lock().get(word).cloned());
         calls().inspect(|calls| *calls.lock() += 1);
         while calls().is_some() {
@@ -114,14 +109,4 @@ impl Drop for Hold {
     fn drop(&mut self) {
         HELD.with(|held| held.lock().remove(&self.0));
     }
-}
-
-/// Like [`start_on`], for a group that has its replicas on these servers.
-pub(crate) fn place_on(
-    server: &Server<Words>,
-    name: &str,
-    replicas: &[impl AsRef<str>],
-) -> LocalGroup<Words> {
-    let builder = server.group(name).on(replicas.iter().map(AsRef::as_ref)).timeout(timeout());
-    builder.start(Words::default()).unwrap().with_timeout(timeout())
 }

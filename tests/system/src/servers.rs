@@ -17,7 +17,8 @@ use std::{
 };
 
 #[cfg(unix)]
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{Pid, Signal, kill_process};
+use test_support::raise_descriptor_limit;
 
 /// The range of ports. It is below the ports that operating systems use for outgoing connections. Otherwise, such a
 /// connection could use the port of a server that is being restarted.
@@ -214,24 +215,6 @@ impl Drop for Servers {
         }
     }
 }
-
-/// Raises this process's soft limit on open files. Concurrent tests share that limit, and need more than the default of
-/// 256 on macOS or 1,024 on Linux.
-#[cfg(unix)]
-pub fn raise_descriptor_limit() {
-    // macOS rejects a higher soft limit, even if there is no hard limit.
-    const WANTED: u64 = 10_240;
-    let limit = getrlimit(Resource::Nofile);
-    let raised = limit.maximum.unwrap_or(WANTED).min(WANTED);
-    if limit.current.is_some_and(|current| current < raised) {
-        // Most tests also pass with the current limit.
-        let _raised = setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit });
-    }
-}
-
-/// Does nothing: Windows has no such limit.
-#[cfg(windows)]
-pub fn raise_descriptor_limit() {}
 
 fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;

@@ -1,4 +1,4 @@
-//! Tests whole nodes and servers through the public API.
+//! Tests whole servers through the public API.
 //!
 //! All tests share one binary, so that the library's generic code is compiled only once.
 

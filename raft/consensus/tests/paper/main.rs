@@ -20,7 +20,7 @@
 //! | 3.8 restarts, 3.9 timing, 3.10 transfers; the rest of 3 is §5 | `thesis_3_raft` |
 //! | 4.1 one server at a time | `thesis_4_1_one_at_a_time` |
 //! | 4.2 availability, 4.3 arbitrary changes, 4.4 system integration | `thesis_4_2_to_4_4_membership` |
-//! | 4.2.1 catch-up rounds for new voters | `tests/system/tests/simulated/node/administration.rs` |
+//! | 4.2.1 catch-up rounds for new voters | `tests/node/tests/simulated/node/administration.rs` |
 //! | 6.2 finding the leader, 6.4 reads; sessions (6.3) are not in the core | `thesis_6_clients` |
 //! | 9.6 pre-votes, 10.2.1 parallel writes | `thesis_9_and_10` |
 

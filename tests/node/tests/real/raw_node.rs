@@ -2,15 +2,12 @@
 
 use std::path::Path;
 
-use quorate::{
-    GroupId, NodeId,
-    consensus::discard_logger,
-    consensus::{
-        Bytes, ChangeStep, ConfChange, Config, Envelope, LogIndex, Membership, RawNode, Snapshot, StateRole,
-        Storage, StorageWriter,
-    },
-    log::{DiskLog, DiskOptions, DiskStorage},
+use quorate_consensus::{
+    Bytes, ChangeStep, ConfChange, Config, Envelope, LogIndex, Membership, NodeId, RawNode, Snapshot,
+    StateRole, Storage, StorageWriter, discard_logger,
 };
+use quorate_log::{DiskLog, DiskOptions, DiskStorage};
+use quorate_node::GroupId;
 
 struct Node {
     raw: RawNode,

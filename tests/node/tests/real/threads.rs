@@ -1,8 +1,7 @@
 //! Tests that need real threads: thread names and CPU contention.
 
-use quorate::node::Host;
-
-use crate::support::{nodes::*, *};
+use quorate_node::Host;
+use test_support::{nodes::*, *};
 
 #[test]
 fn thread_names_include_node_and_component() {
@@ -37,7 +36,7 @@ fn flood_of_commands_causes_no_election() {
     });
     let leader = nodes.leader();
     let before = nodes.status(leader);
-    let flood = |handle: quorate::node::Handle<Journal>| {
+    let flood = |handle: quorate_node::Handle<Journal>| {
         // This is two election timeouts.
         let end = before.counters.ticks + 20;
         spawn(move || {

@@ -2,10 +2,9 @@
 
 use std::io::{Read as _, Write as _};
 
-use quorate::tcp::{ConnectionRefusal, TcpOptions};
-use quorate_simulator::os::net::TcpStream;
-
-use crate::support::{endpoints::*, *};
+use quorate_simulated_os::os::net::TcpStream;
+use quorate_tcp::{ConnectionRefusal, TcpOptions};
+use test_support::{endpoints::*, *};
 
 /// Returns a frame, as in `docs/wire-format.md`.
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -131,7 +130,7 @@ fn forged_sender_or_receiver_closes_connection() {
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
         let mut socket = caller(&endpoint);
         let mut bytes = bytes::BytesMut::zeroed(4);
-        quorate::consensus::wire::encode(&forged, &mut bytes).unwrap();
+        quorate_consensus::wire::encode(&forged, &mut bytes).unwrap();
         socket.write_all(&frame(1, &bytes)).unwrap();
         assert!(until_closed(socket).is_empty());
     }

@@ -11,6 +11,7 @@ mod data_dirs;
 mod descriptor_limit;
 #[cfg(unix)]
 mod descriptors;
+mod errors;
 mod guest;
 #[cfg(target_os = "linux")]
 mod idle_connections;
@@ -19,18 +20,15 @@ mod messages_page;
 mod no_limit;
 #[cfg(target_os = "linux")]
 mod other_users;
-mod raw_node;
 #[cfg(feature = "tls")]
 mod roles;
 #[cfg(target_os = "linux")]
 mod signals;
 mod test_cluster;
-mod threads;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(unix)]
 mod trace_page;
 #[cfg(feature = "tracing")]
 mod tracing;
-mod unauthenticated;
 mod watches;

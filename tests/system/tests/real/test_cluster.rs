@@ -8,7 +8,7 @@ use super::guest::in_own_process;
 use crate::support::*;
 
 fn start_cluster() -> TestCluster<Words> {
-    crash::servers::raise_descriptor_limit();
+    raise_descriptor_limit();
     let start = Instant::now();
     let cluster = TestCluster::start(3, Words::default()).unwrap();
     eprintln!("cluster started in {:?}", start.elapsed());

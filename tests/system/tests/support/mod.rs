@@ -1,13 +1,8 @@
-//! Shared test helpers. All except [`simulation`] work in both simulated and real time.
+//! The helpers that need a server, and those of `tests/support`.
 
-pub(crate) mod endpoints;
-pub(crate) mod files;
-pub(crate) mod log;
-pub(crate) mod nodes;
 pub(crate) mod repeated;
-pub(crate) mod servers;
-pub(crate) mod simulation;
-pub(crate) mod wait;
-pub(crate) mod words;
+mod servers;
 
-pub(crate) use self::{log::Log, servers::*, simulation::*, wait::*, words::*};
+pub(crate) use test_support::*;
+
+pub(crate) use self::servers::*;

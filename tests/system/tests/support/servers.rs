@@ -1,22 +1,16 @@
 //! Starts servers and their clients.
 
-use std::{
-    net::{Ipv4Addr, TcpListener},
-    path::Path,
-    sync::atomic::{AtomicU8, Ordering},
-};
+use std::path::Path;
 
 use quorate::{
-    Client, Server, ServerBuilder, admin::Admin, consensus::StateRole, server::ServerError, state::State,
-    tcp::Secret,
+    Client, LocalGroup, Server, ServerBuilder, admin::Admin, consensus::StateRole, server::ServerError,
+    state::State,
 };
-use quorate_simulator::os::{Machine, Process, Task};
+use quorate_simulated_os::os::{Machine, Process, Task};
 
-use super::{MILLISECOND, ON_MACHINES, Words, directory, eventually, files, log, machine, spawn, timeout};
-
-pub(crate) fn secret() -> Secret {
-    Secret::from_bytes("0123456789abcdef").unwrap()
-}
+use super::{
+    MILLISECOND, ON_MACHINES, Words, directory, eventually, files, log, machine, secret, spawn, timeout,
+};
 
 /// Returns the builder of a simulated server at `address`, in its [`directory`].
 pub(crate) fn server<S: State>(address: &str) -> ServerBuilder<S> {
@@ -60,6 +54,21 @@ pub(crate) fn start<S: State + Default, const N: usize>(
 /// Starts simulated servers at these addresses, which create a cluster.
 pub(crate) fn cluster<const N: usize>(addresses: &[String; N]) -> [Server<Words>; N] {
     start(addresses.each_ref().map(|address| server(address).cluster(addresses))).map(Result::unwrap)
+}
+
+/// Starts the replica of a named group.
+pub(crate) fn start_on(server: &Server<Words>, name: &str) -> LocalGroup<Words> {
+    server.group(name).timeout(timeout()).start(Words::default()).unwrap().with_timeout(timeout())
+}
+
+/// Like [`start_on`], for a group that has its replicas on these servers.
+pub(crate) fn place_on(
+    server: &Server<Words>,
+    name: &str,
+    replicas: &[impl AsRef<str>],
+) -> LocalGroup<Words> {
+    let builder = server.group(name).on(replicas.iter().map(AsRef::as_ref)).timeout(timeout());
+    builder.start(Words::default()).unwrap().with_timeout(timeout())
 }
 
 /// A server in a process of its own. It runs until it stops or the process is killed, even if this is dropped.
@@ -134,33 +143,6 @@ pub(crate) fn leader<S: State>(servers: &[Server<S>]) -> usize {
 /// Waits until the read replica at `address` has joined. A demotion waits for that, and changes nothing for a read replica.
 pub(crate) fn wait_for_read_replica<S: State>(member: &Server<S>, address: &str) {
     member.admin().demote(address).wait(timeout()).unwrap();
-}
-
-/// Returns free addresses of the real machine, in the order of the node ids that initial members get.
-///
-/// On Linux, each call returns a different loopback address. Otherwise, a server of another test may have just used the
-/// port, and its peers may still connect to it. A server that is called by the members of a cluster does not found
-/// another cluster.
-///
-/// Also raises the limit on open files, for the servers that will listen at these addresses.
-pub(crate) fn real_addresses<const N: usize>() -> [String; N] {
-    static CALLS: AtomicU8 = AtomicU8::new(1);
-    crash::servers::raise_descriptor_limit();
-    let ip = if cfg!(target_os = "linux") {
-        let [.., high, low] = std::process::id().to_be_bytes();
-        Ipv4Addr::new(127, high | 0x80, low, CALLS.fetch_add(1, Ordering::Relaxed))
-    } else {
-        Ipv4Addr::LOCALHOST
-    };
-    let listeners = [(); N].map(|()| TcpListener::bind((ip, 0)).unwrap());
-    let mut addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string());
-    addresses.sort();
-    addresses
-}
-
-/// Returns a data directory name for the server at `address`. Windows forbids `:` in file names.
-pub(crate) fn directory_name(address: &str) -> String {
-    address.replace(':', "-")
 }
 
 /// Like [`cluster`], with any state and changed settings.

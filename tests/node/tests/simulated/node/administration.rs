@@ -1,9 +1,7 @@
 //! Tests membership changes and leadership transfers.
 
-use quorate::{
-    consensus::{ChangeError, ChangeStep, ConfChange, Membership, Transition},
-    node::{MembershipError, StartError},
-};
+use quorate_consensus::{ChangeError, ChangeStep, ConfChange, Membership, Transition};
+use quorate_node::{MembershipError, StartError};
 
 use super::*;
 
@@ -230,7 +228,7 @@ fn transfer_under_load_loses_no_acknowledged_command() {
 #[test]
 fn command_is_not_overtaken_by_a_later_transfer_of_leadership() {
     simulate(|| {
-        let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate::node::Host::new(1).unwrap()));
+        let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate_node::Host::new(1).unwrap()));
         for count in 1..=10 {
             let leader = nodes.leader();
             let handle = nodes.handle(leader);

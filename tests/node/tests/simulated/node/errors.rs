@@ -1,12 +1,9 @@
 //! Tests how library errors are printed when returned from `main`.
 
-use std::{error::Error, io, iter};
+use std::error::Error;
 
-use quorate::{
-    log::OpenError,
-    server::ServerError,
-    tcp::{TcpError, TcpOptions},
-};
+use quorate_log::OpenError;
+use quorate_tcp::TcpOptions;
 
 use super::*;
 
@@ -40,22 +37,4 @@ fn main_prints_the_variant_and_the_message_of_an_error() {
             "TcpOptionsError: max_connections must be greater than 0"
         );
     });
-}
-
-#[test]
-fn error_chain_includes_cause_once() {
-    let cause = || io::Error::other("THE CAUSE");
-    let of_log = || OpenError::Io { action: "read", path: "log".into(), cause: cause() };
-    let errors: [Box<dyn Error>; 5] = [
-        ServerError::Directory { path: "data".into(), cause: cause() }.into(),
-        ServerError::Thread(cause()).into(),
-        ServerError::from(of_log()).into(),
-        ServerError::from(TcpError::Listen(cause())).into(),
-        quorate::consensus::StorageError::from(of_log()).into(),
-    ];
-    for error in errors {
-        let chain = iter::successors(Some(&*error), |&error| error.source());
-        let report: String = chain.map(ToString::to_string).collect();
-        assert_eq!(report.matches("THE CAUSE").count(), 1, "{report}");
-    }
 }

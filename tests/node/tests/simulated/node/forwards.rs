@@ -3,11 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate::{
-    consensus::{Envelope, Message, SnapshotStatus},
-    node::Handle,
-    transport::Inbox,
-};
+use quorate_consensus::{Envelope, Message, SnapshotStatus};
+use quorate_node::{Handle, transport::Inbox};
 
 use super::*;
 

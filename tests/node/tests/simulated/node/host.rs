@@ -5,12 +5,9 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-use quorate::{
-    GroupId,
-    consensus::{Membership, StorageWriter},
-    log::{DiskLog, DiskOptions},
-    node::Host,
-};
+use quorate_consensus::{Membership, StorageWriter};
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{GroupId, Host};
 
 use super::*;
 

@@ -1,13 +1,13 @@
 //! Tests creating a cluster from another cluster's export.
 
-use quorate::{
-    Consistency, GroupId, LeadershipChange,
-    consensus::{
-        ChangeStep, ConfChange, Entry, EntryId, EntryKind, HardState, Membership, Proposal, Ready,
-        Storage as _, StorageError, StorageWriter as _, Term,
-    },
-    log::{DiskLog, DiskOptions},
-    node::{Export, Handle, ImportError, leadership::FencingToken},
+use quorate_consensus::{
+    ChangeStep, ConfChange, Entry, EntryId, EntryKind, HardState, Membership, Proposal, Ready, Storage as _,
+    StorageError, StorageWriter as _, Term,
+};
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{
+    Consistency, Export, GroupId, Handle, ImportError,
+    leadership::{FencingToken, LeadershipChange},
 };
 
 use super::*;

@@ -3,16 +3,12 @@
 use std::{cell::Cell, io::Read};
 
 use bytes::Bytes;
-use quorate::{
-    Consistency, GroupId, Replicated,
-    consensus::{
-        ChangeStep, ConfChange, EntryId, Membership, Storage as _, StorageError, StorageWriter,
-        WriteSnapshotFn,
-    },
-    log::{DiskLog, DiskOptions},
-    node::{BoxError, ConditionKind, Extension, Handle, StateMachine},
-    state::{Typed, encode},
+use quorate_consensus::{
+    ChangeStep, ConfChange, EntryId, Membership, Storage as _, StorageError, StorageWriter, WriteSnapshotFn,
 };
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{BoxError, ConditionKind, Consistency, Extension, GroupId, Handle, StateMachine};
+use quorate_typed::{Replicated, Typed, encode};
 use serde::{Deserialize, Serialize};
 
 use super::*;

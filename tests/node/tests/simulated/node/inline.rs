@@ -4,11 +4,9 @@ use std::{io::Read, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::{
-    consensus::{EntryId, WriteSnapshotFn},
-    internals::env::thread_role::ThreadRole,
-    node::{BoxError, Consistency, Handle, Host, StateMachine},
-};
+use quorate_consensus::{EntryId, WriteSnapshotFn};
+use quorate_env::thread_role::ThreadRole;
+use quorate_node::{BoxError, Consistency, Handle, Host, StateMachine};
 
 use super::*;
 

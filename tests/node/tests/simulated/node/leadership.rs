@@ -1,6 +1,6 @@
 //! Tests leadership and status change notifications.
 
-use quorate::{LeadershipChange, node::NodeStatus};
+use quorate_node::{NodeStatus, leadership::LeadershipChange};
 
 use super::*;
 

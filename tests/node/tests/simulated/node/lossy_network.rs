@@ -3,12 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate::{
-    consensus::{Envelope, SnapshotStatus},
-    internals::env::{Instant, random_u64},
-    node::{Handle, Ticket},
-    transport::Inbox,
-};
+use quorate_consensus::{Envelope, SnapshotStatus};
+use quorate_env::{Instant, random_u64};
+use quorate_node::{Handle, Ticket, transport::Inbox};
 
 use super::*;
 

@@ -1,10 +1,7 @@
 //! Tests transports that limit the size of messages, or lose the data of snapshots.
 
-use quorate::{
-    consensus::{BytesMut, Envelope, SnapshotStatus, Storage as _, StorageWriter as _, wire},
-    node::Handle,
-    transport::Inbox,
-};
+use quorate_consensus::{BytesMut, Envelope, SnapshotStatus, Storage as _, StorageWriter as _, wire};
+use quorate_node::{Handle, transport::Inbox};
 
 use super::*;
 

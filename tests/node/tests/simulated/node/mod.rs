@@ -26,14 +26,11 @@ mod wrappers;
 
 use std::time::Duration;
 
-use quorate::{
-    NodeId,
-    consensus::{LogIndex, MemStorage, StateRole},
-    node::{Node, Options, Outcome, RejectionReason, StopReason, UnknownReason},
-    transport::MemNetwork,
+use quorate_consensus::{LogIndex, MemStorage, NodeId, StateRole};
+use quorate_node::{
+    Node, Options, Outcome, RejectionReason, StopReason, UnknownReason, transport::MemNetwork,
 };
-
-use crate::support::{nodes::*, *};
+use test_support::{nodes::*, *};
 
 /// The expected duration of an action that waits for no timer, allowing for a few polls by `eventually`.
 const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);

@@ -3,14 +3,10 @@
 
 use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
-use quorate::{
-    Consistency, GroupId,
-    consensus::{Bytes, EntryId, Membership, WriteSnapshotFn},
-    internals::env::sync::Mutex,
-    log::{DiskLog, DiskOptions},
-    logging,
-    node::{BoxError, StartError, StateMachine, SyncFn},
-};
+use quorate_consensus::{Bytes, EntryId, Membership, WriteSnapshotFn};
+use quorate_env::sync::Mutex;
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{BoxError, Consistency, GroupId, StartError, StateMachine, SyncFn, logging};
 
 use super::{wakeups::LONG_TICK, *};
 

@@ -1,7 +1,7 @@
 //! Tests that the main loop, the writer and the applier run concurrently, so that a slow one does not delay
 //! the others.
 
-use quorate::node::Ticket;
+use quorate_node::Ticket;
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn slow_state_machine_delays_no_heartbeat() {
 #[test]
 fn hung_state_machine_triggers_leadership_transfer() {
     simulate(|| {
-        let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate::node::Host::new(1).unwrap()));
+        let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate_node::Host::new(1).unwrap()));
         nodes.journal(N1).gate.close();
         let _ticket = nodes.handle(N1).propose("x");
         keeps_leading_for(&nodes, 5 * ELECTION_TIMEOUT);

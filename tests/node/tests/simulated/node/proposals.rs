@@ -1,9 +1,7 @@
 //! Tests commands from proposal until they are applied on every node.
 
-use quorate::{
-    consensus::{Envelope, Message, SnapshotStatus, Term},
-    transport::Inbox as _,
-};
+use quorate_consensus::{Envelope, Message, SnapshotStatus, Term};
+use quorate_node::transport::Inbox as _;
 
 use super::*;
 

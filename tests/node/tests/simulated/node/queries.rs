@@ -1,6 +1,6 @@
 //! Tests that a query observes all commands that were applied before it was issued.
 
-use quorate::Consistency;
+use quorate_node::Consistency;
 
 use super::*;
 

@@ -1,6 +1,7 @@
 //! Tests that no request is left pending, however a node stops.
 
-use quorate::{consensus::StorageError, node::Component, transport::Inbox as _};
+use quorate_consensus::StorageError;
+use quorate_node::{Component, transport::Inbox as _};
 
 use super::*;
 

@@ -3,11 +3,8 @@
 use std::io::Read;
 
 use bytes::Bytes;
-use quorate::{
-    admin::ConditionKind,
-    consensus::{EntryId, Storage as _, StorageWriter as _, WriteSnapshotFn},
-    node::{BoxError, Host, StateMachine},
-};
+use quorate_consensus::{EntryId, Storage as _, StorageWriter as _, WriteSnapshotFn};
+use quorate_node::{BoxError, ConditionKind, Host, StateMachine};
 
 use super::*;
 

@@ -5,14 +5,10 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use quorate::{
-    Consistency,
-    consensus::{
-        Bytes, EntryId, Envelope, Message, SnapshotStatus, Storage as _, StorageWriter as _, WriteSnapshotFn,
-    },
-    node::{BoxError, Handle, StateMachine},
-    transport::Inbox,
+use quorate_consensus::{
+    Bytes, EntryId, Envelope, Message, SnapshotStatus, Storage as _, StorageWriter as _, WriteSnapshotFn,
 };
+use quorate_node::{BoxError, Consistency, Handle, StateMachine, transport::Inbox};
 
 use super::*;
 
@@ -160,7 +156,7 @@ fn snapshot_on_demand_is_rejected_if_it_fails() {
         simulate(|| {
             let nodes = Nodes::start(1);
             nodes.apply(N1, "x");
-            let full = || quorate::consensus::StorageError::Full(io::ErrorKind::StorageFull.into());
+            let full = || quorate_consensus::StorageError::Full(io::ErrorKind::StorageFull.into());
             nodes.disk(N1).fail_in(method, full);
             let rejected = outcome(nodes.handle(N1).snapshot());
             assert_eq!(rejection_reason(&rejected), Some(RejectionReason::SnapshotFailed), "{method:?}");

@@ -4,12 +4,9 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use quorate::{
-    consensus::{Envelope, Message, SnapshotStatus, StorageError, wire},
-    internals::env::Instant,
-    node::{ConditionKind, Handle},
-    transport::Inbox,
-};
+use quorate_consensus::{Envelope, Message, SnapshotStatus, StorageError, wire};
+use quorate_env::Instant;
+use quorate_node::{ConditionKind, Handle, transport::Inbox};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate::consensus::StorageError;
+use quorate_consensus::StorageError;
 
 use super::*;
 

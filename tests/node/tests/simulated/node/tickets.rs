@@ -1,6 +1,6 @@
 //! Tests the four ways to get a ticket's outcome: blocking, polling, awaiting and a callback.
 
-use quorate_simulator::os::channel::unbounded;
+use quorate_simulated_os::os::channel::unbounded;
 
 use super::*;
 

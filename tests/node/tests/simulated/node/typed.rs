@@ -1,11 +1,8 @@
 //! Tests nodes that replicate an application-defined type, including mixed versions.
 
-use quorate::{
-    Consistency, Replicated,
-    node::typed::QueryTyped as _,
-    state::{EncodingError, Typed, decode_command, encode},
-};
-use quorate_simulator::os::channel::unbounded;
+use quorate_node::Consistency;
+use quorate_simulated_os::os::channel::unbounded;
+use quorate_typed::{EncodingError, QueryTyped as _, Replicated, Typed, decode_command, encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -337,7 +334,7 @@ fn versioned_state_machine_is_rejected() {
     simulate(|| {
         let state = Typed::<Lease<2>>::default();
         let transport = MemNetwork::new().transport(N1);
-        let logger = quorate::logging::discard();
+        let logger = quorate_node::logging::discard();
         let started = Node::builder(N1).logger(logger).start(state, MemStorage::new(), transport);
         assert!(started.unwrap_err().to_string().contains("VERSION 2"));
     });
@@ -352,7 +349,7 @@ fn first_proposal_with_default_options_waits_for_the_first_election() {
         let nodes = voters.map(|id| {
             let state = Typed::<Words>::default();
             let storage = MemStorage::with_voters(voters);
-            let logger = quorate::logging::discard();
+            let logger = quorate_node::logging::discard();
             let node = Node::builder(id).logger(logger).start(state, storage, network.transport(id));
             let node = node.unwrap();
             network.attach(id, node.handle());

@@ -3,16 +3,11 @@
 use std::{io::Read, time::Duration};
 
 use bytes::Bytes;
-use quorate::{
-    Replicated,
-    consensus::{EntryId, MemStorage, WriteSnapshotFn},
-    node::{BoxError, Extension, Node, StateMachine},
-    state::{Typed, encode},
-    transport::MemNetwork,
-};
+use quorate_consensus::{EntryId, MemStorage, WriteSnapshotFn};
+use quorate_node::{BoxError, Extension, Node, StateMachine, transport::MemNetwork};
+use quorate_typed::{Replicated, Typed, encode};
 use serde::{Deserialize, Serialize};
-
-use crate::support::{nodes::*, *};
+use test_support::{nodes::*, *};
 
 /// Each command takes a lease of that many milliseconds. The reply says whether the previous one was still held.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -68,7 +63,7 @@ impl<R: Replicated> StateMachine for Wrapper<R> {
 
 fn start<R: Replicated + Default>(storage: &MemStorage, forwards_extension: bool) -> Node<Wrapper<R>> {
     let wrapper = Wrapper { typed: Typed::default(), forwards_extension };
-    let builder = Node::builder(N1).logger(quorate::logging::discard());
+    let builder = Node::builder(N1).logger(quorate_node::logging::discard());
     builder.start(wrapper, storage.clone(), MemNetwork::new().transport(N1)).unwrap()
 }
 

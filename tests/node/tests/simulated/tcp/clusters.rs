@@ -9,13 +9,11 @@ use std::{
     },
 };
 
-use quorate::{
-    consensus::{MemStorage, Membership},
-    log::{DiskLog, DiskOptions},
-    node::Node,
-    tcp::Identity,
-};
-use quorate_simulator::os::{self, net::TcpStream};
+use quorate_consensus::{MemStorage, Membership};
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::Node;
+use quorate_simulated_os::os::{self, net::TcpStream};
+use quorate_tcp::Identity;
 
 use super::*;
 

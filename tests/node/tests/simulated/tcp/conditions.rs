@@ -2,7 +2,7 @@
 
 use std::net::Shutdown;
 
-use quorate::tcp::TcpTransport;
+use quorate_tcp::TcpTransport;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests that, on a healthy network, forwarded proposals have definite outcomes, just like the leader's own.
 
-use quorate::node::{Outcome, Ticket};
+use quorate_node::{Outcome, Ticket};
 
 use super::*;
 

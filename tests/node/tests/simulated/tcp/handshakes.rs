@@ -2,8 +2,8 @@
 
 use std::{io::Write as _, net::Shutdown, path::Path};
 
-use quorate::tcp::{Identity, TcpError, TcpTransport};
-use quorate_simulator::os::file_system;
+use quorate_simulated_os::os::file_system;
+use quorate_tcp::{Identity, TcpError, TcpTransport};
 
 use super::*;
 

@@ -2,11 +2,9 @@
 
 use std::panic::resume_unwind;
 
-use quorate::{
-    consensus::{Envelope, SnapshotStatus},
-    transport::Inbox,
-};
-use quorate_simulator::os::channel::unbounded;
+use quorate_consensus::{Envelope, SnapshotStatus};
+use quorate_node::transport::Inbox;
+use quorate_simulated_os::os::channel::unbounded;
 
 use super::*;
 

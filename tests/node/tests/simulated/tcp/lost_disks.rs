@@ -1,11 +1,8 @@
 //! Tests that initial voters with fixed IDs cannot take part again after they have lost their disks.
 
-use quorate::{
-    Consistency,
-    consensus::{MemStorage, Membership, Storage as _, StorageWriter as _, Term},
-    node::Options,
-    tcp::Identity,
-};
+use quorate_consensus::{MemStorage, Membership, Storage as _, StorageWriter as _, Term};
+use quorate_node::{Consistency, Options};
+use quorate_tcp::Identity;
 
 use super::*;
 

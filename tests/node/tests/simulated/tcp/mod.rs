@@ -7,10 +7,8 @@ mod groups;
 mod handshakes;
 mod inboxes;
 mod lost_disks;
-mod pacing;
 mod peers;
 mod quiesce;
-mod resends;
 mod secret;
 mod shared_links;
 mod slow_links;
@@ -18,13 +16,11 @@ mod snapshots;
 
 use std::{net::IpAddr, time::Duration};
 
-use quorate::{
-    GroupId, NodeId,
-    tcp::{ConnectionRefusal, Secret, TcpOptions},
-};
-use quorate_simulator::os::{Link, Machine, Process, net::TcpListener};
-
-use crate::support::{endpoints::*, nodes::*, *};
+use quorate_consensus::NodeId;
+use quorate_node::GroupId;
+use quorate_simulated_os::os::{Link, Machine, Process, net::TcpListener};
+use quorate_tcp::{ConnectionRefusal, Secret, TcpOptions};
+use test_support::{endpoints::*, nodes::*, *};
 
 /// Nothing listens at this address.
 const NOWHERE: &str = "127.0.0.1:1";
@@ -55,10 +51,6 @@ fn apart_on(machine: &Machine, one: TcpOptions, two: TcpOptions) -> (Endpoint, E
 /// Like [`apart_on`], with a new machine 2.
 fn apart(one: TcpOptions, two: TcpOptions) -> (Endpoint, Endpoint) {
     apart_on(&machine(2), one, two)
-}
-
-fn host(id: NodeId) -> IpAddr {
-    [10, 0, 0, id.0.try_into().unwrap()].into()
 }
 
 /// Keeps all bytes from the test's process from reaching machine 2, until they are unblocked.

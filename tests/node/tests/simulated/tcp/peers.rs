@@ -1,6 +1,6 @@
 //! Tests send queues, and peers that are added, are removed, change address or fail.
 
-use quorate::consensus::{Envelope, Term};
+use quorate_consensus::{Envelope, Term};
 
 use super::*;
 

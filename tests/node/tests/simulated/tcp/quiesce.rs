@@ -1,6 +1,6 @@
 //! Tests quiescence of idle groups that share three sites.
 
-use quorate::{Consistency, LeadershipChange};
+use quorate_node::{Consistency, leadership::LeadershipChange};
 
 use super::*;
 

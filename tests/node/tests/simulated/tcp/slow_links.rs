@@ -1,9 +1,7 @@
 //! Tests messages and snapshots on slow links.
 
-use quorate::{
-    consensus::{EntryId, ForwardOrder, LogIndex, Message, Proposal},
-    node::Outcome,
-};
+use quorate_consensus::{EntryId, ForwardOrder, LogIndex, Message, Proposal};
+use quorate_node::Outcome;
 
 use super::*;
 

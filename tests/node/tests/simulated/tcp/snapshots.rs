@@ -5,13 +5,11 @@ use std::{
     path::Path,
 };
 
-use quorate::{
-    consensus::{
-        Envelope, Membership, Message, Ready, Snapshot, SnapshotData, SnapshotSource, Storage as _,
-        StorageWriter as _, Term,
-    },
-    log::{DiskLog, DiskOptions, FileSystem as _},
+use quorate_consensus::{
+    Envelope, Membership, Message, Ready, Snapshot, SnapshotData, SnapshotSource, Storage as _,
+    StorageWriter as _, Term,
 };
+use quorate_log::{DiskLog, DiskOptions, FileSystem as _};
 
 use super::*;
 

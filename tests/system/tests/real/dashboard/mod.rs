@@ -30,7 +30,7 @@ fn cluster_with_page(data: &Path) -> ([Server<Words>; 3], SocketAddr) {
 
 /// A server by itself, which shows the page at `address`.
 fn server_with_page(address: &str) -> (TempDir, Server<Words>, SocketAddr) {
-    crash::servers::raise_descriptor_limit();
+    raise_descriptor_limit();
     let data = tempfile::tempdir().unwrap();
     let server = lone_server_in(data.path()).dashboard(address).start(Words::default()).unwrap();
     let page = server.dashboard_address().unwrap();
