@@ -1,13 +1,14 @@
 //! Tests creating a cluster from another cluster's export.
 
 use quorate_consensus::{
-    ChangeStep, ConfChange, Entry, EntryId, EntryKind, HardState, Membership, Proposal, Ready, Storage as _,
-    StorageError, StorageWriter as _, Term,
+    ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, HardState, Membership, Message, Proposal,
+    Ready, SnapshotStatus, Storage as _, StorageError, StorageWriter as _, Term,
 };
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::{
     Consistency, Export, GroupId, Handle, ImportError,
     leadership::{FencingToken, LeadershipChange},
+    transport::Inbox,
 };
 
 use super::*;
@@ -159,6 +160,21 @@ fn recovery_rejects_an_export_that_is_not_in_the_log_and_accepts_a_new_one() {
     });
 }
 
+/// An inbox that delivers only entries. Its follower never learns that the last of them is committed.
+struct OnlyEntries(Handle<Journal>);
+
+impl Inbox for OnlyEntries {
+    fn deliver(&self, envelope: Envelope) {
+        if matches!(&envelope.message, Message::AppendRequest { entries, .. } if !entries.is_empty()) {
+            self.0.deliver(envelope);
+        }
+    }
+
+    fn report_unreachable(&self, _: NodeId) {}
+
+    fn report_snapshot(&self, _: NodeId, _: SnapshotStatus) {}
+}
+
 /// Follows "Recovery from quorum loss" in `docs/guide/nodes.md`. The commands are larger than a log segment.
 #[test]
 fn recovery_on_disk_has_all_that_a_crashed_leader_acknowledged() {
@@ -179,10 +195,11 @@ fn recovery_on_disk_has_all_that_a_crashed_leader_acknowledged() {
         old[0].handle().campaign();
         outcome(old[0].handle().query(())).into_result().unwrap();
         network.isolate(N2);
+        network.attach(N3, OnlyEntries(old[2].handle()));
         let commands = ["a", "b", "c"].map(|text| text.repeat(100_000));
         let tickets = commands.clone().map(|command| old[0].handle().propose(command));
         assert_eq!(tickets.map(outcome), [1, 2, 3].map(Outcome::Applied));
-        // The followers never learn of the last commit.
+        // As in a crash, the leader sends nothing more.
         network.isolate(N1);
         drop(old);
 
@@ -196,7 +213,7 @@ fn recovery_on_disk_has_all_that_a_crashed_leader_acknowledged() {
         let commit = node.handle().status().core.hard_state.commit;
         let export = outcome(node.handle().export(Consistency::AtLeast(commit))).into_result().unwrap();
         node.stop().unwrap();
-        assert!(export.last < last_entry(&survivor));
+        assert!(export.last < last_entry(&survivor), "the export must lack an acknowledged command");
 
         let options = Options { epoch: 1, ..Options::default() };
         let survivor = open(survivor, Membership::default());
