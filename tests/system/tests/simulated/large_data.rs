@@ -168,12 +168,9 @@ fn large_command_completes_on_slow_link() {
 #[test]
 fn longer_request_timeout_helps_down_to_one_megabit() {
     let long = Some(60 * SECOND);
-    for (kilobits, request_timeout, expected) in [
-        (1_000, None, Err(CallError::TimedOut)),
-        (1_000, long, Ok(1)),
-        // Heartbeats are late, and there is one election after another.
-        (400, long, Err(CallError::TimedOut)),
-    ] {
+    for (kilobits, request_timeout, expected) in
+        [(1_000, None, Err(CallError::TimedOut)), (1_000, long, Ok(1))]
+    {
         simulate(|| {
             let servers = cluster_on_machines::<Words>(move |builder| {
                 builder.configure(|config| config.node.request_timeout = request_timeout)
@@ -215,6 +212,25 @@ fn lower_uncommitted_limit_keeps_a_backup_prompt_on_a_saturated_link() {
             sleep(100 * MILLISECOND);
         }
         leader.run(|server| server.admin().backup("/cluster.backup").wait(5 * SECOND)).unwrap();
+    });
+}
+
+/// The guide lists this limit. The elections delay the command by a random time, so its result is not checked.
+#[test]
+fn large_command_causes_elections_at_400_kilobits() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| {
+            builder.configure(|config| config.node.request_timeout = Some(60 * SECOND))
+        });
+        sleep(2 * SECOND);
+        throttle_servers(400_000 / 8);
+        let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+        let term = || leader.run(|server| server.status().unwrap().core.hard_state.term);
+        let before = term();
+        let link_time = 32 * SECOND;
+        let command = add(&"x".repeat(1_600_000));
+        let _call = leader.spawn(move |server| server.with_timeout(link_time).call(command)).join().unwrap();
+        assert!(term() > before, "the heartbeats were in time");
     });
 }
 
