@@ -54,9 +54,13 @@ fn wrong_secret_fails_bootstrap_on_all_members() {
         let [one, two, three] =
             addresses.each_ref().map(|address| server::<Words>(address).cluster(&addresses));
         let wrong = Secret::from_bytes("fedcba9876543210").unwrap();
-        let [one, two, three] = start([one, two, three.secret(wrong)]);
-        assert_contains(&three.unwrap_err(), "secret");
-        assert!(one.is_err() && two.is_err());
+        let log = Log::default();
+        let results = start([one, two, three.secret(wrong).logger(log.logger())]);
+        let errors = results.map(|result| result.unwrap_err().to_string());
+        // A server exits when a handshake that it has started fails. If its peer has exited first, it times out.
+        assert!(errors.iter().any(|error| error.contains("secret")), "{errors:?}");
+        let is_logged = log.count("does not know this node's secret") > 0;
+        assert!(errors[2].contains("secret") || is_logged, "{}", errors[2]);
         assert_eq!(cluster(&addresses)[0].call(add("a")), Ok(1));
     });
 }
