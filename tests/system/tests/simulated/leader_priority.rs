@@ -66,6 +66,8 @@ fn leadership_does_not_follow_a_server_that_keeps_crashing() {
         for _ in 0..10 {
             let machine = preferred.process.machine();
             preferred.process.kill();
+            // Dropping the handle of a killed server can take seconds, which must not add to the next uptime.
+            drop(preferred);
             sleep(2 * SECOND);
             preferred =
                 start_on_machine(&machine, |builder| builder.leader_priority(1)).join().unwrap().unwrap();
