@@ -59,8 +59,10 @@ fn replay(seed: u64) -> String {
     let binary = env::current_exe().unwrap();
     let file_name = binary.file_name().unwrap().to_string_lossy();
     let target = file_name.split('-').next().unwrap();
+    // The simulated tests of `tests/system` are not part of `cargo test`.
+    let command = if target == "simulated" { "test-optimized" } else { "test" };
     let name = thread::current().name().unwrap_or_default().to_owned();
-    format!("QUORATE_SEED={seed} QUORATE_TRACE=1 cargo test --test {target} -- --exact {name}")
+    format!("QUORATE_SEED={seed} QUORATE_TRACE=1 cargo {command} --test {target} -- --exact {name}")
 }
 
 /// Runs `test` once, for a test that examines the outcome itself.

@@ -27,6 +27,7 @@ struct RawNode;
 #[doc = include_str!("../../../docs/guide/state_machines.md")]
 struct StateMachines;
 
+#[cfg(feature = "simulation")]
 #[doc = include_str!("../../../docs/guide/testing.md")]
 struct Testing;
 

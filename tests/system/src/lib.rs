@@ -34,7 +34,9 @@ pub mod server;
 pub mod servers;
 pub mod soak;
 
-// Only the tests use this crate, but dev-dependencies cannot be optional.
+// Only the tests use these crates, but dev-dependencies cannot be optional.
+#[cfg(feature = "simulation")]
+use quorate_simulator as _;
 #[cfg(feature = "tls")]
 use rcgen as _;
 

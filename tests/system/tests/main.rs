@@ -1,9 +1,5 @@
-//! Tests whole servers through the public API.
-//!
-//! All tests share one binary, so that the library's generic code is compiled only once.
+//! Tests whole servers on the real operating system, through the public API.
 
 mod real;
-#[cfg(feature = "simulated")]
-mod simulated;
-#[cfg_attr(not(feature = "simulated"), allow(unused, reason = "most helpers are for the simulated tests"))]
+#[allow(unused, reason = "most helpers are for the simulated tests")]
 mod support;

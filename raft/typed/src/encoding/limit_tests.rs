@@ -90,6 +90,7 @@ fn small_maps_and_sets_are_refused_before_they_are_built() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn maps_are_counted_but_structs_are_not() {
     #[derive(Serialize, Deserialize)]
     struct Point {
@@ -117,6 +118,7 @@ impl Serialize for Wide {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn buffered_request_is_refused_after_at_most_one_decoding() {
     assert_refused_early::<Tagged<Vec<Patch>>>(&rows(TAG, 1_250_000, EMPTY));
     assert_refused_early::<Tagged<Value>>(&rows(TAG, 660_000, POINT));
@@ -124,6 +126,7 @@ fn buffered_request_is_refused_after_at_most_one_decoding() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn buffer_is_charged_only_until_its_value_is_built() {
     let bytes = rows(b"", TOO_MANY, &[TAG, EMPTY].concat());
     assert!(decode_new_command::<Vec<Tagged<Wide>>>(&bytes).is_ok());
@@ -141,6 +144,7 @@ fn limit_applies_to_new_commands_and_queries_only() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn memory_is_counted_once_and_only_if_it_stays_in_use() {
     /// Is decoded through a much larger type.
     #[derive(Serialize, Deserialize)]

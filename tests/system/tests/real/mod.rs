@@ -27,7 +27,7 @@ mod signals;
 mod test_cluster;
 #[cfg(feature = "tls")]
 mod tls;
-#[cfg(unix)]
+#[cfg(all(unix, feature = "simulation"))]
 mod trace_page;
 #[cfg(feature = "tracing")]
 mod tracing;

@@ -472,7 +472,6 @@ fn state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
 fn rebuild_fails_if_the_clone_takes_more_than_a_minute() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);

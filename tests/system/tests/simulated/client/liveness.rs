@@ -267,7 +267,6 @@ fn server_without_a_replica_reads_behind_a_slow_command() {
 
 /// Each server commits one command at a time, so a batch takes five seconds on each, and all of them 82 s.
 #[test]
-#[ignore = "slow without optimization"]
 fn client_stops_moving_its_commands_between_slow_followers() {
     simulate(|| {
         os().set_default_link(Link { min_latency: SECOND / 50, max_latency: SECOND / 50, ..Link::default() });

@@ -80,6 +80,7 @@ fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn lost_range_is_repaired_in_one_zone_and_detected_otherwise() {
     let image = Image::written(1, false, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
@@ -136,6 +137,7 @@ fn open_log_repairs_any_lost_range_and_reopens() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn lost_range_with_torn_write_causes_no_silent_loss() {
     let history = history(options(&Observed::default()), 40);
     // The ninth write spans several pages, and the others end at different offsets within a page.
@@ -163,6 +165,7 @@ fn lost_range_with_torn_write_causes_no_silent_loss() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn stale_range_is_detected_unless_crash_explains_it() {
     let images: Vec<_> =
         history(options(&Observed::default()), 60).into_iter().map(|(image, _)| image).collect();
@@ -195,6 +198,7 @@ fn stale_range_is_detected_before_torn_write_header() {
 
 /// The recent writes occupy two ranges, one in each zone.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn loss_of_all_recent_writes_is_detected() {
     let history = history(DiskOptions { segment_bytes: 128 << 10, ..options(&Observed::default()) }, 220);
     let (image, name) = (&history.last().unwrap().0, OsString::from("segment-0000000000000001"));
