@@ -4,7 +4,7 @@ mod corruption;
 #[cfg(unix)]
 mod stderr;
 
-use std::{fs, path::Path};
+use std::{env, fs, path::Path};
 
 use clap::Parser as _;
 use crash::{CommandLine, Report};
@@ -19,14 +19,19 @@ fn test(flags: &str) -> (Report, String) {
     (report.unwrap_or_else(|error| panic!("{error}\n  run it again: {replay}")), replay)
 }
 
-#[test]
-fn three_rounds_lose_nothing() {
-    loses_nothing("--rounds 3");
+/// Returns whether to run longer tests, as `.ci/run` does.
+fn is_ci() -> bool {
+    env::var_os("CI").is_some()
 }
 
 #[test]
-fn two_rounds_lose_nothing_in_any_group() {
-    loses_nothing("--rounds 2 --groups 6");
+fn kills_lose_nothing() {
+    loses_nothing(if is_ci() { "--rounds 10" } else { "--rounds 3" });
+}
+
+#[test]
+fn kills_lose_nothing_in_any_group() {
+    loses_nothing(if is_ci() { "--rounds 5 --groups 20" } else { "--rounds 2 --groups 6" });
 }
 
 fn loses_nothing(flags: &str) {
