@@ -1,14 +1,15 @@
 # The setup that `.ci/rolling-upgrade` and `.ci/skipped-upgrade` share. Source this file from the root of the repository,
 # after `.ci/releases.sh` and with `revision` set. It changes to a temporary directory, which is kept after a failure.
 #
-# The servers use up to five consecutive ports starting at QUORATE_PORT (default: 7101).
+# The servers use up to five consecutive ports starting at QUORATE_PORT (default: 7101). QUORATE_CLI names a
+# `quorate` binary of the working tree. Without it, this file builds one, with a separate build of the library for TLS.
 skip_without_history "$revision"
 root=$PWD
 checkout=$(release_source "$revision")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 old=$checkout/target/debug/examples
 new=$target/debug/examples
-quorate=$target/debug/quorate
+quorate=$(realpath -m "${QUORATE_CLI:-$target/debug/quorate}")
 directory=$(mktemp -d)
 
 end() {
@@ -53,7 +54,9 @@ await_health() {
 }
 
 echo "building $revision and the working tree"
-cargo build --quiet --locked --package quorate-cli
+if [ -z "${QUORATE_CLI:-}" ]; then
+    cargo build --quiet --locked --package quorate-cli
+fi
 
 cd "$directory"
 port=${QUORATE_PORT:-7101}
