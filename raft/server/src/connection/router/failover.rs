@@ -55,6 +55,8 @@ pub(super) struct Observation<'a> {
     pub(super) preference: Preference,
     pub(super) source: &'a str,
     pub(super) topology: &'a Topology,
+    /// Whether the server was asked to wait for a leader. A leader whose state machine is busy then poses as a follower.
+    pub(super) has_waited: bool,
     /// The server that receives new requests.
     pub(super) current: Option<CurrentServer<'a>>,
     /// The server from which commands were last [rerouted](Switch::Reroute).
@@ -163,7 +165,8 @@ impl Observation<'_> {
 
     fn switch(&self) -> Option<Switch> {
         let prefers_leader = self.preference == Preference::Leader;
-        if self.confirms_current_leader() && (self.topology.leads || self.has_rerouted) {
+        let may_be_leader = self.topology.leads || self.has_waited;
+        if self.confirms_current_leader() && (may_be_leader || self.has_rerouted) {
             return None;
         }
         if prefers_leader && self.topology.leads {

@@ -353,15 +353,16 @@ impl RouterState {
             self.schedule.probe_now();
         }
         if is_about_target {
+            let has_waited = probe.kind == ProbeKind::LongPoll;
             if let Some(current) = self.current_if(&probe.connection) {
-                current.leader_contact.update(&topology, probe.kind == ProbeKind::LongPoll);
+                current.leader_contact.update(&topology, has_waited);
             }
-            self.fail_over(&probe.connection, topology);
+            self.fail_over(&probe.connection, topology, has_waited);
         }
     }
 
     /// Makes a [failover decision](super::failover) based on the topology reported by `source`.
-    fn fail_over(&mut self, source: &Arc<Connection>, topology: Topology) {
+    fn fail_over(&mut self, source: &Arc<Connection>, topology: Topology, has_waited: bool) {
         let stalled = self.stalled(|_| true);
         let liveness: Vec<_> =
             stalled.iter().map(|(address, connection)| (address.as_str(), connection.liveness())).collect();
@@ -369,6 +370,7 @@ impl RouterState {
             preference: self.preference,
             source: &source.address,
             topology: &topology,
+            has_waited,
             current: self.observe_current(),
             avoided: self.avoided.as_deref(),
             has_rerouted: self.reroutes > 0,

@@ -38,6 +38,8 @@ fn proxy(delay: Duration) -> String {
 fn slow_command_is_not_resent_to_another_address_of_its_leader() {
     simulate(|| {
         let server = single_server();
+        // Otherwise the client could leave the proxy before it sends the command.
+        wait_until("it leads", || leads(&server));
         let client = client::<Words>(&[proxy(Duration::ZERO)]);
         assert_eq!(client.call(add("a")), Ok(1));
         sleep(SECOND);

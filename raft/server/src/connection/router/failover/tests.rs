@@ -8,7 +8,7 @@ use super::*;
 /// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
 /// overdue, and `stuck` if commands have been pending there for a long time. It is `isolated` if watches wait
 /// there without a leader. `leads_as` is the leader's address in its receipt. `old` is a
-/// previous server that still has requests in flight.
+/// previous server that still has requests in flight. With `waited`, the response is to a long poll.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -54,6 +54,8 @@ const CASES: &str = "
     leader | follows c     | a leader alive stuck leads_as=c | switch Reroute, commands leave a, probe c
     leader | follows c     | a leader alive stuck leads_as=c rerouted |
     leader | follows c     | a leader alive stuck leads_as=d rerouted | switch Reroute, commands leave a, probe c
+    leader | follows c     | a leader alive stuck leads_as=c waited |
+    leader | follows c     | a leader alive stuck leads_as=d waited | switch Reroute, commands leave a, probe c
     leader | leads         | a leader alive stuck leads_as=b |
     leader | leads         | a leader alive stuck leads_as=c | switch Leader, commands leave a
 ";
@@ -109,6 +111,7 @@ fn decide(preference: &str, says: &str, knows: &str) -> Failover {
         preference: if preference == "leader" { Preference::Leader } else { Preference::First },
         source: "b",
         topology: &topology(says),
+        has_waited: words.contains(&"waited"),
         current,
         avoided: value_of("avoids="),
         has_rerouted: words.contains(&"rerouted"),
