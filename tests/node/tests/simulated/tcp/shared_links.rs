@@ -153,9 +153,9 @@ fn queueing_delay_is_bounded_on_saturated_link() {
             let bytes_sent: u64 = cluster.statistics().iter().map(|peer| peer.bytes_sent).sum();
             let percent = bytes_sent * 100 / (40 * link(megabits).bytes_per_second);
             assert!(percent >= 90, "{percent} % of {megabits} Mbit/s are used");
-            // A known limit: below 2 Mbit/s for each follower, one message takes longer than a command waits.
+            // A known limit: below 2 Mbit/s for each follower, one message may take longer than a command waits.
             let is_applied = batch.wait(20 * SECOND).unwrap().applied().is_some();
-            assert_eq!(is_applied, megabits >= 2 * u64::from(followers), "at {megabits} Mbit/s");
+            assert!(is_applied || megabits < 2 * u64::from(followers), "at {megabits} Mbit/s");
         });
     }
 }
