@@ -1,4 +1,4 @@
-//! Checks that the main thread runs on a healed cluster, mostly at the end of a simulation.
+//! The checks of a healed cluster. The main thread runs them, mostly at the end of a simulation.
 //!
 //! Other checks run all the time, beside the code that they observe: the [checker](crate::checker) has Raft's
 //! invariants, the [history](crate::history) checks replies, and `workload` checks the user's

@@ -74,7 +74,8 @@ pub fn with_planted<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T
 /// Panics or aborts after the command has modified the state, unless this machine runs the fixed application.
 pub(super) fn fail_in_apply(number: u64, bug: Bug) {
     let process = Process::current();
-    let (host, is_alive) = (process.machine().host(), process.is_alive());
+    let host = process.machine().host();
+    let is_alive = process.is_alive();
     let is_corrected = with_planted(number, |planted| {
         let is_corrected = planted.corrected.contains(&host);
         if is_corrected && is_alive {

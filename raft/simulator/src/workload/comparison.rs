@@ -29,7 +29,7 @@ const VALUE_MAX: usize = 100;
 /// would be ambiguous, because restoring a backup rewinds it.
 type Key = (usize, u64, Duration, u64, u32);
 
-/// How far a replica has got. Replicas with equal progress must have equal states.
+/// A replica's position in the log. Replicas with equal progress must have equal states.
 #[derive(Clone, Copy)]
 pub(crate) struct Progress<'a> {
     pub(crate) view: &'a View,

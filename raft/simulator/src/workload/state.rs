@@ -110,7 +110,7 @@ impl UserState {
         self.state.digest()
     }
 
-    /// Compares this state with those of the other replicas at the same `progress`.
+    /// Compares this state with the other replicas' states at the same `progress`.
     pub(crate) fn compare(&self, progress: Progress<'_>, cause: Cause<'_>) {
         comparison::compare(self.group, progress, cause, || self.digest(), || Some(self.state.encode()));
     }

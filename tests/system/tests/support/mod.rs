@@ -1,4 +1,4 @@
-//! The helpers that need a server, and those of `tests/support`.
+//! Test helpers that need a server. Also re-exports `tests/support`.
 
 pub(crate) mod repeated;
 mod servers;
