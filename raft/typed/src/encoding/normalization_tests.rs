@@ -282,22 +282,25 @@ fn ignored_value_is_found_anywhere_in_a_long_list() {
     /// Cannot be decoded with fewer elements.
     #[derive(Serialize, Deserialize)]
     #[serde(try_from = "Vec<Step>")]
-    struct Hundred(Vec<Step>);
-    impl TryFrom<Vec<Step>> for Hundred {
+    struct Thousand(Vec<Step>);
+    impl TryFrom<Vec<Step>> for Thousand {
         type Error = usize;
 
         fn try_from(steps: Vec<Step>) -> Result<Self, usize> {
-            if steps.len() == 100 { Ok(Self(steps)) } else { Err(steps.len()) }
+            if steps.len() == 1_000 { Ok(Self(steps)) } else { Err(steps.len()) }
         }
     }
-    let payments = vec![Step::Pay { id: Amount("-0.00".to_owned()) }; 100];
-    assert_eq!(refusal(&(row("-0.00"), Hundred(payments.clone()))), None);
-    for position in [0, 50, 99] {
+    let payments = vec![Step::Pay { id: Amount("-0.00".to_owned()) }; 1_000];
+    assert_eq!(refusal(&(row("-0.00"), Thousand(payments.clone()))), None);
+    for position in [0, 500, 999] {
         let mut steps = payments.clone();
         steps[position] = Step::Create(user("u1"));
         assert_eq!(refusal(&(row("-0.00"), Report::Rows { rows: steps.clone() })), ignores("id"));
-        assert_eq!(refusal(&(row("-0.00"), BTreeMap::from_iter((0_u8..).zip(steps.clone())))), ignores("id"));
-        assert_eq!(refusal(&(row("-0.00"), Hundred(steps))), ignores("id"));
+        assert_eq!(
+            refusal(&(row("-0.00"), BTreeMap::from_iter((0_u16..).zip(steps.clone())))),
+            ignores("id")
+        );
+        assert_eq!(refusal(&(row("-0.00"), Thousand(steps))), ignores("id"));
     }
 }
 
