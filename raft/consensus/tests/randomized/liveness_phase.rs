@@ -250,7 +250,10 @@ impl World {
     }
 
     fn deliver_everything(&mut self) {
-        for _ in 0..Self::MESSAGES_MAX + 5 * self.network.in_flight.len() {
+        // A leftover rejection and a leftover acknowledgment make the leader retransmit a window, which is then
+        // acknowledged.
+        let per_leftover = self.nodes[0].config().max_inflight_messages.max(5);
+        for _ in 0..Self::MESSAGES_MAX + per_leftover * self.network.in_flight.len() {
             for at in 0..self.nodes.len() {
                 self.process_until_idle(at);
             }
