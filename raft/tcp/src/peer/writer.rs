@@ -33,7 +33,8 @@ use crate::{
 /// batch.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
-/// The initial window for [`FlowControl::new`]. Sending this much takes 52 ms at 10 Mbit/s.
+/// The initial window for [`FlowControl::new`]. Sending this much takes 52 ms at 10 Mbit/s. A smaller one would
+/// protect heartbeats at 1 Mbit/s, but followers that share a faster link would starve each other until commands time out.
 const INITIAL_WINDOW: u64 = 64 << 10;
 
 /// The write half of a connection to a peer.
