@@ -1,14 +1,16 @@
 //! Takes snapshots of a state that may share mutable data with its clones.
 //!
-//! A small state is encoded on the state machine's thread, where no command can change it. A large one is encoded from
-//! a clone, unless a clone was ever seen to change. So is a small one, once a backup has used up its [`EncodingBudget`].
+//! A small state is encoded before a command can change it. A large one is encoded from a clone, unless a clone was ever
+//! seen to change. [`Exportable`] limits how much of that work one backup causes.
+
+mod exportable;
 
 use std::{
     any::type_name,
     io::{self, Read, Write},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -22,6 +24,7 @@ use quorate_node::internals::EncodingBudget;
 use serde::Serialize;
 use slog::{Logger, error};
 
+pub use self::exportable::Exportable;
 use crate::{
     EncodingError, Replicated,
     encoding::{
@@ -46,7 +49,7 @@ const SMALL_STATE_BYTES_MAX: usize = 1 << 20;
 /// Watches for a clone that changes with its original: during the first commands of a small state, and during each
 /// snapshot. From then on, a state of any size is encoded on the state machine's thread.
 #[derive(Clone, Default, Debug)]
-pub struct CloneCheck {
+pub(crate) struct CloneCheck {
     /// `None` stands for the default logger.
     logger: Option<Logger>,
     /// Shared between clones, so that rolling a state machine back does not repeat the error.
@@ -67,28 +70,38 @@ struct Encoded<R> {
     fingerprint: Option<Fingerprint<R>>,
 }
 
+/// The encoding of a small state, or `None` to write its clone instead. The first thread to fill the slot wins. The state
+/// changes only after that, so the winner has seen no change.
+type Slot<R> = OnceLock<Option<Encoded<R>>>;
+
+/// A clone from before a command, and its fingerprint.
+struct Witness<R> {
+    clone: R,
+    before: Fingerprint<R>,
+}
+
 impl CloneCheck {
     /// Creates a check that reports to `logger`.
-    #[must_use]
-    pub fn new(logger: &Logger) -> Self {
+    pub(crate) fn new(logger: &Logger) -> Self {
         Self { logger: Some(logger.clone()), progress: Arc::default() }
     }
 
     /// Returns a function that writes the current `state`, or fails if it cannot do so faithfully.
-    pub fn snapshot<R: Replicated>(&self, state: &R) -> WriteSnapshotFn {
-        self.export(state, &EncodingBudget::unlimited())
-    }
-
-    /// Like [`snapshot`](Self::snapshot), but encodes a small state at once only if `budget` allows.
-    pub fn export<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> WriteSnapshotFn {
-        if self.progress.has_found_shared_data.load(Ordering::Relaxed) {
+    pub(crate) fn snapshot<R: Replicated>(&self, state: &R) -> WriteSnapshotFn {
+        if self.has_found_shared_data() {
             let encoded = Encoded::new(state, usize::MAX);
             return Box::new(move |output| match &encoded {
                 Ok(encoded) => encoded.write(output).map_err(|error| describe::<R>(error.into())),
                 Err(error) => Err(describe::<R>(io::Error::other(error.clone()).into())),
             });
         }
-        let encoded = self.encode_if_small(state, budget);
+        let slot = Arc::default();
+        self.fill(&slot, state, &EncodingBudget::unlimited());
+        self.write_later(state, slot)
+    }
+
+    /// Returns a function that writes the content of `slot`, or else a clone of `state`.
+    fn write_later<R: Replicated>(&self, state: &R, slot: Arc<Slot<R>>) -> WriteSnapshotFn {
         let check = self.clone();
         let clone = state.clone();
         // On any other thread, the next command could come first, and its change would go unnoticed.
@@ -100,7 +113,8 @@ impl CloneCheck {
                 Ok(())
             };
             let output = &mut Tap { output, on_written };
-            let mut written = match &encoded {
+            let encoded = check.fill(&slot, &clone, &EncodingBudget::unlimited());
+            let mut written = match encoded {
                 Some(encoded) => encoded.write(output).map_err(WriteError::Io),
                 None if R::VERIFY_SNAPSHOTS => write_verified(&clone, output),
                 None => write(&clone, output).map_err(WriteError::Io),
@@ -122,12 +136,27 @@ impl CloneCheck {
         })
     }
 
+    /// Fills `slot` unless it is full, and returns its content.
+    fn fill<'a, R: Replicated>(
+        &self,
+        slot: &'a Slot<R>,
+        state: &R,
+        budget: &EncodingBudget,
+    ) -> Option<&'a Encoded<R>> {
+        if let Some(encoded) = slot.get() {
+            return encoded.as_ref();
+        }
+        // Encode outside the initializer, so that a command never waits for another thread.
+        let encoded = self.encode_if_small(state, budget);
+        slot.get_or_init(|| encoded).as_ref()
+    }
+
     fn encode_if_small<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> Option<Encoded<R>> {
         if self.progress.is_large.load(Ordering::Relaxed) {
             return None;
         }
         // The state may have outgrown its last snapshot. If this fails, the clone is written instead.
-        budget.encode(SMALL_STATE_BYTES_MAX, |max_bytes| {
+        budget.encode::<R, _>(SMALL_STATE_BYTES_MAX, |max_bytes| {
             let encoded = Encoded::new(state, max_bytes).ok()?;
             let bytes = encoded.bytes.len();
             Some((encoded, bytes))
@@ -138,7 +167,7 @@ impl CloneCheck {
     ///
     /// # Errors
     /// The same as for [`read_state`].
-    pub fn restore<R: Replicated>(&self, snapshot: &mut dyn Read) -> io::Result<R> {
+    pub(crate) fn restore<R: Replicated>(&self, snapshot: &mut dyn Read) -> io::Result<R> {
         let mut counted = snapshot.take(u64::MAX);
         let state = read_state(&mut counted, R::REMOVED_FIELDS)?;
         self.note_size(u64::MAX - counted.limit());
@@ -152,31 +181,30 @@ impl CloneCheck {
     /// Calls `apply`, and logs an error if that changes a clone of `state`. If the application's `Clone` or
     /// `Serialize` fails, only the check ends.
     #[inline]
-    pub fn run<R: Clone + Serialize, T>(&self, state: &mut R, apply: impl FnOnce(&mut R) -> T) -> T {
+    pub(crate) fn run<R: Clone + Serialize, T>(&self, state: &mut R, apply: impl FnOnce(&mut R) -> T) -> T {
         if self.progress.spent_bytes.load(Ordering::Relaxed) >= BUDGET_BYTES {
             return apply(state);
         }
         // Clone for each command, because an earlier command may have created the shared data.
-        let Ok(Some((clone, before))) = catch_unwind(AssertUnwindSafe(|| self.clone_if_small(state))) else {
+        let Some(witness) = self.witness_if_small(state) else {
             self.end();
             return apply(state);
         };
         let reply = apply(state);
-        match catch_unwind(AssertUnwindSafe(move || fingerprint(&clone))) {
-            Ok(Ok(after)) if after == before => {}
-            Ok(Ok(_)) => self.on_shared_data::<R>(),
-            Ok(Err(_)) | Err(_) => self.end(),
+        if witness.has_changed() {
+            self.on_shared_data::<R>();
         }
         reply
     }
 
-    /// Returns a clone of `state` and its fingerprint, unless the state is too large or cannot be serialized.
-    fn clone_if_small<R: Clone + Serialize>(&self, state: &R) -> Option<(R, Fingerprint<R>)> {
-        let bytes = state_to_vec(state, BUDGET_BYTES).ok()?.len();
+    fn witness_if_small<R: Clone + Serialize>(&self, state: &R) -> Option<Witness<R>> {
+        let bytes = attempt(|| state_to_vec(state, BUDGET_BYTES).ok())?.len();
         self.progress.spent_bytes.fetch_add(bytes.max(STATE_BYTES_MIN), Ordering::Relaxed);
-        let clone = state.clone();
-        let fingerprint = fingerprint(&clone).ok()?;
-        Some((clone, fingerprint))
+        Witness::of(state)
+    }
+
+    fn has_found_shared_data(&self) -> bool {
+        self.progress.has_found_shared_data.load(Ordering::Relaxed)
     }
 
     fn on_shared_data<R>(&self) {
@@ -190,6 +218,30 @@ impl CloneCheck {
     fn end(&self) {
         self.progress.spent_bytes.store(BUDGET_BYTES, Ordering::Relaxed);
     }
+}
+
+impl<R: Clone + Serialize> Witness<R> {
+    /// Returns `None` if the application's `Clone` or `Serialize` fails.
+    fn of(state: &R) -> Option<Self> {
+        attempt(|| {
+            let clone = state.clone();
+            Some(Self { before: fingerprint(&clone).ok()?, clone })
+        })
+    }
+
+    /// Returns whether the clone has changed. A fingerprint that differs on every call does not count.
+    fn has_changed(self) -> bool {
+        let compare = move || {
+            let after = fingerprint(&self.clone).ok()?;
+            Some(after != self.before && after == fingerprint(&self.clone).ok()?)
+        };
+        attempt(compare) == Some(true)
+    }
+}
+
+/// Calls the application's code, and returns `None` if it panics.
+fn attempt<T>(call: impl FnOnce() -> Option<T>) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(call)).ok()?
 }
 
 impl<R: Replicated> Encoded<R> {
@@ -214,7 +266,7 @@ impl<R: Replicated> Encoded<R> {
 
 /// Returns the [`sample`] of `state`, unless its `Serialize` panics, or [`has_changed`] could not rely on it.
 fn first_sample<R: Replicated>(state: &R) -> Option<u64> {
-    let take = || catch_unwind(AssertUnwindSafe(|| sample(state).ok())).ok()?;
+    let take = || attempt(|| sample(state).ok());
     let first = take();
     // Verification proves that the fingerprint is repeatable. Without it, the sample must be.
     if R::VERIFY_SNAPSHOTS || take() == first { first } else { None }
@@ -251,7 +303,7 @@ mod tests {
         sync::Mutex,
     };
 
-    use serde::{Deserialize, Serializer};
+    use serde::Serializer;
 
     use super::*;
 
@@ -291,40 +343,6 @@ mod tests {
         let samples = [state(0, 9_000, 0), state(1, 9_000, 0), state(0, 9_001, 0), state(0, 9_000, 1)];
         assert_eq!(BTreeSet::from(samples).len(), 4);
         assert_eq!(state(0, 9_000, 0), samples[0]);
-    }
-
-    #[test]
-    fn export_beyond_the_budget_finds_shared_data_and_is_exact_from_then_on() {
-        #[derive(Clone, Default, Serialize, Deserialize)]
-        #[serde(from = "u8")]
-        struct Shared(InArc<Mutex<u8>>);
-        impl From<u8> for Shared {
-            fn from(number: u8) -> Self {
-                Self(InArc(Arc::new(Mutex::new(number))))
-            }
-        }
-        impl Replicated for Shared {
-            type Command = ();
-            type Reply = ();
-            type Query = ();
-            type Answer = ();
-
-            fn apply(&mut self, (): ()) {
-                *self.0.0.lock().unwrap() += 1;
-            }
-
-            fn query(&self, (): ()) {}
-        }
-        let check = CloneCheck::new(&quorate_env::logging::discard());
-        let mut state = Shared::default();
-        let mut export_before_a_command = || {
-            let write = check.export(&state, &EncodingBudget::new(0, 1));
-            state.apply(());
-            let mut bytes = Vec::new();
-            write(&mut bytes).map(|()| crate::decode::<u8>(&bytes).unwrap())
-        };
-        assert!(export_before_a_command().unwrap_err().to_string().contains(SHARED_DATA));
-        assert_eq!(export_before_a_command().unwrap(), 1);
     }
 
     #[test]

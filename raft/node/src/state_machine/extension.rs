@@ -7,6 +7,8 @@
 //! entries for the next start.
 
 use std::{
+    any::TypeId,
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -20,6 +22,7 @@ use slog::Logger;
 use crate::{
     BoxError, Options, StartError, UnknownCommand,
     consensus::{Entry, WriteSnapshotFn},
+    env::sync::Mutex,
     log_time::LogClock,
     status::failure::Failure,
 };
@@ -89,6 +92,8 @@ struct BudgetState {
     wasted: AtomicUsize,
     /// The limit for each attempt once `wasted` is used up.
     share: usize,
+    /// The types of state that the budget does not limit.
+    exempt: Mutex<BTreeSet<TypeId>>,
 }
 
 impl EncodingBudget {
@@ -99,6 +104,7 @@ impl EncodingBudget {
             useful: bytes.into(),
             wasted: bytes.into(),
             share: bytes / exports.max(1),
+            exempt: Mutex::default(),
         }))
     }
 
@@ -108,10 +114,22 @@ impl EncodingBudget {
         Self::new(usize::MAX, 1)
     }
 
-    /// Calls `encode` with a size limit of at most `max_bytes`, unless the budget is used up. It returns its result and
-    /// that result's size, or `None` if the state does not fit.
-    pub fn encode<T>(&self, max_bytes: usize, encode: impl FnOnce(usize) -> Option<(T, usize)>) -> Option<T> {
-        let BudgetState { useful, wasted, share } = &*self.0;
+    /// Lifts the limit for states of the type `S`, because their clones cannot be written later.
+    pub fn exempt<S: 'static>(&self) {
+        self.0.exempt.lock().insert(TypeId::of::<S>());
+    }
+
+    /// Calls `encode` for a state of the type `S` with a size limit of at most `max_bytes`, unless the budget is used up.
+    /// It returns its result and that result's size, or `None` if the state does not fit.
+    pub fn encode<S: 'static, T>(
+        &self,
+        max_bytes: usize,
+        encode: impl FnOnce(usize) -> Option<(T, usize)>,
+    ) -> Option<T> {
+        let BudgetState { useful, wasted, share, exempt } = &*self.0;
+        if exempt.lock().contains(&TypeId::of::<S>()) {
+            return encode(max_bytes).map(|(encoded, _)| encoded);
+        }
         if useful.load(Relaxed) == 0 {
             return None;
         }

@@ -47,7 +47,8 @@ use crate::{
 /// Backoff between attempts to take a consistent cut.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
-/// The total size of the small states that a server encodes while commands are paused. It clones the others.
+/// The total size of the small states that a server encodes ahead of their groups' next commands. It writes the other
+/// states from their clones.
 const ENCODED_BYTES_MAX: usize = 16 << 20;
 
 /// Takes backups, and exports local states for backups that other servers coordinate.

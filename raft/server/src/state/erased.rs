@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{SyncFn, UnknownCommand, internals::EncodingBudget, typed::internals::CloneCheck},
+    node::{SyncFn, UnknownCommand, internals::EncodingBudget, typed::internals::Exportable},
     sessions::Reply,
 };
 
@@ -198,62 +198,60 @@ impl<R: Replicated> Erase<R> for R {
 }
 
 pub(crate) struct InMemory<R> {
-    state: R,
-    clone_check: CloneCheck,
+    state: Exportable<R>,
 }
 
-impl<R> InMemory<R> {
+impl<R: Replicated> InMemory<R> {
     pub(crate) fn new(state: R) -> Self {
-        Self { state, clone_check: CloneCheck::default() }
+        Self { state: Exportable::new(state) }
     }
 }
 
 impl<R: Replicated> UserState for InMemory<R> {
     fn setup(&mut self, logger: &Logger) {
-        self.clone_check = CloneCheck::new(logger);
+        self.state.setup(logger);
     }
 
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
         let command = decode_command(command).map_err(UnknownCommand::new)?;
-        Ok(encode_reply(self.clone_check.run(&mut self.state, |state| state.apply(command))))
+        Ok(encode_reply(self.state.apply(command)))
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.state.advance_time(passed);
+        self.state.get_mut().advance_time(passed);
         Ok(())
     }
 
     fn time_until_deadline(&self) -> Option<Duration> {
-        self.state.time_until_deadline()
+        self.state.get().time_until_deadline()
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.state.begin_epoch(epoch);
+        self.state.get_mut().begin_epoch(epoch);
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.state.begin_version(version);
+        self.state.get_mut().begin_version(version);
         Ok(())
     }
 
     fn borrow_view(&self) -> Option<&dyn Any> {
-        Some(&self.state)
+        Some(self.state.get())
     }
 
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
-        Ok(Box::new(self.state.clone()))
+        Ok(Box::new(self.state.get().clone()))
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        self.clone_check.snapshot(&self.state)
+        self.state.snapshot()
     }
 
     fn export(&self, budget: &EncodingBudget) -> WriteSnapshotFn {
-        self.clone_check.export(&self.state, budget)
+        self.state.export(budget)
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        self.state = self.clone_check.restore(snapshot)?;
-        Ok(())
+        Ok(self.state.restore(snapshot)?)
     }
 }

@@ -3,18 +3,19 @@
 use std::{
     cell::Cell,
     collections::{HashMap, HashSet},
-    io, panic,
+    io, mem, panic,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use quorate::{
-    Replicated,
+    Replicated, Server,
     consensus::{EntryId, MemStorage, WriteSnapshotFn},
     logging::{self, Level},
     node::{Node, Options, StateMachine as _},
+    recovery::Backup,
     state::{Typed, encode},
     transport::MemNetwork,
 };
@@ -268,9 +269,15 @@ impl Replicated for Table {
     fn query(&self, (): ()) {}
 }
 
+impl Table {
+    fn new(keys: u16, padding: usize) -> Self {
+        let counters = (0..12_000).map(|_| Shared::default()).collect();
+        Self { keys: (0..keys).collect(), padding: "x".repeat(padding), counters }
+    }
+}
+
 fn table(keys: u16, padding: usize) -> Typed<Table> {
-    let counters = (0..12_000).map(|_| Shared::default()).collect();
-    let mut typed = Typed::new(Table { keys: (0..keys).collect(), padding: "x".repeat(padding), counters });
+    let mut typed = Typed::new(Table::new(keys, padding));
     typed.extension().unwrap().setup(&Options::default(), &logging::discard()).unwrap();
     typed
 }
@@ -345,23 +352,76 @@ impl Replicated for Tenant {
     fn query(&self, (): ()) {}
 }
 
-/// Takes a backup of groups with these sizes, and returns the bytes that it encodes while commands wait.
-fn encoded_by_backup(sizes: &[usize]) -> usize {
+/// An output that calls a function before its first bytes.
+struct Interrupted<F>(Option<F>, Arc<Mutex<Vec<u8>>>);
+
+impl<F: FnOnce()> io::Write for Interrupted<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(interrupt) = self.0.take() {
+            interrupt();
+        }
+        self.1.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns a backup, between whose cut and whose first named group `interrupt` runs.
+fn interrupted_backup<R: Replicated>(
+    server: &Server<R>,
+    interrupt: impl FnOnce() + Send + 'static,
+) -> Vec<u8> {
+    let bytes = Arc::default();
+    let output = Interrupted(Some(interrupt), Arc::clone(&bytes));
+    server.admin().backup_to(output).wait(TIMEOUT).unwrap();
+    mem::take(&mut bytes.lock().unwrap())
+}
+
+/// Takes a backup of groups with these sizes, of which all but the first `idle` apply a command before they are written.
+/// Returns the bytes that it encodes while commands wait.
+fn encoded_by_backup(sizes: &[usize], idle: usize) -> usize {
     let server = lone_server().start(Tenant::default()).unwrap();
     let names: Vec<_> = (0..sizes.len()).map(|number| format!("tenant-{number}")).collect();
     let groups = server.group(&names[0]).and(&names[1..]).start_all(|_| Tenant::default()).unwrap();
     for (group, bytes) in groups.iter().zip(sizes) {
-        group.call(bytes).unwrap();
+        // The second command ends the check of the first commands, which also encodes the state.
+        (0..2).for_each(|_| group.call(bytes).unwrap());
     }
     ENCODED_BYTES.set(0);
-    server.admin().backup_to(io::sink()).wait(TIMEOUT).unwrap();
+    interrupted_backup(&server, move || groups[idle..].iter().for_each(|group| group.call(0_usize).unwrap()));
     ENCODED_BYTES.get()
 }
 
 #[test]
 fn backup_encodes_about_16_mib_of_small_states_while_commands_wait() {
-    simulate(|| assert_eq!(encoded_by_backup(&[40_000; 24]), 24 * 40_000));
-    simulate(|| assert_eq!(encoded_by_backup(&[1_000_000; 24]), 17 * 1_000_000));
+    simulate(|| assert_eq!(encoded_by_backup(&[40_000; 24], 0), 24 * 40_000));
+    simulate(|| assert_eq!(encoded_by_backup(&[1_000_000; 24], 0), 17 * 1_000_000));
+    simulate(|| assert_eq!(encoded_by_backup(&[1_000_000; 24], 22), 2 * 1_000_000));
+}
+
+/// Together, the states exceed what a backup encodes of unshared data.
+#[test]
+fn backup_of_many_small_states_is_exact_wherever_they_change() {
+    simulate(|| {
+        let names: Vec<_> = (0..24).map(|number| format!("table-{number}")).collect();
+        let start = |address, padding| {
+            let server = server(address).start(Table::new(0, 0)).unwrap();
+            let groups = server.group(&names[0]).and(&names[1..]).start_all(|_| Table::new(0, padding));
+            (server, groups.unwrap())
+        };
+        let [old, new] = addresses();
+        let (server, groups) = start(&old, 900_000);
+        let increment = move || groups.iter().for_each(|group| group.call(11_000_usize).unwrap());
+        let backup = Backup::from_reader(io::Cursor::new(interrupted_backup(&server, increment)));
+        backup.restore(directory(&new), |_| {}).unwrap();
+        let (_server, groups) = start(&new, 0);
+        for group in groups {
+            let read = |table: &Table| (table.padding.len(), table.counters[11_000].0.load(Relaxed));
+            assert_eq!(group.read(read).unwrap(), (900_000, 0));
+        }
+    });
 }
 
 /// The large states have outgrown their last snapshots, so each attempt to encode one is wasted.
@@ -369,7 +429,7 @@ fn backup_encodes_about_16_mib_of_small_states_while_commands_wait() {
 fn large_states_waste_bounded_time_in_a_backup_and_crowd_out_no_small_one() {
     let encoded = |last| {
         let bytes = Cell::new(0);
-        simulate(|| bytes.set(encoded_by_backup(&[&[2_200_000; 60][..], &[last]].concat())));
+        simulate(|| bytes.set(encoded_by_backup(&[&[2_200_000; 60][..], &[last]].concat(), 0)));
         bytes.get()
     };
     let wasted = encoded(0);

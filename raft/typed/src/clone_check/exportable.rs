@@ -1,0 +1,218 @@
+//! Exports a server's state without encoding it first, because a backup pauses the commands of all groups meanwhile.
+//!
+//! A small state is encoded by whichever comes first: the export's writer, or the next change. So only busy groups spend
+//! the backup's [`EncodingBudget`]. Their next command also shows whether their clones share data, in which case the
+//! budget no longer applies to their type.
+
+use std::{
+    cell::RefCell,
+    io::{self, Read},
+    sync::{Arc, Weak},
+};
+
+use quorate_consensus::WriteSnapshotFn;
+use quorate_node::internals::EncodingBudget;
+use slog::Logger;
+
+use super::{CloneCheck, Slot, Witness};
+use crate::Replicated;
+
+/// A state that cannot change without its pending exports noticing.
+pub struct Exportable<R> {
+    state: R,
+    check: CloneCheck,
+    /// The exports since the last command. A slot is gone once its export has been written and dropped.
+    pending: RefCell<Vec<(Weak<Slot<R>>, EncodingBudget)>>,
+}
+
+impl<R: Replicated> Exportable<R> {
+    /// Wraps `state`.
+    pub fn new(state: R) -> Self {
+        Self { state, check: CloneCheck::default(), pending: RefCell::default() }
+    }
+
+    /// Reports shared data to `logger`.
+    pub fn setup(&mut self, logger: &Logger) {
+        self.check = CloneCheck::new(logger);
+    }
+
+    /// Returns the state.
+    pub const fn get(&self) -> &R {
+        &self.state
+    }
+
+    /// Returns the state, after encoding it for the pending exports whose budget allows.
+    pub fn get_mut(&mut self) -> &mut R {
+        self.pending.get_mut().retain(|(slot, budget)| {
+            slot.upgrade().is_some_and(|slot| self.check.fill(&slot, &self.state, budget).is_some())
+        });
+        &mut self.state
+    }
+
+    /// Applies a command.
+    #[inline]
+    pub fn apply(&mut self, command: R::Command) -> R::Reply {
+        self.get_mut();
+        let pending = self.pending.get_mut();
+        let witness = if pending.is_empty() { None } else { Witness::of(&self.state) };
+        let reply = self.check.run(&mut self.state, |state| state.apply(command));
+        if witness.is_some_and(Witness::has_changed) {
+            self.check.on_shared_data::<R>();
+            pending.iter().for_each(|(_, budget)| budget.exempt::<R>());
+        }
+        pending.clear();
+        reply
+    }
+
+    /// Returns a function that writes the current state. A small state is encoded at once.
+    pub fn snapshot(&self) -> WriteSnapshotFn {
+        self.check.snapshot(&self.state)
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but a small state is encoded only before it changes, and if `budget` allows.
+    pub fn export(&self, budget: &EncodingBudget) -> WriteSnapshotFn {
+        if self.check.has_found_shared_data() {
+            budget.exempt::<R>();
+            return self.snapshot();
+        }
+        let slot = Arc::default();
+        let mut pending = self.pending.borrow_mut();
+        pending.retain(|(slot, _)| slot.strong_count() > 0);
+        pending.push((Arc::downgrade(&slot), budget.clone()));
+        self.check.write_later(&self.state, slot)
+    }
+
+    /// Replaces the state with a snapshot.
+    ///
+    /// # Errors
+    /// The same as for [`read_state`](crate::encoding::read_state).
+    pub fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
+        self.state = self.check.restore(snapshot)?;
+        // Their clones are of the old state, which no command can reach any more.
+        self.pending.get_mut().clear();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        sync::atomic::{AtomicU64, Ordering::Relaxed},
+        time::Duration,
+    };
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+    use crate::{clone_check::SHARED_DATA, decode, encode};
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(from = "u64", into = "u64")]
+    struct Shared(Arc<AtomicU64>);
+
+    impl From<u64> for Shared {
+        fn from(number: u64) -> Self {
+            Self(Arc::new(number.into()))
+        }
+    }
+
+    impl From<Shared> for u64 {
+        fn from(shared: Shared) -> Self {
+            shared.0.load(Relaxed)
+        }
+    }
+
+    /// Too large for the check of the first commands, and longer than a sample.
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Counters(Vec<Shared>);
+
+    const LAST: usize = 39_999;
+
+    impl Replicated for Counters {
+        /// The counter to increment, if any.
+        type Command = Option<usize>;
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, counter: Option<usize>) {
+            if let Some(counter) = counter {
+                self.0[counter].0.fetch_add(1, Relaxed);
+            }
+        }
+
+        fn advance_time(&mut self, passed: Duration) {
+            self.0[LAST].0.fetch_add(passed.as_secs(), Relaxed);
+        }
+
+        fn query(&self, (): ()) {}
+    }
+
+    fn counters() -> Exportable<Counters> {
+        let mut state = Exportable::new(Counters((0..=LAST).map(|_| Shared::default()).collect()));
+        state.setup(&quorate_env::logging::discard());
+        state
+    }
+
+    /// Room for only the first state that is encoded.
+    fn tight_budget() -> EncodingBudget {
+        EncodingBudget::new(1, 1)
+    }
+
+    fn sum(write: &WriteSnapshotFn) -> io::Result<u64> {
+        let mut bytes = Vec::new();
+        write(&mut bytes)?;
+        Ok(decode::<Vec<u64>>(&bytes).unwrap().iter().sum())
+    }
+
+    #[test]
+    fn idle_states_spend_no_budget_and_shared_data_exempts_its_type() {
+        let budget = tight_budget();
+        let mut groups = [(); 4].map(|()| counters());
+        let writes = groups.each_ref().map(|group| group.export(&budget));
+        for group in &mut groups[1..] {
+            group.get_mut().advance_time(Duration::ZERO);
+            group.apply(Some(LAST));
+        }
+        assert_eq!(writes.map(|write| sum(&write).unwrap()), [0; 4]);
+        assert_eq!(budget.encode::<u8, _>(1, |_| Some(((), 1))), None);
+    }
+
+    #[test]
+    fn data_that_is_known_to_be_shared_exempts_its_type() {
+        let [mut known, mut unchanged, mut last] = [(); 3].map(|()| counters());
+        let earlier = known.export(&tight_budget());
+        known.apply(Some(LAST));
+        drop(earlier);
+        let budget = tight_budget();
+        let writes = [&known, &unchanged, &last].map(|group| group.export(&budget));
+        unchanged.apply(None);
+        last.apply(Some(LAST));
+        assert_eq!(writes.map(|write| sum(&write).unwrap()), [1, 0, 0]);
+    }
+
+    #[test]
+    fn concurrent_exports_include_no_later_time_command_or_snapshot() {
+        let mut state = counters();
+        let first = state.export(&tight_budget());
+        state.get_mut().advance_time(Duration::from_secs(1));
+        let second = state.export(&tight_budget());
+        state.restore(&mut &encode(&[7_u64]).unwrap()[..]).unwrap();
+        state.apply(None);
+        let third = state.export(&tight_budget());
+        state.apply(Some(0));
+        assert_eq!([first, second, third].map(|write| sum(&write).unwrap()), [0, 1, 7]);
+    }
+
+    #[test]
+    fn export_beyond_the_budget_finds_shared_data_and_is_exact_from_then_on() {
+        let mut state = counters();
+        let mut export_before_a_command = || {
+            let write = state.export(&EncodingBudget::new(0, 1));
+            state.apply(Some(0));
+            sum(&write)
+        };
+        assert!(export_before_a_command().unwrap_err().to_string().contains(SHARED_DATA));
+        assert_eq!(export_before_a_command().unwrap(), 1);
+    }
+}
