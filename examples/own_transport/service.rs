@@ -91,7 +91,7 @@ fn execute(request: Request, handle: &Handle<Numbers>, network: &Network) -> Res
             Ok(ticket.wait(TIMEOUT)?.into_result()?.ok_or("stale request")?)
         }
         Request::Last => Ok(handle.query(()).wait(TIMEOUT)?.into_result()?),
-        Request::Leader => Ok(handle.status().core.leader.ok_or("no known leader")?.0),
+        Request::Leader => Ok(handle.leader().ok_or("no known leader")?.0),
         Request::Snapshot => Ok(handle.snapshot().wait(TIMEOUT)?.into_result()?.0),
         Request::Join(member) => {
             handle.propose(encode(&Command::Register(member.clone()))?).wait(TIMEOUT)?.into_result()?;

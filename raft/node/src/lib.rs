@@ -52,6 +52,7 @@ mod error;
 mod export;
 mod fetcher;
 mod handle;
+mod host;
 #[doc(hidden)]
 pub mod internals;
 mod job_queue;
@@ -61,7 +62,6 @@ mod main_loop;
 pub mod metrics;
 mod node;
 mod options;
-mod quiesce;
 mod report;
 mod request;
 mod snapshotter;

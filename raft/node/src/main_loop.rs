@@ -1,5 +1,4 @@
-//! The main loop: one thread that owns some nodes and drives their [`RawNode`](crate::consensus::RawNode)s
-//! from one channel.
+//! The main loop, which drives [`RawNode`](crate::consensus::RawNode)s from one channel.
 //!
 //! ```text
 //!  clients ──requests──► ┌──────┐ ──messages──► transport
@@ -8,33 +7,40 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
-//! Each [`RunningNode`] has a [`Driver`](crate::driver::Driver), which holds the `RawNode` (`raw`) and the pending
-//! client requests, and does no I/O. A leader proposes and sends a command in one iteration, and passes it to the applier
-//! in a later one, once the writer and the followers have reported. Everything that arrives during an iteration is
-//! handled together in the next one, so batches grow with load.
+//! The writer and the applier are roles, which run on other threads only if the storage or the state machine may block.
+//! In the default `lin-kv`, neither does, so the loop's own thread writes and applies.
 //!
-//! Only the loop's own thread runs it. Letting the transport's thread step heartbeats while the loop sleeps would gain
-//! less than 10% on single reads.
+//! A command on a leader passes through the loop as follows:
+//!
+//! 1. [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with its client's `waiter`.
+//! 2. In the node's next turn, it is proposed. The `Ready` goes to the writer and to the followers.
+//! 3. The writer's report and the followers' responses arrive, and commit the entry.
+//! 4. The next `Ready` goes to the applier, with the `waiter`. The applier replies to the client itself.
+//!
+//! Everything that arrives during an iteration is handled together in the next one, so batches grow with load.
+//!
+//! This file has the order of the steps. The [`Driver`] holds the `RawNode` (`raw`) and makes the decisions around each
+//! step. The [host](crate::host) lets many nodes share the loop, and connects them to their threads.
 
-pub(crate) mod commit_notices;
-pub(crate) mod event;
-mod lazy_wakeup;
-mod nodes;
-pub(crate) mod running_node;
-pub(crate) mod shared;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use self::{
-    event::{Event, NodeKey},
-    nodes::Nodes,
-    running_node::{RunningNode, Tasks},
-};
 use crate::{
-    applier::pool::ApplierPool, clock::Clock, env::channel::Receiver, error::StopReason,
-    metrics::node::NodeMetrics, writer::thread::WriterThread,
+    applier::{ApplyReport, pool::ApplierPool},
+    clock::Clock,
+    consensus::Envelope,
+    driver::{Driver, inputs::Request},
+    env::channel::Receiver,
+    error::StopReason,
+    host::{
+        Nodes,
+        event::{Event, NodeKey},
+        running_node::{RunningNode, Tasks},
+    },
+    metrics::node::NodeMetrics,
+    writer::{WriteReport, thread::WriterThread},
 };
 
 /// A main loop, which blocks only on its channel. It reads from disk only to get the header of an outgoing
@@ -45,7 +51,6 @@ pub(crate) struct MainLoop<C> {
     /// Per-iteration limit, applied separately to requests and to other events.
     limit: usize,
     clock: C,
-    is_closed: bool,
 }
 
 impl<C: Clock> MainLoop<C> {
@@ -55,20 +60,20 @@ impl<C: Clock> MainLoop<C> {
         clock: C,
         metrics: Arc<NodeMetrics>,
     ) -> Self {
-        Self { events, nodes: Nodes::new(metrics), limit, clock, is_closed: false }
+        Self { events, nodes: Nodes::new(metrics), limit, clock }
     }
 
     /// Iterates until the host is dropped and all nodes have stopped.
     pub(crate) fn run(mut self, writer: &WriterThread, appliers: &ApplierPool) {
-        while !self.is_closed || !self.nodes.running.is_empty() {
+        while !self.nodes.has_ended() {
             let tasks = self.iterate(self.nodes.time_to_wait(&self.clock));
             writer.schedule(tasks.writes);
             appliers.schedule(tasks.applies);
         }
     }
 
-    /// Waits up to `timeout` for events, and drives each node that got one or whose timer is due. Returns the writers and
-    /// appliers that received jobs.
+    /// Waits up to `timeout` for events, and gives a turn to each node that got one or whose timer is due. Returns the
+    /// writers and appliers that received jobs.
     fn iterate(&mut self, timeout: Duration) -> Tasks {
         // 1. Receive. Client requests are only queued at first, so that a flood delays neither peers nor ticks.
         let mut next = self.events.recv_timeout(timeout).ok();
@@ -81,80 +86,121 @@ impl<C: Clock> MainLoop<C> {
             self.handle(key, event);
             next = if handled < self.limit { self.events.try_recv().ok() } else { None };
         }
-        self.nodes.admit_requests(self.limit, &self.clock);
+        self.nodes.admit_requests(self.limit, |node, request| admit(node, request, &self.clock));
 
-        // Read the clock only now: a lease must be checked against a time after its query arrived, and a node
-        // that was suspended must step its leader's queued messages before its next tick.
+        // Read the clock only now: a query must not be answered as of a time before it arrived, and a node that was
+        // suspended must step its leader's queued messages before its next tick.
         let now = self.clock.now();
-        let due = self.nodes.due_at(now);
-        for key in &due {
-            self.nodes.try_update(*key, |node, tasks| Self::drive(node, now, tasks));
-        }
-        // Flush last, so that one write per peer carries the messages of all nodes.
-        for key in &due {
-            self.nodes.try_update(*key, |node, _| node.flush_messages());
-        }
-        self.nodes.end_iteration(&due, self.clock.now().saturating_sub(begin))
+        let driven = self.nodes.drive_due(now, |node, tasks| take_turn(node, now, tasks));
+        self.nodes.end_iteration(&driven, self.clock.now().saturating_sub(begin))
     }
 
     fn handle(&mut self, key: NodeKey, event: Event) {
         let nodes = &mut self.nodes;
         match event {
-            // 2. Step.
-            Event::Message(envelope) => nodes.try_update(key, |node, _| {
-                node.on_message(&envelope);
-                node.update_awaited_voters()?;
-                node.driver.step(envelope, &self.clock)
-            }),
+            Event::Message(envelope) => nodes.try_update(key, |node, _| step(node, envelope, &self.clock)),
             Event::Commands(commands) => nodes.queue_commands(key, &commands),
             Event::Request(request) => nodes.queue_request(key, request),
-            Event::Written(report) => nodes.update(key, |node| node.driver.on_written(report)),
-            Event::Applied(report) => nodes.update(key, |node| node.driver.on_applied(*report)),
+            Event::Written(report) => nodes.update(key, |node| on_written(&mut node.driver, report)),
+            Event::Applied(report) => nodes.update(key, |node| on_applied(&mut node.driver, *report)),
             Event::Transport(report) => nodes.update(key, |node| node.on_transport_report(report)),
-            Event::Control(control) => nodes.update(key, |node| node.on_control(control)),
+            Event::Control(control) => nodes.update(key, |node| node.driver.on_control(control)),
+            Event::Signal(signal) => nodes.update(key, |node| node.on_signal(signal)),
             Event::Start(node) => nodes.insert(key, node),
             Event::Stop(reason) => nodes.stop(key, reason),
-            Event::Close => self.is_closed = true,
+            Event::Close => nodes.close(),
         }
     }
+}
 
-    fn drive(node: &mut RunningNode, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
-        // 3. Propose the admitted commands, and a timestamp if the state machine's deadline has come.
-        node.driver.advance_log_clock(now);
-        node.driver.propose();
-        node.driver.propose_time_if_due(now);
+/// Step 2. Passes a message from a peer to the core, unless the driver drops it or holds it back.
+fn step(node: &mut RunningNode, envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+    node.on_message(&envelope)?;
+    let driver = &mut node.driver;
+    let Some(envelope) = driver.before_step(envelope, clock) else { return Ok(()) };
+    driver.raw.step(envelope).or_else(|error| driver.on_step_error(error))
+}
 
-        // 4. Tick, and request one read index for all queries that have arrived.
-        node.update_awaited_voters()?;
-        let is_tick = node.take_due_tick(now);
-        if is_tick {
-            node.renew_leadership_guard(now);
-            node.driver.tick();
-        }
-        let driver = &mut node.driver;
-        driver.ask_for_read_index();
-
-        // 5. Take the `Ready`. A leader's appends need not wait for its own write (thesis §10.2.1), and the core
-        //    returns committed entries only once this node has persisted them.
-        driver.check_storage()?;
-        if driver.raw.has_ready() {
-            let mut ready = driver.raw.ready()?;
-            driver.queue_messages(&mut ready.messages);
-            driver.record_outcomes(&mut ready);
-            driver.pass_to_applier(&mut ready);
-            driver.pass_to_writer(&mut ready);
-
-            // 6. Advance without waiting. `Event::Written` and `Event::Applied` report the results later.
-            driver.advance(&ready);
-        }
-        driver.campaign_if_sole_voter();
-        driver.begin_queries_and_snapshots(is_tick);
-
-        // 7. Persist, send and apply. So far, the driver has only collected the jobs and messages.
-        node.schedule_writes(tasks)?;
-        node.send_messages(now)?;
-        node.update_quiescence(is_tick, now);
-        node.schedule_applies(is_tick, tasks);
-        node.end_iteration(is_tick)
+/// Passes a client's request to the driver. Commands and queries wait there for the node's turn.
+fn admit(node: &mut RunningNode, request: Request, clock: &impl Clock) {
+    if request.takes_effect_at_once() {
+        // The request must not overtake the commands that were submitted before it.
+        propose(&mut node.driver, clock.now());
     }
+    node.admit(request);
+}
+
+/// Lets a node act on everything that it has received.
+fn take_turn(node: &mut RunningNode, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
+    // 3. Propose.
+    propose(&mut node.driver, now);
+
+    // 4. Tick.
+    let is_tick = node.check_timers(now)?;
+    if is_tick {
+        tick(&mut node.driver);
+    }
+
+    // 5. Take the `Ready`.
+    handle_ready(&mut node.driver, is_tick)?;
+
+    // 6. Persist, send and apply. None of these waits for another: the core holds back each message that needs a write,
+    //    and returns committed entries only once this node has persisted them (thesis §10.2.1).
+    if let Some(report) = node.persist(tasks)? {
+        on_written(&mut node.driver, report);
+    }
+    node.send(now)?;
+    node.apply(tasks);
+    node.end_turn(is_tick, now, tasks)
+}
+
+pub(crate) fn propose(driver: &mut Driver, now: Duration) {
+    while let Some(proposal) = driver.next_proposal(now) {
+        let proposed = driver.raw.propose_all(proposal.commands);
+        driver.on_proposed(proposed, proposal.waiter);
+    }
+}
+
+pub(crate) fn tick(driver: &mut Driver) {
+    if driver.is_participating() {
+        driver.raw.tick();
+    }
+    driver.on_tick();
+}
+
+/// Turns the `Ready` into messages, write jobs and apply jobs, which the driver collects.
+pub(crate) fn handle_ready(driver: &mut Driver, is_tick: bool) -> Result<(), StopReason> {
+    driver.before_ready()?;
+    if driver.raw.has_ready() {
+        let mut ready = driver.raw.ready()?;
+        driver.on_ready(&mut ready);
+        // Advance without waiting for the jobs. The two functions below finish what raft-rs's `advance` does.
+        driver.raw.advance_append_async(&ready);
+        // A `Ready` that writes nothing gets no report.
+        advance_persisted(driver);
+    }
+    driver.after_ready(is_tick);
+    Ok(())
+}
+
+/// Step 7. Advances once entries are durable. The core then counts its own copy toward the quorum, and releases the votes
+/// and acknowledgments that were waiting for the write.
+pub(crate) fn on_written(driver: &mut Driver, report: WriteReport) {
+    driver.on_written(report);
+    advance_persisted(driver);
+}
+
+fn advance_persisted(driver: &mut Driver) {
+    if let Some(number) = driver.take_persisted() {
+        driver.raw.on_persist_ready(number);
+        driver.queue_persisted_messages();
+    }
+}
+
+/// Step 8. Advances once entries are applied. The applier has already replied to their clients.
+pub(crate) fn on_applied(driver: &mut Driver, report: ApplyReport) {
+    if let Some(index) = report.applied {
+        driver.raw.advance_apply_to(index);
+    }
+    driver.on_applied(report);
 }

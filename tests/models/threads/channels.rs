@@ -6,7 +6,7 @@ use loom::{sync::Arc, thread};
 use crate::{
     channel::{bounded, unbounded},
     explore,
-    runtime::main_loop::lazy_wakeup::LazyWakeup,
+    runtime::host::lazy_wakeup::LazyWakeup,
 };
 
 #[test]

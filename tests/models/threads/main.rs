@@ -34,20 +34,20 @@ mod runtime {
 
     pub(crate) mod job_queue;
 
-    pub(crate) mod main_loop {
+    pub(crate) mod host {
         pub(crate) mod lazy_wakeup;
+
+        pub(crate) mod quiesce {
+            pub(crate) mod registry;
+
+            pub(crate) use crate::quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals};
+        }
     }
 
     pub(crate) mod request {
         pub(crate) mod batch;
         pub(crate) mod outcome;
         pub(crate) mod ticket;
-    }
-
-    pub(crate) mod quiesce {
-        pub(crate) mod registry;
-
-        pub(crate) use crate::quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals};
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     env::sync::Mutex,
     explore,
     group::GroupId,
-    runtime::quiesce::registry::{Registration, Registry},
+    runtime::host::quiesce::registry::{Registration, Registry},
 };
 
 /// The failure detector of a server with one follower, whose leader is on another server. Its rules are those of the

@@ -25,8 +25,8 @@ const SERVER_SUBLAYERS: [(&str, &[&str]); 2] = [
 const NODE_LAYERS: &str = "\
     clock log_time options error request metrics leadership status state_machine epoch_header export transport \
     report job_queue snapshotter writer fetcher applier \
-    driver quiesce \
-    main_loop \
+    driver \
+    host main_loop \
     handle node internals";
 
 /// Returns a file's code without comments or the trailing test module.

@@ -11,14 +11,13 @@
 use crate::{
     Options,
     consensus::{NodeId, RawNode, Term},
-    transport::Transport,
     util::list,
 };
 
 /// The voters that have not yet stored this node's incarnation.
 #[derive(Default)]
 pub(crate) struct AwaitedVoters {
-    voters: Vec<NodeId>,
+    pub(super) voters: Vec<NodeId>,
     /// Whether the application asked for an election during the wait.
     pub(crate) is_campaign_deferred: bool,
 }
@@ -40,8 +39,8 @@ impl AwaitedVoters {
     }
 
     /// Stops waiting for the voters that have stored this node's incarnation.
-    pub(crate) fn update(&mut self, transport: &dyn Transport) {
-        self.voters.retain(|voter| !transport.is_known_to(*voter));
+    pub(crate) fn remove(&mut self, voters: &[NodeId]) {
+        self.voters.retain(|voter| !voters.contains(voter));
     }
 
     /// Returns the message of the node's condition.

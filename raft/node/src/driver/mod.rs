@@ -1,64 +1,67 @@
-//! The state of a node and its pending client requests, free of threads, channels and clocks.
+//! The decisions around a [`RawNode`], free of threads, channels and clocks.
 //!
-//! Each submodule has one type that owns part of this state. [`main_loop`](crate::main_loop) shows the order
-//! in which the driver's methods are called.
+//! Each submodule has one type that owns part of the [`Driver`]'s state, except for two that extend the driver itself:
+//! [`open`] creates it, and [`inputs`] takes its requests. This file has the steps of a turn, in the order in which the
+//! [main loop](crate::main_loop) takes them.
+//!
+//! Only `open` does I/O. Afterwards, just the `RawNode` reads from the storage.
 
-pub(crate) mod awaited_voters;
-pub(crate) mod contacts;
-pub(crate) mod context;
-pub(crate) mod dispatch;
-mod fair_queue;
-pub(crate) mod guards;
+mod awaited_voters;
+mod commit_notices;
+mod contacts;
+mod context;
+mod dispatch;
+mod guards;
+pub(crate) mod inputs;
 pub(crate) mod membership;
 pub(crate) mod memory_budget;
+mod open;
 mod pending_proposals;
 pub(crate) mod proposals;
 pub(crate) mod reads;
-pub(crate) mod snapshots;
+mod server;
+mod snapshots;
 mod stalled_members;
-pub(crate) mod transfers;
-pub(crate) mod writes;
+mod transfers;
+mod writes;
 
 use std::{mem, sync::Arc, time::Duration};
 
 use slog::debug;
 
 use self::{
+    commit_notices::CommitNotices,
     contacts::Contacts,
     context::Context,
     dispatch::Dispatch,
     guards::GuardIssuer,
     membership::MembershipChanges,
-    proposals::{Commands, Proposals},
+    proposals::{Commands, Proposal, Proposals},
     reads::Reads,
-    snapshots::{
-        Snapshots,
-        compaction::Compaction,
-        initial,
-        streaming::{StorageReads, StreamedSnapshots, StreamingStorage},
-    },
+    snapshots::{Snapshots, initial, streaming::StorageReads},
     stalled_members::StalledMembers,
     transfers::{TransferReason, Transfers},
     writes::Writes,
 };
 use crate::{
-    StateMachine,
-    applier::{Applier, ApplyReport},
+    applier::{ApplyJob, ApplyReport, Waiters},
     clock::Clock,
     consensus::{
-        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, Ready, StateRole,
-        StepError, Storage, StorageError, StorageWriter,
+        Envelope, Leadership, LogIndex, Message, NodeId, ProposeError, Proposed, RawNode, Ready, StateRole,
+        StepError,
     },
-    error::{StartError, StopReason},
-    fetcher::FetchReport,
-    group::GroupId,
+    error::StopReason,
     health::Conditions,
     log_time::LogClock,
     options::Options,
-    snapshotter::SnapshotMade,
-    state_machine::extension::{Checks, Setup},
+    request::{
+        batch::Waiter,
+        outcome::{Outcome, RejectionReason, UnknownReason},
+    },
+    snapshotter::SnapshotTask,
+    state_machine::extension::Checks,
     status::NodeStatus,
-    writer::WriteReport,
+    writer::{WriteJob, WriteReport},
 };
 
 /// A [`RawNode`] together with its pending client requests. The driver makes all of the runtime's decisions
@@ -71,110 +74,35 @@ use crate::{
 ///
 /// Dropping the driver tells its clients that the node has stopped.
 pub(crate) struct Driver {
-    pub(super) raw: RawNode,
-    pub(super) context: Context,
+    pub(crate) raw: RawNode,
+    context: Context,
     /// The messages to send next.
-    pub(super) outbox: Vec<Envelope>,
-    pub(super) writes: Writes,
-    pub(super) dispatch: Dispatch,
-    pub(super) proposals: Proposals,
-    pub(super) reads: Reads,
-    pub(super) membership: MembershipChanges,
-    pub(super) transfers: Transfers,
-    pub(super) snapshots: Snapshots,
-    pub(super) contacts: Contacts,
+    outbox: Vec<Envelope>,
+    notices: CommitNotices,
+    writes: Writes,
+    dispatch: Dispatch,
+    proposals: Proposals,
+    reads: Reads,
+    membership: MembershipChanges,
+    transfers: Transfers,
+    snapshots: Snapshots,
+    contacts: Contacts,
     stalled_members: StalledMembers,
-    pub(super) guards: GuardIssuer,
+    guards: GuardIssuer,
     /// `None` unless the state machine [measures time](crate::state_machine::extension::Setup::clock).
-    pub(super) log_clock: Option<LogClock>,
-    pub(super) storage_reads: Arc<StorageReads>,
+    log_clock: Option<LogClock>,
+    storage_reads: Arc<StorageReads>,
     /// Whether the status has changed in a way that must be published before the next tick.
-    pub(super) has_new_status: bool,
+    has_new_status: bool,
 }
 
+// The steps of a turn.
 impl Driver {
-    /// Opens a node from `storage`. If there is a snapshot, the state machine is restored from it, unless it
-    /// is an [on-disk state machine](StateMachine::recover) that is at least as up to date.
-    ///
-    /// # Errors
-    /// Returns a [`StartError`] if the configuration is invalid, or the storage is unreadable or
-    /// inconsistent.
-    ///
-    /// # Panics
-    /// Panics if the state machine panics during the restore.
-    pub(crate) fn open<S: StateMachine>(
-        mut config: Config,
-        options: Options,
-        mut state_machine: S,
-        storage: &impl StorageWriter,
-        conditions: Conditions,
-        seed: u64,
-    ) -> Result<(Self, Applier<S>), StartError> {
-        let log = storage.reader();
-        let context = Context::new(&config, options, conditions);
-        let snapshot = log.snapshot()?;
-        let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
-        let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
-        let mut setup = set_up(&mut state_machine, &context)?;
-        let mut applier = Applier::new(state_machine, &context.options);
-        applier.recover(&log, snapshot, &mut config.applied)?;
-        let records_initial_state = initial::is_enabled(&context.options, applier.is_durable);
-        // A snapshot of an earlier release may have left the first entry in the log.
-        config.overrides.learners_need_snapshot |= records_initial_state && snapshot_index > LogIndex::ZERO;
-        let copies = StreamedSnapshots::default();
-        let storage_reads = Arc::default();
-        let streaming = StreamingStorage {
-            storage: storage.reader(),
-            copies: copies.clone(),
-            is_durable: applier.is_durable,
-            reads: Arc::clone(&storage_reads),
-        };
-        let raw = RawNode::with_seed(config, streaming, context.logger().clone(), seed)?;
-        let index = raw.applied();
-        let applied = EntryId { term: log.term(index)?, index };
-        let epoch = applier.report().epoch;
-        let guards = GuardIssuer::new(&context, epoch);
-        if let Some(clock) = &mut setup.clock {
-            clock.learn_epoch(epoch);
-        }
-        let commit = raw.hard_state().commit;
-        let mut dispatch = Dispatch::new(&applier, applied);
-        let mut compaction = Compaction::new(&context.options, seed, snapshot_index);
-        // Count the entries left by earlier runs too, or a frequently restarted node would exceed its limits.
-        dispatch.backlog_bytes = stored_bytes(&log, index, commit)?;
-        compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
-        compaction.snapshot_bytes = snapshot_bytes;
-        compaction.replay_end = if dispatch.is_durable { index } else { commit };
-        let checks = setup.checks.unwrap_or(Checks { new: S::check, forwarded: S::check_forwarded });
-        let mut driver = Self {
-            outbox: Vec::new(),
-            writes: Writes::new(storage.may_block(), context.options.sync_commit_index),
-            dispatch,
-            proposals: Proposals::new(applied, checks, setup.client_of),
-            reads: Reads::default(),
-            membership: MembershipChanges::new(commit),
-            transfers: Transfers::default(),
-            snapshots: Snapshots::new(compaction, storage.snapshot_saver(), copies),
-            contacts: Contacts::default(),
-            stalled_members: StalledMembers::default(),
-            guards,
-            log_clock: setup.clock,
-            storage_reads,
-            has_new_status: false,
-            raw,
-            context,
-        };
-        let is_new = records_initial_state && driver.snapshots.record_initial_state(&mut driver.raw, &log)?;
-        if is_new && setup.restores_initial_state {
-            applier.restore_initial_state()?;
-        }
-        Ok((driver, applier))
-    }
-
-    /// Steps a message from a peer. An invalid message is counted and otherwise ignored.
-    pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
-        if self.context.awaited_voters.is_waiting() {
-            return Ok(());
+    /// Inspects a message from a peer. Returns it, unless it must be dropped or wait for room.
+    pub(crate) fn before_step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Option<Envelope> {
+        self.notices.on_message(&envelope, self.raw.hard_state().commit);
+        if !self.is_participating() {
+            return None;
         }
         self.context.counters.messages += 1;
         self.contacts.on_message(&envelope, &self.raw, self.context.now());
@@ -183,7 +111,7 @@ impl Driver {
         }
         let is_append = matches!(envelope.message, Message::AppendRequest { .. });
         if is_append && self.dispatch.is_backlog_full(&self.context) {
-            return Ok(());
+            return None;
         }
         if let Some(rejection) = self.proposals.remove_unknown(&mut envelope, &self.raw, &self.context) {
             self.outbox.push(rejection);
@@ -192,126 +120,81 @@ impl Driver {
             log_clock.stamp_forwarded(&mut envelope, &self.raw, clock);
         }
         if matches!(envelope.message, Message::Propose { .. }) {
-            let Some(due) = self.proposals.hold_forwarded(envelope, &self.raw, self.context.now()) else {
-                return Ok(());
-            };
-            envelope = due;
+            return self.proposals.hold_forwarded(envelope, &self.raw, self.context.now());
         }
-        match self.raw.step(envelope) {
-            Ok(()) => {}
-            Err(StepError::Storage(error)) => return Err(error.into()),
-            Err(error) => self.context.on_wrong_message(&error),
+        Some(envelope)
+    }
+
+    /// Stops the node if its storage has failed. An invalid message is counted and otherwise ignored.
+    pub(crate) fn on_step_error(&mut self, error: StepError) -> Result<(), StopReason> {
+        if let StepError::Storage(error) = error {
+            return Err(error.into());
         }
+        self.context.on_wrong_message(&error);
         Ok(())
     }
 
-    /// Proposes the queued commands. Each proposal's `waiter` represents its clients, and is stored with the
-    /// indexes of its entries.
-    pub(crate) fn propose(&mut self) {
+    /// Takes the next commands to propose, with `now` as their timestamp. The caller must pass the result to
+    /// [`on_proposed`](Self::on_proposed).
+    pub(crate) fn next_proposal(&mut self, now: Duration) -> Option<Proposal> {
+        if let Some(log_clock) = &mut self.log_clock {
+            log_clock.advance(now);
+        }
         self.proposals.check_pause(&self.raw, self.context.now());
-        while let Some(next) = self.proposals.next(&self.raw, &mut self.context) {
-            let mut proposal = match next {
-                Commands::Own(proposal) => proposal,
+        let mut proposal = loop {
+            match self.proposals.next(&self.raw, &mut self.context)? {
+                Commands::Own(proposal) => break proposal,
                 Commands::Forwarded(envelope) => {
-                    // `check_storage` reports a failed read.
+                    // `before_ready` reports a failed read.
                     if let Err(error) = self.raw.step(*envelope) {
                         self.context.on_wrong_message(&error);
                     }
-                    continue;
-                }
-            };
-            if let Some(log_clock) = &mut self.log_clock {
-                for command in &mut proposal.commands {
-                    log_clock.stamp(command, &self.raw);
                 }
             }
-            let proposed = self.raw.propose_all(proposal.commands);
-            self.proposals.on_proposed(proposed, proposal.waiter, &self.raw, self.context.now());
+        };
+        if let Some(log_clock) = &mut self.log_clock {
+            for command in &mut proposal.commands {
+                log_clock.stamp(command, &self.raw);
+            }
+        }
+        Some(proposal)
+    }
+
+    /// Stores `waiter`, which represents the proposal's clients, with the indexes of its entries, or rejects it.
+    pub(crate) fn on_proposed(&mut self, proposed: Result<Option<Proposed>, ProposeError>, waiter: Waiter) {
+        self.proposals.on_proposed(proposed, waiter, &self.raw, self.context.now());
+    }
+
+    /// Proposes a timestamp if the state machine's deadline has come.
+    pub(crate) fn check_deadline(&mut self, now: Duration) {
+        if self.deadline().is_some_and(|deadline| deadline <= now)
+            && let Some(log_clock) = &mut self.log_clock
+        {
+            log_clock.propose_time(&mut self.raw);
         }
     }
 
-    /// Ticks the core, and then checks the driver's own timeouts.
-    pub(crate) fn tick(&mut self) {
-        self.context.counters.ticks += 1;
-        if !self.context.awaited_voters.is_waiting() {
-            self.raw.tick();
-        }
-        self.check_timeouts();
+    /// Returns whether the node steps messages and ticks. A new node first [awaits](awaited_voters) the other voters.
+    pub(crate) fn is_participating(&self) -> bool {
+        !self.context.awaited_voters.is_waiting()
     }
 
-    /// Starts an election at the application's request, as soon as the node may take part in one.
-    pub(crate) fn campaign(&mut self) {
-        if self.context.awaited_voters.is_waiting() {
-            self.context.awaited_voters.is_campaign_deferred = true;
-        } else if let Err(error) = self.raw.campaign() {
-            debug!(self.context.logger(), "not starting an election: {error}");
+    /// Stops waiting for the voters that know this node.
+    pub(crate) fn on_known_to(&mut self, voters: &[NodeId]) {
+        self.context.awaited_voters.remove(voters);
+        if self.context.awaited_voters.is_campaign_deferred {
+            self.campaign();
         }
     }
 
-    /// Creates the jobs that restore a snapshot or apply committed entries. The waiting clients travel with
-    /// the job, so that the applier can respond to them without involving the loop.
-    pub(crate) fn pass_to_applier(&mut self, ready: &mut Ready) {
-        let now = self.context.now();
-        if let Some(snapshot) = ready.restore.take() {
-            self.proposals.pending.on_restored(snapshot.last, self.raw.leader(), now);
-            self.dispatch.restore(*snapshot, &self.context);
-        }
-        if !ready.committed_entries.is_empty() {
-            let entries = mem::take(&mut ready.committed_entries);
-            let waiters = self.proposals.on_committed(&entries, &self.raw, now);
-            let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
-            self.dispatch.apply(entries, waiters);
-            self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
-        }
-        self.dispatch.count_backlog(ready, self.raw.hard_state().commit);
-    }
-
-    /// Creates the job that writes a snapshot, the new entries and the hard state.
-    pub(crate) fn pass_to_writer(&mut self, ready: &mut Ready) {
-        if let Some(snapshot) = &ready.snapshot {
-            self.snapshots.on_received(snapshot, &mut self.raw, &self.context);
-        }
-        self.writes.write(ready);
-    }
-
-    /// Tells the core that the work in `ready` has been dispatched.
-    pub(crate) fn advance(&mut self, ready: &Ready) {
-        self.context.counters.readys += 1;
-        self.raw.advance_append_async(ready);
-        // The writer never reports a `Ready` that writes nothing. It completes when its predecessors do.
-        let last_reported = self.writes.persisted;
-        self.on_persisted(last_reported);
-    }
-
-    /// Processes a report from the writer.
-    pub(crate) fn on_written(&mut self, mut report: WriteReport) {
-        if let Some(installed) = report.compacted.take() {
-            self.snapshots.on_installed(installed, &mut self.raw, &self.dispatch, &mut self.context);
-        }
-        self.writes.on_report(&mut report, &mut self.raw, &mut self.context);
-        self.on_persisted(report.number);
-    }
-
-    /// Tells the core that its `Ready`s up to number `written` are durable. The core then counts its own copy
-    /// of their entries toward the quorum, and releases the votes and acknowledgments that were waiting for
-    /// the write.
-    fn on_persisted(&mut self, written: u64) {
-        if let Some(number) = self.writes.take_persisted(written) {
-            self.raw.on_persist_ready(number);
-            self.outbox.extend(self.raw.persisted_messages());
-        }
-    }
-
-    /// Processes a report from the applier, which has already responded to the clients.
-    pub(crate) fn on_applied(&mut self, report: ApplyReport) {
-        if let Some(index) = report.applied {
-            self.raw.advance_apply_to(index);
-        }
-        self.record_applied(report);
+    /// Makes the next tick's heartbeats confirm this node's leadership, for the application's leadership guards.
+    pub(crate) fn renew_guard(&mut self, now: Duration) {
+        self.guards.renew(&mut self.raw, self.context.now(), now);
     }
 
     /// Lets every component check its timeouts after a [`RawNode`] tick.
-    fn check_timeouts(&mut self) {
+    pub(crate) fn on_tick(&mut self) {
+        self.context.counters.ticks += 1;
         let raw = &mut self.raw;
         let context = &mut self.context;
         self.proposals.on_tick(context);
@@ -340,68 +223,154 @@ impl Driver {
         self.report_fitness();
     }
 
-    /// Whether this node could not serve clients as the leader.
-    fn cannot_serve(&self) -> bool {
-        let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
-        is_stuck || self.dispatch.failure.is_some() || self.writes.is_full() || self.transfers.is_stopping()
-    }
-
-    /// Lowers this node's election priority while it would make a poor leader.
-    fn report_fitness(&mut self) {
-        self.raw.set_unfit(self.cannot_serve() || self.writes.is_stalled(&self.context));
-    }
-
-    /// Starts an election if this node is the only voter. No other node can win one, so waiting for the election
-    /// timeout would only delay clients.
-    pub(super) fn campaign_if_sole_voter(&mut self) {
-        let is_leaderless = self.raw.role() == StateRole::Follower && self.raw.leader().is_none();
-        if !is_leaderless || self.transfers.is_stopping() {
-            return;
-        }
-        if self.raw.membership().voters.nodes().eq([self.raw.id()]) {
-            // Campaigning can fail, for example until a `Ready` has dispatched a membership change. This is retried
-            // after each `Ready`.
-            let _rejected = self.raw.campaign();
-        }
-    }
-
-    /// Advances the log clock to `now`, which determines the timestamps of the next proposals.
-    pub(super) fn advance_log_clock(&mut self, now: Duration) {
-        if let Some(log_clock) = &mut self.log_clock {
-            log_clock.advance(now);
-        }
-    }
-
-    /// Returns when the state machine's next deadline needs a timestamp in the log.
-    pub(super) fn deadline(&self) -> Option<Duration> {
-        let log_clock = self.log_clock.as_ref()?;
-        if self.proposals.is_paused() { None } else { log_clock.deadline(&self.raw, self.dispatch.applied) }
-    }
-
-    pub(super) fn propose_time_if_due(&mut self, now: Duration) {
-        if self.deadline().is_some_and(|deadline| deadline <= now)
-            && let Some(log_clock) = &mut self.log_clock
-        {
-            log_clock.propose_time(&mut self.raw);
-        }
-    }
-
-    pub(super) fn ask_for_read_index(&mut self) {
+    /// Requests one read index for all queries that have arrived.
+    ///
+    /// # Errors
+    /// Fails if any storage read has failed, even one that the core tolerated.
+    pub(crate) fn before_ready(&mut self) -> Result<(), StopReason> {
         self.reads.ask(&mut self.raw);
-    }
-
-    /// Returns an error if any storage read failed, even one that the core tolerated.
-    pub(super) fn check_storage(&self) -> Result<(), StopReason> {
         match self.storage_reads.failure.get() {
             Some(reason) => Err(reason.clone()),
             None => Ok(()),
         }
     }
 
+    /// Moves the content of `ready` into the outbox and into jobs, and informs the waiting clients.
+    pub(crate) fn on_ready(&mut self, ready: &mut Ready) {
+        self.context.counters.readys += 1;
+        self.queue_messages(&mut ready.messages);
+        self.record_outcomes(ready);
+        self.pass_to_applier(ready);
+        // The writer takes the entries, so it comes last.
+        self.pass_to_writer(ready);
+    }
+
+    /// Creates the query, snapshot and sync jobs that must follow the last `Ready`'s jobs. Also checks on a
+    /// command pause, and releases the entries fetched for that `Ready`.
+    pub(crate) fn after_ready(&mut self, is_tick: bool) {
+        self.campaign_if_sole_voter();
+        let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
+        self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
+        self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
+        // Sync last: a snapshot cannot start during a sync, so back-to-back slow syncs would starve
+        // snapshots.
+        if is_tick {
+            self.dispatch.sync_if_due(&self.context);
+        }
+        self.proposals.check_pause(&self.raw, self.context.now());
+        if let Some(fetcher) = self.storage_reads.fetcher.get() {
+            fetcher.release(is_tick);
+        }
+    }
+
+    /// Returns the jobs for the writer, which the caller must take.
+    pub(crate) const fn write_jobs(&mut self) -> &mut Vec<WriteJob> {
+        &mut self.writes.jobs
+    }
+
+    /// Returns the messages that the caller must take and send. Commit notices may [wait](commit_notices) for a later call.
+    pub(crate) fn messages(&mut self, now: Duration) -> &mut Vec<Envelope> {
+        self.notices.filter(&mut self.outbox, now);
+        &mut self.outbox
+    }
+
+    /// Returns the jobs for the applier, which the caller must take.
+    pub(crate) const fn apply_jobs(&mut self) -> &mut Vec<ApplyJob> {
+        &mut self.dispatch.jobs
+    }
+
+    /// Takes the snapshot that the applier has begun, which the caller must write.
+    pub(crate) fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+        self.snapshots.task.take().map(|task| *task)
+    }
+
+    /// Fails the requests dispatched to the applier each time it stalls for a full request timeout. Call this once
+    /// in each tick.
+    pub(crate) fn expire_stalled_requests(&mut self, take_waiters: impl FnOnce() -> Waiters) {
+        if self.dispatch.has_sync_timed_out(self.raw.role(), &self.context) {
+            self.snapshots.reject_requests();
+        }
+        if !self.dispatch.has_timed_out(self.raw.role(), &self.context) {
+            return;
+        }
+        let waiters = take_waiters();
+        for (_, waiter) in waiters.commands {
+            self.proposals.dispatched -= waiter.count();
+            waiter.fail(Outcome::Unknown(UnknownReason::Undecided));
+        }
+        for (_, waiter) in waiters.queries {
+            self.reads.dispatched -= 1;
+            waiter.fail(Outcome::rejected(RejectionReason::ReadTimeout, self.raw.leader()));
+        }
+    }
+
+    /// Passes the status to `publish`, on every tick and after significant changes. Then completes the membership
+    /// changes that are done, whose clients may plan their next change from that status.
+    pub(crate) fn end_turn(&mut self, is_tick: bool, publish: impl FnOnce(NodeStatus)) {
+        if is_tick || self.has_new_status {
+            self.has_new_status = false;
+            publish(self.status());
+        }
+        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
+    }
+
+    /// Processes a report from the writer. The caller must then [tell the core](Self::take_persisted).
+    pub(crate) fn on_written(&mut self, mut report: WriteReport) {
+        if let Some(installed) = report.compacted.take() {
+            self.snapshots.on_installed(installed, &mut self.raw, &self.dispatch, &mut self.context);
+        }
+        self.writes.on_report(&mut report, &mut self.raw, &mut self.context);
+    }
+
+    /// Returns the number of the last durable `Ready`, if the core does not know it yet.
+    pub(crate) fn take_persisted(&mut self) -> Option<u64> {
+        self.writes.take_persisted(self.writes.reported)
+    }
+
+    /// Moves the messages that were waiting for a write to the outbox.
+    pub(crate) fn queue_persisted_messages(&mut self) {
+        self.outbox.extend(self.raw.persisted_messages());
+    }
+
+    /// Passes an applier report to every component.
+    pub(crate) fn on_applied(&mut self, mut report: ApplyReport) {
+        let counters = &mut self.context.counters;
+        counters.entries_applied += report.entries;
+        counters.snapshots_restored += report.restored;
+        if let Some(took) = report.slow_on_loop {
+            self.context.warn_of_slow_apply(took);
+        }
+        self.guards.learn_epoch(report.status.epoch);
+        self.proposals.dispatched -= report.responses;
+        self.reads.dispatched -= report.answers;
+        if report.applied.is_some()
+            && let Some(clock) = &mut self.log_clock
+        {
+            clock.on_applied(report.status.time_until_deadline);
+            clock.learn_epoch(report.status.epoch);
+        }
+        self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);
+        self.dispatch.on_applied(report);
+    }
+
+    /// Prepares the last write of a node that stops on request.
+    pub(crate) fn sync_commit_index(&mut self) {
+        self.writes.sync_commit_index();
+    }
+
+    /// Ends the leadership guard and the conditions of a node that has stopped.
+    pub(crate) fn close(&mut self) {
+        self.guards.end();
+        self.context.conditions.forget();
+    }
+}
+
+// The parts of these steps.
+impl Driver {
     /// Moves `messages` to the outbox. If this node is unfit to serve clients, its heartbeat responses omit
     /// the applied index, so that the leader prefers another successor. During a slow sync, they report an
     /// older index instead, so that a leader whose syncs are just as slow does not appear to lag.
-    pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
+    fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
         self.outbox.append(messages);
         let reported = if self.cannot_serve() {
             None
@@ -418,7 +387,7 @@ impl Driver {
     }
 
     /// Records the leadership changes and request outcomes reported in `ready`.
-    pub(super) fn record_outcomes(&mut self, ready: &mut Ready) {
+    fn record_outcomes(&mut self, ready: &mut Ready) {
         let leader = self.raw.leader();
         if ready.leadership.is_some() || !ready.conf_changes.is_empty() {
             self.has_new_status = true;
@@ -450,48 +419,6 @@ impl Driver {
         }
     }
 
-    /// Creates the query, snapshot and sync jobs that must follow the last `Ready`'s jobs. Also checks on a
-    /// command pause, and releases the entries fetched for that `Ready`.
-    pub(super) fn begin_queries_and_snapshots(&mut self, is_tick: bool) {
-        let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
-        self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
-        self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
-        // Sync last: a snapshot cannot start during a sync, so back-to-back slow syncs would starve
-        // snapshots.
-        if is_tick {
-            self.dispatch.sync_if_due(&self.context);
-        }
-        self.proposals.check_pause(&self.raw, self.context.now());
-        if let Some(fetcher) = self.storage_reads.fetcher.get() {
-            fetcher.release(is_tick);
-        }
-    }
-
-    pub(super) fn complete_membership_changes(&mut self) {
-        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
-    }
-
-    pub(super) fn on_snapshot_made(&mut self, made: SnapshotMade) {
-        self.snapshots.on_made(made, &mut self.raw, &mut self.writes, &self.dispatch, &mut self.context);
-    }
-
-    pub(super) fn on_fetched(&mut self, report: FetchReport) {
-        if let Some(fetcher) = self.storage_reads.fetcher.get() {
-            fetcher.on_fetched(report);
-        }
-        self.raw.on_entries_fetched();
-    }
-
-    /// Starts a graceful shutdown, including a leadership transfer. Keep driving the node until it [may
-    /// stop](Self::may_stop).
-    pub(super) fn begin_stop(&mut self) {
-        if let Some(log_clock) = &mut self.log_clock {
-            log_clock.before_stop(&mut self.raw);
-        }
-        self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
-        self.report_fitness();
-    }
-
     /// Handles a change of this node's leader or role.
     fn on_leadership(&mut self, leadership: Leadership) {
         if leadership.leader.is_some() {
@@ -505,51 +432,86 @@ impl Driver {
         self.reads.ask_again();
     }
 
-    /// Passes an applier report to every component.
-    fn record_applied(&mut self, mut report: ApplyReport) {
-        let counters = &mut self.context.counters;
-        counters.entries_applied += report.entries;
-        counters.snapshots_restored += report.restored;
-        if let Some(took) = report.slow_on_loop {
-            self.context.warn_of_slow_apply(took);
+    /// Creates the jobs that restore a snapshot or apply committed entries. The waiting clients travel with
+    /// the job, so that the applier can respond to them without involving the loop.
+    fn pass_to_applier(&mut self, ready: &mut Ready) {
+        let now = self.context.now();
+        if let Some(snapshot) = ready.restore.take() {
+            self.proposals.pending.on_restored(snapshot.last, self.raw.leader(), now);
+            self.dispatch.restore(*snapshot, &self.context);
         }
-        self.guards.learn_epoch(report.status.epoch);
-        self.proposals.dispatched -= report.responses;
-        self.reads.dispatched -= report.answers;
-        if report.applied.is_some()
-            && let Some(clock) = &mut self.log_clock
-        {
-            clock.on_applied(report.status.time_until_deadline);
-            clock.learn_epoch(report.status.epoch);
+        if !ready.committed_entries.is_empty() {
+            let entries = mem::take(&mut ready.committed_entries);
+            let waiters = self.proposals.on_committed(&entries, &self.raw, now);
+            let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
+            self.dispatch.apply(entries, waiters);
+            self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
         }
-        self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);
-        self.dispatch.on_applied(report);
+        self.dispatch.count_backlog(ready, self.raw.hard_state().commit);
     }
 
-    /// Handles a report that `server` appears to be down. `group` is this node's group.
-    pub(super) fn report_down(&mut self, group: GroupId, server: NodeId) {
-        let is_on_server = |node: &NodeId| group.server_of(*node) == server;
-        self.contacts.on_down(is_on_server);
-        if let Some(leader) = self.raw.leader().filter(is_on_server) {
-            self.raw.report_down(leader);
+    /// Creates the job that writes a snapshot, the new entries and the hard state.
+    fn pass_to_writer(&mut self, ready: &mut Ready) {
+        if let Some(snapshot) = &ready.snapshot {
+            self.snapshots.on_received(snapshot, &mut self.raw, &self.context);
         }
-        if self.transfers.is_stopping() && self.raw.role() == StateRole::Leader {
-            // Choose a successor again, because the failed server may have been the transfer's target.
-            self.transfers.transfer_to_successor(
-                TransferReason::Stop,
-                &mut self.raw,
-                &self.contacts,
-                &self.context,
-            );
+        self.writes.write(ready);
+    }
+
+    /// Starts an election at the application's request, as soon as the node may take part in one.
+    fn campaign(&mut self) {
+        if self.context.awaited_voters.is_waiting() {
+            self.context.awaited_voters.is_campaign_deferred = true;
+        } else if let Err(error) = self.raw.campaign() {
+            debug!(self.context.logger(), "not starting an election: {error}");
         }
     }
 
+    /// Starts an election if this node is the only voter. No other node can win one, so waiting for the election
+    /// timeout would only delay clients.
+    fn campaign_if_sole_voter(&mut self) {
+        let is_leaderless = self.raw.role() == StateRole::Follower && self.raw.leader().is_none();
+        if !is_leaderless || self.transfers.is_stopping() {
+            return;
+        }
+        if self.raw.membership().voters.nodes().eq([self.raw.id()]) {
+            // Campaigning can fail, for example until a `Ready` has dispatched a membership change. This is retried
+            // after each `Ready`.
+            let _rejected = self.raw.campaign();
+        }
+    }
+
+    /// Whether this node could not serve clients as the leader.
+    fn cannot_serve(&self) -> bool {
+        let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
+        is_stuck || self.dispatch.failure.is_some() || self.writes.is_full() || self.transfers.is_stopping()
+    }
+
+    /// Lowers this node's election priority while it would make a poor leader.
+    fn report_fitness(&mut self) {
+        self.raw.set_unfit(self.cannot_serve() || self.writes.is_stalled(&self.context));
+    }
+
+    /// Returns when the state machine's next deadline needs a timestamp in the log.
+    fn deadline(&self) -> Option<Duration> {
+        let log_clock = self.log_clock.as_ref()?;
+        if self.proposals.is_paused() { None } else { log_clock.deadline(&self.raw, self.dispatch.applied) }
+    }
+}
+
+// What the host needs to know, to schedule the node and to let it quiesce.
+impl Driver {
     /// Returns whether the driver has work to do even if no new event arrives.
     pub(crate) fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.reads.is_time_to_ask()
             || self.snapshots.has_just_ended
             || self.proposals.has_next(&self.raw, &self.context)
+    }
+
+    /// Returns when the driver needs a turn, apart from its ticks.
+    pub(crate) fn next_timer(&self) -> Option<Duration> {
+        [self.notices.due(), self.deadline()].into_iter().flatten().min()
     }
 
     /// Returns whether the driver's next step may depend on the applier's progress. Otherwise, that progress matters only once
@@ -567,6 +529,7 @@ impl Driver {
     /// loop.
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_work()
+            && self.notices.due().is_none()
             && self.proposals.len() + self.reads.waiting() == 0
             && !self.proposals.is_paused()
             && self.dispatch.applied == self.dispatch.last.index
@@ -575,6 +538,42 @@ impl Driver {
             && self.membership.is_idle()
             && self.transfers.is_idle()
             && self.raw.can_quiesce(|node| self.contacts.is_silent(node, &self.context))
+    }
+
+    /// Returns whether the state machine is answering a query or syncing.
+    pub(crate) const fn is_applier_busy(&self) -> bool {
+        self.reads.len() > 0 || self.dispatch.is_syncing
+    }
+
+    /// Returns whether this leader has not heard from `node` for a while.
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        self.contacts.is_silent(node, &self.context)
+    }
+
+    pub(crate) fn misses_its_leader(&self) -> bool {
+        self.contacts.misses_its_leader(&self.raw, &self.context)
+    }
+
+    /// Returns the time after which a quiesced leader must wake up for its state machine's deadline.
+    pub(crate) fn wake_after(&self) -> Option<Duration> {
+        self.log_clock.as_ref().and_then(LogClock::wake_after)
+    }
+
+    /// Starts the sync that a quiesced node would never start.
+    pub(crate) fn sync_state(&mut self) {
+        self.dispatch.sync();
+    }
+
+    /// Handles the start or the end of quiescence. A server may have thousands of quiesced nodes, so this releases
+    /// the buffers that are sized for their largest batch.
+    pub(crate) fn on_quiescence_toggled(&mut self) {
+        self.has_new_status = true;
+        self.outbox.shrink_to_fit();
+        self.notices.held.shrink_to_fit();
+        self.dispatch.jobs.shrink_to_fit();
+        self.writes.jobs.shrink_to_fit();
+        self.writes.pending.shrink_to_fit();
+        self.proposals.queue.shrink_to_fit();
     }
 
     /// Returns whether a stopping node has transferred leadership and responded to its clients, or has timed
@@ -589,15 +588,43 @@ impl Driver {
         self.transfers.may_stop(is_drained && !is_changing && !awaits_snapshot, self.context.now())
     }
 
-    pub(super) fn shrink_to_fit(&mut self) {
-        self.outbox.shrink_to_fit();
-        self.dispatch.jobs.shrink_to_fit();
-        self.writes.jobs.shrink_to_fit();
-        self.writes.pending.shrink_to_fit();
-        self.proposals.queue.shrink_to_fit();
+    /// Returns the voters that this node [awaits](awaited_voters).
+    pub(crate) fn awaited_voters(&self) -> &[NodeId] {
+        &self.context.awaited_voters.voters
     }
 
-    /// Returns the node's current status, except for the fields that the main loop fills in.
+    /// Returns the number of ticks so far.
+    pub(crate) const fn ticks(&self) -> u64 {
+        self.context.now()
+    }
+
+    pub(crate) const fn election_ticks(&self) -> u64 {
+        self.context.election_ticks
+    }
+
+    pub(crate) const fn options(&self) -> &Options {
+        &self.context.options
+    }
+
+    pub(crate) const fn conditions(&self) -> &Conditions {
+        &self.context.conditions
+    }
+
+    pub(crate) const fn checks(&self) -> Checks {
+        self.proposals.checks
+    }
+
+    /// Warns if the node's queues have dropped anything since the last tick. `count` is their total.
+    pub(crate) fn check_overload(&mut self, count: u64) {
+        self.context.check_overload(count);
+    }
+
+    /// Warns if an iteration of the node's loop `took` long enough to risk an election.
+    pub(crate) fn warn_if_slow(&self, took: Duration) {
+        self.context.warn_if_slow(took);
+    }
+
+    /// Returns the node's current status, except for the fields that the host fills in.
     pub(crate) fn status(&self) -> NodeStatus {
         let core = self.raw.status();
         let mut leader_commit = self.contacts.leader_commit.max(core.hard_state.commit);
@@ -629,25 +656,6 @@ impl Driver {
             conditions: self.context.conditions.clone(),
         }
     }
-}
-
-/// Sets up the state machine's extension, if it has one.
-fn set_up(state_machine: &mut impl StateMachine, context: &Context) -> Result<Setup, StartError> {
-    match state_machine.extension() {
-        Some(extension) => extension.setup(&context.options, context.logger()),
-        None => Ok(Setup::default()),
-    }
-}
-
-/// Returns the total size of the stored entries in `(after, last]`, reading 1 MiB at a time.
-fn stored_bytes(log: &impl Storage, mut after: LogIndex, last: LogIndex) -> Result<u64, StorageError> {
-    let mut bytes = 0;
-    while after < last {
-        let entries = log.entries(after.next(), last, 1 << 20)?;
-        bytes += entries.bytes() as u64;
-        after = entries.last_id().map_or(last, |id| id.index);
-    }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -1,20 +1,17 @@
 //! Tracks client commands from arrival until they are dispatched to the applier.
 //!
 //! A batch of commands is queued until it can be proposed. This is usually immediate, but the batch may have
-//! to wait for a leader or for a **pause** to expire. A pause briefly holds back new commands so that a
-//! backup can copy all groups at the same point in time. Pauses expire automatically, and safety never
-//! depends on them.
-//!
-//! On a server, commands that exceed the limits on uncommitted bytes are **held** until there is room, and their clients
-//! take turns. If a batch were rejected, the leader might accept the client's next one, and log it only to find it out
-//! of order. The wait ends once nothing has been committed for an election timeout.
+//! to wait for a leader. On a [server](super::server), it may also wait for a pause to end, or for room.
 
-use std::{collections::VecDeque, time::Duration};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::{
-    context::Context, fair_queue::FairQueue, memory_budget::MemoryBudget, pending_proposals::PendingProposals,
+    context::Context,
+    memory_budget::MemoryBudget,
+    pending_proposals::PendingProposals,
+    server::{Held, Pause},
 };
 use crate::{
     consensus::{
@@ -26,7 +23,6 @@ use crate::{
     request::{
         batch::Waiter,
         outcome::{Outcome, Rejection, RejectionReason},
-        ticket::Completion,
     },
     state_machine::extension::{Checks, ClientOf},
 };
@@ -57,12 +53,8 @@ pub(crate) enum Commands {
 pub(crate) struct Proposals {
     /// Queued proposals, oldest first, each with the tick until which it may wait for a leader.
     pub(super) queue: VecDeque<(Proposal, u64)>,
-    /// The commands that wait for room.
-    held: FairQueue<Commands>,
-    /// The tick at which `held` was last empty.
-    held_since: u64,
-    /// `None` if commands are never held.
-    client_of: Option<ClientOf>,
+    /// The commands that wait for room. Always empty outside a server.
+    pub(super) held: Held,
     /// The number of this node's commands in `queue` and `held`.
     queued: usize,
     /// Clients whose commands are proposed but not yet committed.
@@ -71,7 +63,7 @@ pub(crate) struct Proposals {
     pub(crate) dispatched: usize,
     /// The largest command that may still be waiting.
     largest: LargestCommand,
-    pause: Option<Pause>,
+    pub(super) pause: Option<Pause>,
     pub(crate) budget: MemoryBudget,
     pub(crate) checks: Checks,
     /// Number of forwarded commands that the state machine did not recognize.
@@ -83,15 +75,6 @@ struct LargestCommand {
     bytes: usize,
     /// The tick at which the command was proposed.
     since: u64,
-}
-
-struct Pause {
-    /// The last tick of the pause.
-    until: u64,
-    /// The client that requested the pause. It gets the commit index when the earlier commands are decided,
-    /// or after the tick `report_by`.
-    client: Option<Completion<LogIndex>>,
-    report_by: u64,
 }
 
 impl Proposal {
@@ -108,9 +91,7 @@ impl Proposals {
         let budget = MemoryBudget::of(usize::MAX);
         Self {
             queue: VecDeque::new(),
-            held: FairQueue::new(),
-            held_since: 0,
-            client_of,
+            held: Held::new(client_of),
             queued: 0,
             pending,
             dispatched: 0,
@@ -136,7 +117,7 @@ impl Proposals {
         self.enqueue(proposal, context);
     }
 
-    fn enqueue(&mut self, proposal: Proposal, context: &Context) {
+    pub(super) fn enqueue(&mut self, proposal: Proposal, context: &Context) {
         self.queue.push_back((proposal, context.now() + context.leader_timeout()));
     }
 
@@ -155,23 +136,6 @@ impl Proposals {
         }
     }
 
-    /// Holds a message with forwarded commands if it must wait for room. Otherwise returns it.
-    pub(crate) fn hold_forwarded(&mut self, envelope: Envelope, raw: &RawNode, now: u64) -> Option<Envelope> {
-        let may_hold = self.client_of.is_some() && raw.role() == StateRole::Leader;
-        if !may_hold || (self.held.is_empty() && raw.has_room(forwarded_bytes(&envelope))) {
-            return Some(envelope);
-        }
-        self.hold(envelope.from.0, Commands::Forwarded(Box::new(envelope)), now);
-        None
-    }
-
-    fn hold(&mut self, client: u64, commands: Commands, now: u64) {
-        if self.held.is_empty() {
-            self.held_since = now;
-        }
-        self.held.push(client, commands);
-    }
-
     /// Returns whether [`next`](Self::next) has anything to do.
     pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
         self.is_queued_due(raw, context) || self.is_held_due(raw, context)
@@ -184,16 +148,7 @@ impl Proposals {
         self.pause.is_none() && (raw.leader().is_some() || !may_wait)
     }
 
-    fn is_held_due(&self, raw: &RawNode, context: &Context) -> bool {
-        let Some(commands) = self.held.front() else { return false };
-        let has_room = match commands {
-            Commands::Own(proposal) => self.has_room(proposal, raw),
-            Commands::Forwarded(envelope) => raw.has_room(forwarded_bytes(envelope)),
-        };
-        has_room || context.now() >= self.pending.committed_at.max(self.held_since) + context.election_ticks
-    }
-
-    fn has_room(&self, proposal: &Proposal, raw: &RawNode) -> bool {
+    pub(super) fn has_room(&self, proposal: &Proposal, raw: &RawNode) -> bool {
         raw.has_room(proposal.bytes()) && self.budget.has_room(raw.uncommitted_bytes())
     }
 
@@ -201,10 +156,10 @@ impl Proposals {
     fn take_due(&mut self, raw: &RawNode, context: &Context) -> Option<Commands> {
         while self.is_queued_due(raw, context) {
             let (proposal, _) = self.queue.pop_front()?;
-            match self.client_of {
+            match self.held.client_of {
                 Some(client_of) if !self.held.is_empty() || !self.has_room(&proposal, raw) => {
                     let client = proposal.commands.first().map_or(0, client_of);
-                    self.hold(client, Commands::Own(proposal), context.now());
+                    self.held.push(client, Commands::Own(proposal), context.now());
                 }
                 _ => return Some(Commands::Own(proposal)),
             }
@@ -287,65 +242,6 @@ impl Proposals {
         }
     }
 
-    /// Holds back new commands for `time`, replacing any earlier pause. Sends `client` the commit index once
-    /// this node's earlier commands are decided, or after `time / 2`, whichever comes first.
-    pub(crate) fn pause(
-        &mut self,
-        time: Duration,
-        client: Completion<LogIndex>,
-        raw: &RawNode,
-        context: &Context,
-    ) {
-        let ticks = context.options.ticks_of(time);
-        let until = context.now() + ticks;
-        let report_by = context.now() + ticks / 2;
-        self.pause = Some(Pause { until, client: Some(client), report_by });
-        if ticks > 0 {
-            self.requeue_held(context);
-        }
-        self.check_pause(raw, context.now());
-        if ticks == 0 {
-            self.pause = None;
-        }
-    }
-
-    /// Returns this node's held commands to the front of the queue, where they wait out a pause. Forwarded ones stay,
-    /// because their follower does not report before they are decided.
-    fn requeue_held(&mut self, context: &Context) {
-        let later = std::mem::take(&mut self.queue);
-        let mut held = std::mem::replace(&mut self.held, FairQueue::new());
-        while let Some(commands) = held.pop() {
-            match commands {
-                Commands::Own(proposal) => self.enqueue(proposal, context),
-                Commands::Forwarded(envelope) => {
-                    self.held.push(envelope.from.0, Commands::Forwarded(envelope));
-                }
-            }
-        }
-        self.queue.extend(later);
-    }
-
-    /// Responds to the pause request when due, and lifts the pause when it expires.
-    pub(crate) fn check_pause(&mut self, raw: &RawNode, now: u64) {
-        let Some(pause) = &mut self.pause else { return };
-        let commit = raw.hard_state().commit;
-        // A leader may also have uncommitted entries that no local client is waiting for.
-        let has_uncommitted = raw.role() == StateRole::Leader && raw.status().last_index != commit;
-        let is_drained = self.pending.len() == 0 && self.held.is_empty() && !has_uncommitted;
-        if (is_drained || now > pause.report_by)
-            && let Some(client) = pause.client.take()
-        {
-            client.complete(Outcome::Applied(commit));
-        }
-        if now > pause.until {
-            self.pause = None;
-        }
-    }
-
-    pub(super) const fn is_paused(&self) -> bool {
-        self.pause.is_some()
-    }
-
     /// Strips from a message every forwarded batch containing a command that the state machine [does not
     /// recognize](crate::StateMachine::check), so that it never reaches the log. Returns the rejection to
     /// send to the follower.
@@ -386,11 +282,6 @@ impl Proposals {
         let message = Message::ProposeRejected { sequences, is_storage_full: false };
         Some(Envelope { from: raw.id(), to: from, term, message })
     }
-}
-
-fn forwarded_bytes(envelope: &Envelope) -> usize {
-    let Message::Propose { proposals, .. } = &envelope.message else { return 0 };
-    proposals.iter().map(consensus::Proposal::size).sum()
 }
 
 fn reject_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {

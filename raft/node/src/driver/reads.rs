@@ -26,7 +26,7 @@ pub(crate) struct Read {
 
 pub(crate) enum ReadKind {
     Query(AnyQuery),
-    /// A query that runs ahead of the applier's queued jobs.
+    /// For a [server](super::server): a query that runs ahead of the applier's queued jobs.
     UrgentQuery(AnyQuery),
     Export(EncodingBudget),
 }

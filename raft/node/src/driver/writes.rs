@@ -24,6 +24,8 @@ pub(crate) struct Writes {
     /// Numbers of the `Ready`s being written, oldest first, each with whether it needs an fsync. A `Ready`
     /// that needs none waits only for its predecessors.
     pub(super) pending: VecDeque<(u64, bool)>,
+    /// The number of the `Ready` in the writer's last report.
+    pub(super) reported: u64,
     /// The number of the last `Ready` that is durable.
     pub(crate) persisted: u64,
     /// A commit index update that need not be durable. Deferred until the next durable write or
@@ -134,6 +136,7 @@ impl Writes {
 
     /// Updates the counters from a writer report, and records whether the storage is full.
     pub(crate) fn on_report(&mut self, report: &mut WriteReport, raw: &mut RawNode, context: &mut Context) {
+        self.reported = report.number;
         context.counters.readys_written += report.readys;
         context.counters.entries_written += report.entries;
         context.counters.syncs += report.syncs;

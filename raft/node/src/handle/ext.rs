@@ -8,10 +8,14 @@ use super::{Handle, membership::steps_to};
 use crate::{
     applier::activity::Call,
     consensus::{LogIndex, Membership, NodeId, Term},
-    driver::{proposals::Proposal, reads::ReadKind},
+    driver::{
+        inputs::{Control, Request},
+        proposals::Proposal,
+        reads::ReadKind,
+    },
     error::StopReason,
     export::Export,
-    main_loop::event::{Control, Event, Request},
+    host::event::Event,
     metrics::{Encoder, node::Totals},
     request::{
         batch::Outcomes,
@@ -85,9 +89,6 @@ pub trait HandleExt<S> {
     /// The ticket completes with the commit index once earlier commands are decided, or after `time / 2`,
     /// whichever comes first. A later call replaces the pause, and rejects this ticket if it is still pending.
     fn pause_commands(&self, time: Duration) -> Ticket<LogIndex>;
-
-    /// Returns the leader that the [status](Handle::status) shows, without copying the status.
-    fn leader(&self) -> Option<NodeId>;
 
     /// Returns a ticket that completes when the [status](Handle::status) next shows a new leader. Losing the
     /// leader does not complete the ticket, and it stays pending if the node stops.
@@ -196,10 +197,6 @@ impl<S> HandleExt<S> for Handle<S> {
 
     fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        self.shared.leader()
     }
 
     fn next_leader(&self) -> Ticket<()> {

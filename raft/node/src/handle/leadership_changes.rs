@@ -5,8 +5,8 @@ use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 use crate::{
     clock::{Clock as _, SystemClock},
     env::thread_role::ThreadRole,
+    host::shared::Shared,
     leadership::{LeadershipChange, LeadershipGuard, guard::SharedGuard},
-    main_loop::shared::Shared,
 };
 
 /// An iterator that reports when this node gains or loses leadership. Created by [`Handle::leadership`].

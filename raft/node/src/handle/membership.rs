@@ -8,9 +8,11 @@ use std::time::Duration;
 use super::{Handle, ext::HandleExt as _};
 use crate::{
     consensus::{ChangeStep, ConfChange, ConfChangeError, Membership, NodeId, StateRole, Transition},
-    driver::membership::MembershipChange,
+    driver::{
+        inputs::{Control, Request},
+        membership::MembershipChange,
+    },
     env::{Instant, thread},
-    main_loop::event::{Control, Request},
     request::{
         outcome::{MembershipError, Outcome, Rejection, RejectionReason, UnknownReason},
         ticket::Ticket,

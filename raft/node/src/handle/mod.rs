@@ -12,19 +12,18 @@ use bytes::Bytes;
 use self::{ext::HandleExt as _, leadership_changes::LeadershipChanges, status_changes::StatusChanges};
 use crate::{
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
-    driver::reads::{Read, ReadKind},
+    driver::{
+        inputs::{Control, Request, TransportReport},
+        reads::{Read, ReadKind},
+    },
     env::Instant,
     error::StopReason,
     export::Export,
-    main_loop::{
-        event::{Control, Event, Request, TransportReport},
-        shared::Shared,
-    },
+    host::{event::Event, quiesce::QuiesceSignal, shared::Shared},
     metrics::{
         Encoder, MetricSource, Metrics,
         node::{NodeMetrics, RequestMetrics},
     },
-    quiesce::QuiesceSignal,
     request::{
         batch::{Outcomes, Waiter},
         consistency::Consistency,
@@ -185,6 +184,13 @@ impl<S> Handle<S> {
         self.shared.status()
     }
 
+    /// Returns the leader that this node knows of, or `None` if it knows of none or has stopped. This is the leader in the
+    /// [status](Self::status), but much cheaper to get.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        if self.shared.has_stopped() { None } else { self.shared.leader() }
+    }
+
     /// Returns an iterator that yields the node's status after each significant change. See
     /// [`StatusChanges`].
     #[must_use]
@@ -202,7 +208,7 @@ impl<S> Handle<S> {
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.shared);
         // Wake the node: a quiesced leader sends no heartbeats, so it would never get a guard.
-        self.shared.to_loop.control(Control::Quiesce(QuiesceSignal::WakeUp));
+        self.shared.to_loop.send(Event::Signal(QuiesceSignal::WakeUp));
         changes
     }
 

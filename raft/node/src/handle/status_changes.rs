@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
-use crate::{env::thread_role::ThreadRole, main_loop::shared::Shared, status::NodeStatus};
+use crate::{env::thread_role::ThreadRole, host::shared::Shared, status::NodeStatus};
 
 /// An iterator that yields a node's status whenever one of the following changes: the leader, this node's
 /// role, the membership, the set of unresponsive members, the state machine failure, whether the storage is

@@ -15,18 +15,12 @@ use crate::{
         ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
         Snapshot, StateRole, Term,
     },
-    driver::Driver,
+    driver::inputs::Control,
     env::channel::unbounded,
     group::GroupId,
     health::Conditions,
+    host::{event::LoopSender, quiesce::node::Quiescence, running_node::WriteMode, shared::Shared},
     internals::HandleExt as _,
-    main_loop::{
-        commit_notices::CommitNotices,
-        event::{Control, LoopSender},
-        running_node::WriteMode,
-        shared::Shared,
-    },
-    quiesce::node::Quiescence,
     snapshotter::Snapshotter,
     tests::Journal,
     transport::{Inbox as _, Transport},
@@ -125,8 +119,13 @@ impl Bench {
             Driver::open(config, options.clone(), Journal::default(), &storage, conditions, seed).unwrap();
         let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);
         let to_loop = LoopSender { node: KEY, events };
-        let shared =
-            Arc::new(Shared::new(&driver, to_loop, SystemClock::new(), Arc::new(NodeMetrics::new())));
+        let shared = Arc::new(Shared::new(
+            &driver,
+            Arc::clone(&applier.activity),
+            to_loop,
+            SystemClock::new(),
+            Arc::new(NodeMetrics::new()),
+        ));
         let node = RunningNode {
             driver,
             shared: Arc::clone(&shared),
@@ -144,7 +143,6 @@ impl Bench {
                 shared.to_loop.reporter(|made| Event::Control(Control::SnapshotMade(Box::new(made)))),
                 alive(),
             ),
-            notices: CommitNotices::default(),
             quiescence: Quiescence::default(),
             ticker: Ticker::new(options.tick, now),
             timer: None,
@@ -345,7 +343,7 @@ fn status_shows_membership_change_before_next_tick() {
 fn state_machine_is_not_called_after_failed_restore() {
     let mut bench = Bench::new(1);
     let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: vec![0xff].into() };
-    bench.node_mut().driver.dispatch.jobs.push(restore);
+    bench.node_mut().driver.apply_jobs().push(restore);
     let mut query = bench.handle.query_at((), Consistency::Local);
     bench.iterate();
     assert_eq!(query.try_take(), Some(Outcome::rejected(RejectionReason::Stopped, None)));
@@ -407,7 +405,7 @@ fn slow_iteration_warns_if_it_risks_an_election() {
         message.into_iter().for_each(|message| bench.deliver(message));
         bench.main_loop.clock.pause.set(pause);
         bench.iterate();
-        bench.node().driver.context.conditions.event_counts().contains_key("slow_loop")
+        bench.node().driver.conditions().event_counts().contains_key("slow_loop")
     };
     assert!(!is_slow_with(None, half_timeout + TICK), "there is no leader");
     assert!(!is_slow_with(Some(Bench::heartbeat()), half_timeout), "no follower times out");

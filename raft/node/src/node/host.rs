@@ -18,7 +18,7 @@ use crate::{
     },
     clock::{Clock as _, SystemClock, Ticker},
     consensus::{Config, Storage as _, StorageWriter, Term},
-    driver::{Driver, awaited_voters::AwaitedVoters, memory_budget::MemoryBudget},
+    driver::{Driver, inputs::Control, memory_budget::MemoryBudget},
     env::{
         channel::{Sender, unbounded},
         thread,
@@ -28,17 +28,16 @@ use crate::{
     fetcher::Fetcher,
     group::GroupId,
     health::Conditions,
-    main_loop::{
-        MainLoop,
-        commit_notices::CommitNotices,
-        event::{Control, Event, LoopSender, NodeKey},
+    host::{
+        event::{Event, LoopSender, NodeKey},
+        quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
         running_node::{RunningNode, WriteMode},
         shared::Shared,
     },
+    main_loop::MainLoop,
     metrics::node::NodeMetrics,
     node::{Node, Threads, validate::check_settings},
     options::{Options, Overrides},
-    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
     snapshotter::Snapshotter,
     state_machine::StateMachine,
     transport::{Transport, heartbeat::HeartbeatTransport},
@@ -143,7 +142,7 @@ impl Host {
             return Quiescence::default();
         }
         let to_loop = to_loop.clone();
-        let registration = detector.register(group, move |signal| to_loop.control(Control::Quiesce(signal)));
+        let registration = detector.register(group, move |signal| to_loop.send(Event::Signal(signal)));
         Quiescence::new(Some(registration))
     }
 
@@ -296,19 +295,22 @@ impl HostExt for Host {
         let (mut driver, mut applier) =
             Driver::open(config, options, state_machine, &storage, conditions, seed)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
-        driver.context.awaited_voters = AwaitedVoters::new(&driver.raw, &driver.context.options);
         let inner = &self.inner;
         let to_loop = self.next_sender();
-        driver.proposals.budget = inner.budget.share();
-        let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
-        if storage.may_block() {
-            let reader = Box::new(storage.reader());
+        let fetcher = storage.may_block().then(|| {
             let report = to_loop.reporter(|report| Event::Control(Control::Fetched(report)));
-            let fetcher = Fetcher::new(reader, Arc::clone(&inner.readers), report, reading.0);
-            fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
-            driver.storage_reads.fetcher.get_or_init(|| fetcher);
-        }
+            Fetcher::new(Box::new(storage.reader()), Arc::clone(&inner.readers), report, reading.0)
+        });
+        driver.attach(inner.budget.share(), fetcher)?;
+        let activity = Arc::clone(&applier.activity);
+        let shared = Arc::new(Shared::new(
+            &driver,
+            activity,
+            to_loop.clone(),
+            inner.clock,
+            Arc::clone(&inner.metrics),
+        ));
         if applier.is_durable {
             let report = to_loop.reporter(|()| Event::Control(Control::Synced));
             applier.syncer = Some(Syncer::new(Arc::clone(&inner.syncers), report));
@@ -322,7 +324,7 @@ impl HostExt for Host {
             (Component::Storage, reading.1),
             (Component::Snapshot, snapshotting.1),
         ];
-        let options = &driver.context.options;
+        let options = driver.options();
         let timeouts =
             (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
         let threads =
@@ -335,9 +337,8 @@ impl HostExt for Host {
             writer: self.write_mode(storage, &to_loop, writing.0),
             applier,
             snapshotter: Snapshotter::new(Arc::clone(&inner.snapshots), report_snapshot, snapshotting.0),
-            notices: CommitNotices::default(),
             quiescence,
-            ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
+            ticker: Ticker::new(options.tick, inner.clock.now()),
             driver,
             timer: None,
             is_flush_due: false,

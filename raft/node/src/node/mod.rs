@@ -9,14 +9,12 @@ use std::{fmt, sync::Arc, time::Duration};
 use crate::{
     applier::pool::ApplyTask,
     consensus::{NodeId, StorageWriter},
+    driver::inputs::Control,
     env::Instant,
     error::{Component, StartError, StopReason},
     handle::{Handle, ext::HandleExt as _},
+    host::{event::Event, shared::Shared},
     logging,
-    main_loop::{
-        event::{Control, Event},
-        shared::Shared,
-    },
     node::{builder::NodeBuilder, host::Host},
     state_machine::StateMachine,
     transport::Transport,
@@ -129,8 +127,9 @@ impl<S> Node<S> {
     }
 
     /// Stops the node and waits until all threads have finished working on it. By then, every pending request
-    /// has an outcome, and the storage and transport have been dropped. Committed but unapplied entries stay
-    /// in the log and are applied after the next start.
+    /// has an outcome, and the storage and transport have been dropped. The exception is a hung main loop, as when the
+    /// transport's `send` blocks: the requests that it holds get no outcome until that call returns. Committed but
+    /// unapplied entries stay in the log and are applied after the next start.
     ///
     /// A leader first transfers leadership, so that the other nodes need not wait for an election timeout.
     /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration and to

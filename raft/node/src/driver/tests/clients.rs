@@ -29,7 +29,7 @@ fn batch_of_commands_is_applied_or_rejected_as_a_whole() {
     let mut cluster = Cluster::new(3, &options());
     let propose = |cluster: &mut Cluster, commands: [&'static str; 2]| {
         let (waiter, ticket) = many::<usize>(commands.len());
-        cluster.node(1).admit(&commands, None, waiter);
+        cluster.node(1).admit_commands(&commands, None, waiter);
         ticket
     };
     let mut applied = propose(&mut cluster, ["a", "b"]);
@@ -154,7 +154,7 @@ fn command_from_an_earlier_leadership_is_rejected() {
     let term = cluster.node(1).status().core.hard_state.term;
     let propose = |cluster: &mut Cluster, id, term| {
         let (waiter, ticket) = one::<usize>();
-        cluster.node(id).admit(&["worked out"], Some(term), waiter);
+        cluster.node(id).admit_commands(&["worked out"], Some(term), waiter);
         cluster.settle();
         ticket
     };

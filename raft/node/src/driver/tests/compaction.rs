@@ -212,7 +212,7 @@ impl Cluster {
         driver.make_snapshot(task);
         let jobs: Vec<_> = driver.take_write_jobs();
         let Some(&WriteJob::Compact { retention_bytes, .. }) = jobs.last() else { panic!("no compaction") };
-        driver.on_written(writer.run(jobs).unwrap());
+        driver.report_written(writer.run(jobs).unwrap());
         retention_bytes
     }
 }

@@ -196,7 +196,7 @@ fn change_completes_only_when_its_commit_index_is_durable() {
         node.driver.run(&mut outgoing);
     }
     let applied = node.applier.run_all(node.driver.take_apply_jobs()).unwrap();
-    node.driver.on_applied(applied);
+    node.driver.report_applied(applied);
     assert_eq!(ticket.try_take(), None);
     cluster.settle();
     assert_eq!(text(ticket.try_take()), "voters=[n1]");

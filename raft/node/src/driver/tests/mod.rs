@@ -11,19 +11,18 @@ use crossbeam_channel::unbounded;
 use slog::{Discard, Logger, o};
 
 use super::{
-    proposals::Proposal,
     reads::{Read, ReadKind},
     *,
 };
-use crate::snapshotter::SnapshotTask;
 use crate::{
-    Consistency, Outcome, RejectionReason, StopReason, Ticket, UnknownReason,
-    applier::ApplyJob,
-    consensus::{MemStorage, Message, Term},
+    Consistency, Ticket,
+    applier::Applier,
+    consensus::{Config, EntryId, MemStorage, Storage, StorageWriter, Term},
+    group::GroupId,
     internals::Completion,
-    request::batch::Waiter,
+    main_loop,
     tests::{Extended, Journal, many, one},
-    writer::{WriteJob, Writer},
+    writer::Writer,
 };
 
 mod clients;
@@ -89,37 +88,45 @@ impl Driver {
 
     fn run(&mut self, outgoing: &mut Outgoing) {
         self.propose();
-        self.ask_for_read_index();
         self.handle_ready();
-        self.complete_membership_changes();
+        self.end_turn(false, drop);
         outgoing.append(&mut self.outbox);
     }
 
-    pub(crate) fn handle_ready(&mut self) {
-        self.check_storage().unwrap();
-        if self.raw.has_ready() {
-            let mut ready = self.raw.ready().unwrap();
-            self.queue_messages(&mut ready.messages);
-            self.record_outcomes(&mut ready);
-            self.pass_to_applier(&mut ready);
-            self.pass_to_writer(&mut ready);
-            self.advance(&ready);
-        }
-        self.begin_queries_and_snapshots(false);
+    fn propose(&mut self) {
+        main_loop::propose(self, Duration::ZERO);
+    }
+
+    fn tick(&mut self) {
+        main_loop::tick(self);
+    }
+
+    fn handle_ready(&mut self) {
+        main_loop::handle_ready(self, false).unwrap();
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        self.step(envelope, &crate::clock::SystemClock::new()).unwrap();
+        if let Some(envelope) = self.before_step(envelope, &crate::clock::SystemClock::new()) {
+            self.raw.step(envelope).or_else(|error| self.on_step_error(error)).unwrap();
+        }
     }
 
-    fn admit(&mut self, commands: &[&str], term: Option<Term>, waiter: Waiter) {
+    fn report_written(&mut self, report: WriteReport) {
+        main_loop::on_written(self, report);
+    }
+
+    fn report_applied(&mut self, report: ApplyReport) {
+        main_loop::on_applied(self, report);
+    }
+
+    fn admit_commands(&mut self, commands: &[&str], term: Option<Term>, waiter: Waiter) {
         let commands = commands.iter().map(|command| Bytes::copy_from_slice(command.as_bytes())).collect();
         self.proposals.admit(Proposal { commands, term, waiter }, &self.raw, &mut self.context);
     }
 
     fn submit(&mut self, command: &str) -> Ticket<usize> {
         let (waiter, ticket) = one();
-        self.admit(&[command], None, waiter);
+        self.admit_commands(&[command], None, waiter);
         self.propose();
         ticket
     }
@@ -143,10 +150,6 @@ impl Driver {
 
     fn take_apply_jobs(&mut self) -> Vec<ApplyJob> {
         mem::take(&mut self.dispatch.jobs)
-    }
-
-    fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
-        self.snapshots.task.take().map(|task| *task)
     }
 
     fn make_snapshot(&mut self, task: SnapshotTask) {
@@ -174,7 +177,7 @@ impl Member {
                 return;
             }
             let written = self.writer.run(self.driver.take_write_jobs()).unwrap();
-            self.driver.on_written(written);
+            self.driver.report_written(written);
         }
     }
 
@@ -186,7 +189,7 @@ impl Member {
             if jobs.is_empty() {
                 return;
             }
-            self.driver.on_applied(self.applier.run_all(jobs).unwrap());
+            self.driver.report_applied(self.applier.run_all(jobs).unwrap());
             if self.driver.snapshots.compaction.awaits_initial
                 && let Some(task) = self.driver.take_snapshot_task()
             {

@@ -39,14 +39,14 @@ impl Slow {
     fn write(&mut self, count: usize, network: &mut Vec<Envelope>) {
         let jobs = self.writes.drain(..count.min(self.writes.len()));
         let report = self.member.writer.run(jobs).unwrap();
-        self.member.driver.on_written(report);
+        self.member.driver.report_written(report);
         network.append(&mut self.member.driver.outbox);
     }
 
     fn apply(&mut self, count: usize) {
         let jobs = self.applies.drain(..count.min(self.applies.len()));
         let report = self.member.applier.run_all(jobs).unwrap();
-        self.member.driver.on_applied(report);
+        self.member.driver.report_applied(report);
     }
 
     fn make_snapshot(&mut self) {

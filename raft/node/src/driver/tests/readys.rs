@@ -83,14 +83,14 @@ impl Node {
     /// Executes all write jobs and returns the recorded events.
     fn write(&mut self) -> Vec<&'static str> {
         let report = self.writer.run(self.driver.take_write_jobs()).unwrap();
-        self.driver.on_written(report);
+        self.driver.report_written(report);
         self.recorder.send(mem::take(&mut self.driver.outbox));
         self.events()
     }
 
     fn apply(&mut self) {
         let report = self.applier.run_all(self.driver.take_apply_jobs()).unwrap();
-        self.driver.on_applied(report);
+        self.driver.report_applied(report);
     }
 
     fn events(&self) -> Vec<&'static str> {
@@ -249,7 +249,7 @@ fn entries_dispatched_before_a_snapshot_are_applied_before_the_restore() {
         [ApplyJob::Apply { .. }, ApplyJob::BeginSnapshot(_), ApplyJob::Restore { .. }]
     ));
     let report = node.applier.run_all(jobs).unwrap();
-    node.driver.on_applied(report);
+    node.driver.report_applied(report);
     assert_eq!(node.lines(), ["a", "b"]);
 }
 

@@ -10,7 +10,7 @@ use crate::{
     },
     env::channel::bounded,
     error::StopReason,
-    main_loop::event::{Event, LoopSender, NodeKey},
+    host::event::{Event, LoopSender, NodeKey},
     util::latch::Latch,
     writer::Writer,
 };

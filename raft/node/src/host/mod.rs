@@ -1,5 +1,14 @@
-//! Tracks the nodes of one main loop: which are due to run, and their queued requests. One node's failure
-//! does not affect the others.
+//! Lets many nodes share a [main loop](crate::main_loop), and connects each to its transport and its worker threads. A
+//! standalone node is a host of one. [`Host`](crate::Host) starts the threads.
+//!
+//! [`Nodes`] tracks which nodes of one loop are due for a turn, and their queued requests. One node's failure does not
+//! affect the others.
+
+pub(crate) mod event;
+mod lazy_wakeup;
+pub(crate) mod quiesce;
+pub(crate) mod running_node;
+pub(crate) mod shared;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -9,18 +18,19 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    event::{NodeKey, OpenProposal, Request},
+use self::{
+    event::{NodeKey, OpenProposal},
     running_node::{RunningNode, Tasks},
 };
 use crate::{
     clock::Clock,
+    driver::inputs::Request,
     error::{Component, StopReason},
     metrics::node::NodeMetrics,
 };
 
-pub(super) struct Nodes {
-    pub(super) running: BTreeMap<NodeKey, Box<RunningNode>>,
+pub(crate) struct Nodes {
+    pub(crate) running: BTreeMap<NodeKey, Box<RunningNode>>,
     /// Requests taken from the channel but not yet admitted. Bounded, because they count against the senders'
     /// queue limit until they are admitted.
     requests: VecDeque<(NodeKey, Request)>,
@@ -31,10 +41,12 @@ pub(super) struct Nodes {
     /// Writer and applier work created by the current iteration.
     tasks: Tasks,
     metrics: Arc<NodeMetrics>,
+    /// Whether the host was dropped, so that no more nodes will start.
+    is_closed: bool,
 }
 
 impl Nodes {
-    pub(super) fn new(metrics: Arc<NodeMetrics>) -> Self {
+    pub(crate) fn new(metrics: Arc<NodeMetrics>) -> Self {
         Self {
             running: BTreeMap::new(),
             requests: VecDeque::new(),
@@ -42,16 +54,25 @@ impl Nodes {
             touched: BTreeSet::new(),
             tasks: Tasks::default(),
             metrics,
+            is_closed: false,
         }
     }
 
-    pub(super) fn insert(&mut self, key: NodeKey, node: Box<RunningNode>) {
+    pub(crate) const fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_closed && self.running.is_empty()
+    }
+
+    pub(crate) fn insert(&mut self, key: NodeKey, node: Box<RunningNode>) {
         self.running.insert(key, node);
         self.touched.insert(key);
     }
 
     /// Runs `work` on a node unless it has stopped. An error or panic stops that node.
-    pub(super) fn try_update(
+    pub(crate) fn try_update(
         &mut self,
         key: NodeKey,
         work: impl FnOnce(&mut RunningNode, &mut Tasks) -> Result<(), StopReason>,
@@ -66,7 +87,7 @@ impl Nodes {
     }
 
     /// Like [`try_update`](Self::try_update), for work that returns no error.
-    pub(super) fn update(&mut self, key: NodeKey, work: impl FnOnce(&mut RunningNode)) {
+    pub(crate) fn update(&mut self, key: NodeKey, work: impl FnOnce(&mut RunningNode)) {
         self.try_update(key, |node, _| {
             work(node);
             Ok(())
@@ -74,7 +95,7 @@ impl Nodes {
     }
 
     /// Stops a node, unless it has stopped already.
-    pub(super) fn stop(&mut self, key: NodeKey, reason: StopReason) {
+    pub(crate) fn stop(&mut self, key: NodeKey, reason: StopReason) {
         let Some(mut node) = self.running.remove(&key) else { return };
         if let Some(due) = node.timer {
             self.timers.remove(&(due, key));
@@ -88,38 +109,50 @@ impl Nodes {
         }));
     }
 
-    pub(super) fn queue_request(&mut self, key: NodeKey, request: Request) {
+    pub(crate) fn queue_request(&mut self, key: NodeKey, request: Request) {
         self.requests.push_back((key, request));
     }
 
     /// Queues a batch of commands. Clients could add to it until now.
-    pub(super) fn queue_commands(&mut self, key: NodeKey, commands: &OpenProposal) {
+    pub(crate) fn queue_commands(&mut self, key: NodeKey, commands: &OpenProposal) {
         if let Some(proposal) = commands.lock().take() {
             self.queue_request(key, Request::ProposeEach(proposal));
         }
     }
 
     /// Passes the oldest requests to their nodes until `limit` client calls have been admitted.
-    pub(super) fn admit_requests(&mut self, limit: usize, clock: &impl Clock) {
+    pub(crate) fn admit_requests(&mut self, limit: usize, admit: impl Fn(&mut RunningNode, Request)) {
         let mut calls = 0;
         while calls < limit
             && let Some((key, request)) = self.requests.pop_front()
         {
             calls += request.calls();
-            self.update(key, |node| node.on_request(request, clock));
+            self.update(key, |node| admit(node, request));
         }
     }
 
-    /// Returns the nodes that received an event or whose timer is due.
-    pub(super) fn due_at(&mut self, now: Duration) -> Vec<NodeKey> {
+    /// Gives a turn to each node that received an event or whose timer is due, and returns these nodes.
+    pub(crate) fn drive_due(
+        &mut self,
+        now: Duration,
+        take_turn: impl Fn(&mut RunningNode, &mut Tasks) -> Result<(), StopReason>,
+    ) -> Vec<NodeKey> {
         for (_, key) in self.timers.iter().take_while(|(due, _)| *due <= now) {
             self.touched.insert(*key);
         }
-        self.touched.iter().copied().collect()
+        let due: Vec<_> = self.touched.iter().copied().collect();
+        for key in &due {
+            self.try_update(*key, &take_turn);
+        }
+        // Flush last, so that one write per peer carries the messages of all nodes.
+        for key in &due {
+            self.try_update(*key, |node, _| node.flush_messages());
+        }
+        due
     }
 
     /// Reschedules the `driven` nodes, records the iteration's duration `took`, and returns its tasks.
-    pub(super) fn end_iteration(&mut self, driven: &[NodeKey], took: Duration) -> Tasks {
+    pub(crate) fn end_iteration(&mut self, driven: &[NodeKey], took: Duration) -> Tasks {
         self.touched.clear();
         for key in driven {
             let Some(node) = self.running.get_mut(key) else { continue };
@@ -133,13 +166,13 @@ impl Nodes {
         // heartbeats.
         let mut nodes = driven.iter().filter_map(|key| self.running.get(key));
         if let Some(node) = nodes.find(|node| node.driver.raw.leader().is_some()) {
-            node.driver.context.warn_if_slow(took);
+            node.driver.warn_if_slow(took);
         }
         mem::take(&mut self.tasks)
     }
 
     /// Returns for how long the loop may wait for its next event.
-    pub(super) fn time_to_wait(&self, clock: &impl Clock) -> Duration {
+    pub(crate) fn time_to_wait(&self, clock: &impl Clock) -> Duration {
         if !self.touched.is_empty() || !self.requests.is_empty() {
             return Duration::ZERO;
         }

@@ -11,7 +11,6 @@ use super::{QuiesceSignal, SilenceAction, registry::Registration};
 use crate::{
     consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole, Term},
     driver::Driver,
-    log_time::LogClock,
     transport::heartbeat::QuiesceNotice,
 };
 
@@ -105,9 +104,9 @@ impl Quiescence {
         // Stay awake during queries and syncs. A leader whose state machine hangs in a query needs ticks to
         // transfer leadership. Commits made during a sync need another sync, which a quiesced node would
         // never start.
-        let is_idle = || is_idle() && driver.reads.len() == 0 && !driver.dispatch.is_syncing;
+        let is_idle = || is_idle() && !driver.is_applier_busy();
         let action = if raw.role() == StateRole::Leader {
-            let is_due = is_tick && self.quiet_ticks > driver.context.election_ticks && is_idle();
+            let is_due = is_tick && self.quiet_ticks > driver.election_ticks() && is_idle();
             (is_due && may_leader_quiesce(registration, driver, term, last)).then_some(SilenceAction::Quiesce)
         } else if may_quiesce {
             let may_follow = |leader: &NodeId| {
@@ -119,9 +118,7 @@ impl Quiescence {
             raw.leader()
                 .is_some_and(|leader| is_idle() && may_follow(&leader))
                 .then_some(SilenceAction::Quiesce)
-        } else if is_tick
-            && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
-        {
+        } else if is_tick && (self.quiesced_since.is_some() || driver.misses_its_leader()) {
             // A node that was just woken must not quiesce again because of a stale quiesce notice.
             let at = (self.quiesced_since.is_none() && is_idle()).then_some((term, last));
             // The leader may be quiesced or dead, or there may be none. The failure detector knows which.
@@ -153,19 +150,18 @@ impl Quiescence {
             // Give up the lease, because a quiesced node gets no ticks to count it down.
             driver.raw.expire_lease();
         } else {
-            self.quiesced_since = Some((now, driver.context.now()));
+            self.quiesced_since = Some((now, driver.ticks()));
         }
-        driver.dispatch.sync();
+        driver.sync_state();
     }
 
     /// Replays the ticks that the node missed, after the leader's server has died. The replay is capped at
     /// one election timeout, so that many groups do not all start elections at the same time.
     fn catch_up(&mut self, driver: &mut Driver, now: Duration) {
         let Some((since, ticks)) = self.quiesced_since.take() else { return };
-        let context = &driver.context;
-        let passed = now.saturating_sub(since).as_nanos() / context.options.tick.as_nanos().max(1);
-        let missed = u64::try_from(passed).unwrap_or(u64::MAX).saturating_sub(context.now() - ticks);
-        for _ in 0..missed.min(context.election_ticks) {
+        let passed = now.saturating_sub(since).as_nanos() / driver.options().tick.as_nanos().max(1);
+        let missed = u64::try_from(passed).unwrap_or(u64::MAX).saturating_sub(driver.ticks() - ticks);
+        for _ in 0..missed.min(driver.election_ticks()) {
             // Stop replaying once the node starts an election, so that its peers have time to respond.
             if driver.raw.role() == StateRole::Follower {
                 driver.raw.tick();
@@ -177,7 +173,7 @@ impl Quiescence {
 /// Asks the failure detector whether an idle leader may quiesce. If so, its followers are notified.
 fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, last: LogIndex) -> bool {
     let raw = &driver.raw;
-    let is_silent = |node| driver.contacts.is_silent(node, &driver.context);
+    let is_silent = |node| driver.is_silent(node);
     registration.ask(|group, detector| {
         // Stay awake while a learner is silent, unless its server is dead. A learner that starts late knows
         // only the initial members, so it may be unable to wake this leader.
@@ -187,8 +183,7 @@ fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, 
         }
         let others = raw.membership().members().filter(|node| *node != raw.id());
         let members: Vec<_> = others.map(|node| (group.server_of(node), !is_silent(node))).collect();
-        let wake_after = driver.log_clock.as_ref().and_then(LogClock::wake_after);
-        detector.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, wake_after)
+        detector.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, driver.wake_after())
     })
 }
 

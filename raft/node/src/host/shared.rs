@@ -8,19 +8,19 @@ use std::{
     time::Duration,
 };
 
+use super::{
+    event::{Event, LoopSender, OpenProposal},
+    lazy_wakeup::LazyWakeup,
+};
 use crate::{
     applier::{ApplyReport, activity::Activity},
     clock::SystemClock,
     consensus::{Bytes, NodeId, StateRole},
-    driver::{Driver, proposals::Proposal},
+    driver::{Driver, inputs::Request, proposals::Proposal},
     env::{Instant, sync::Mutex},
     error::StopReason,
     health::{Conditions, event},
     leadership::guard::SharedGuard,
-    main_loop::{
-        event::{Event, LoopSender, OpenProposal, Request},
-        lazy_wakeup::LazyWakeup,
-    },
     metrics::{AddedSources, node::NodeMetrics},
     report::Reporter,
     request::{
@@ -99,11 +99,12 @@ impl QueueLimit {
 impl Shared {
     pub(crate) fn new(
         driver: &Driver,
+        activity: Arc<Activity>,
         to_loop: LoopSender,
         clock: SystemClock,
         metrics: Arc<NodeMetrics>,
     ) -> Self {
-        let options = &driver.context.options;
+        let options = driver.options();
         Self {
             id: driver.raw.id(),
             to_loop,
@@ -113,16 +114,16 @@ impl Shared {
             max_open_commands: options.overrides.max_events_per_iteration,
             near_deadline: options.tick.saturating_mul(2),
             messages: QueueLimit::new(options.overrides.max_pending_messages),
-            checks: driver.proposals.checks,
-            conditions: driver.context.conditions.clone(),
+            checks: driver.checks(),
+            conditions: driver.conditions().clone(),
             clock,
             tick: options.tick,
-            election_ticks: driver.context.election_ticks,
+            election_ticks: driver.election_ticks(),
             status: Mutex::new(driver.status()),
             stopped: OnceLock::new(),
             notifier: Notifier::default(),
             leader_waiters: Mutex::default(),
-            activity: Arc::clone(&driver.dispatch.activity),
+            activity,
             wants_guard: AtomicBool::new(false),
             metrics,
             metric_sources: OnceLock::new(),
@@ -293,6 +294,10 @@ impl Shared {
     pub(crate) fn record_stopped(&self, reason: StopReason) {
         self.stopped.get_or_init(|| reason);
         self.notifier.notify();
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stopped.get().is_some()
     }
 
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {

@@ -12,7 +12,10 @@ use super::Quiescence;
 use crate::{
     Consistency, Options, Outcome, RejectionReason,
     consensus::{ChangeStep, ConfChange, Config, MemStorage, NodeId, StateRole},
-    main_loop::tests::{Bench, TICK},
+    main_loop::{
+        handle_ready,
+        tests::{Bench, TICK},
+    },
 };
 
 const DEFAULT: fn(&mut Config) = |_| {};
@@ -78,7 +81,7 @@ fn leader_with_guard_stays_awake() {
     drop(servers.process(leader).bench.handle.leadership());
     servers.pass(100);
     assert!((0..3).all(|server| !servers.is_quiesced(server)));
-    assert!(servers.process(leader).driver().guards.guard().is_some());
+    assert!(servers.process(leader).driver().status().guard.is_some());
 }
 
 #[test]
@@ -110,7 +113,7 @@ fn quiesced_group_recovers_quickly_after_leader_dies() {
         servers.until_quiesced();
         // The server comes back and receives the entries that it missed.
         servers.start(leader);
-        let has_all = |servers: &Servers| servers.process(leader).driver().dispatch.applied.0 > 2;
+        let has_all = |servers: &Servers| servers.process(leader).driver().raw.applied().0 > 2;
         servers.until("the server catches up", has_all);
         servers.until_quiesced();
     }
@@ -125,12 +128,12 @@ fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
     };
     let ticks_until_it_stands = |bench: &mut Bench| {
         let driver = &mut bench.node_mut().driver;
-        driver.handle_ready();
-        driver.outbox.clear();
+        handle_ready(driver, false).unwrap();
+        driver.messages(Duration::ZERO).clear();
         (1..100).find(|_| {
             driver.raw.tick();
-            driver.handle_ready();
-            !driver.outbox.is_empty()
+            handle_ready(driver, false).unwrap();
+            !driver.messages(Duration::ZERO).is_empty()
         })
     };
     let (mut awake, mut woken) = (open(), open());

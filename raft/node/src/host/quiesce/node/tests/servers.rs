@@ -9,16 +9,16 @@ use crate::{
     consensus::{Config, Envelope, MemStorage, NodeId, StateRole},
     driver::Driver,
     group::GroupId,
-    main_loop::{
-        event::Control,
-        tests::{Bench, TICK},
+    host::{
+        event::Event,
+        quiesce::{
+            FailureDetector,
+            node::Quiescence,
+            registry::{Registration, Registry},
+        },
     },
+    main_loop::tests::{Bench, TICK},
     options::Options,
-    quiesce::{
-        FailureDetector,
-        node::Quiescence,
-        registry::{Registration, Registry},
-    },
     request::{consistency::Consistency, outcome::Outcome, ticket::Ticket},
     transport::{Inbox as _, heartbeat::ServerHeartbeat},
 };
@@ -87,7 +87,7 @@ impl Servers {
         let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now, self.lives);
         let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
         let to_loop = bench.handle.shared.to_loop.clone();
-        let call = move |call| to_loop.control(Control::Quiesce(call));
+        let call = move |call| to_loop.send(Event::Signal(call));
         bench.node_mut().quiescence = Quiescence::new(Some(Registration::take(&registry, GROUP, call)));
         self.processes[server] = Some(Process { bench, registry });
     }
@@ -106,7 +106,7 @@ impl Servers {
 
     /// Returns the total number of ticks that all nodes have counted.
     pub(super) fn ticks(&self) -> u64 {
-        self.processes.iter().flatten().map(|process| process.driver().context.now()).sum()
+        self.processes.iter().flatten().map(|process| process.driver().ticks()).sum()
     }
 
     /// Returns the leader of the latest term.

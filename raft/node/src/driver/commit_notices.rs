@@ -48,7 +48,7 @@ impl CommitNotices {
         if self.held.is_empty() {
             self.due = None;
         } else if self.due.is_none() {
-            self.due = Some(now + DELAY);
+            self.due = Some(now.saturating_add(DELAY));
         }
         self.awaited
             .retain(|(node, least)| !messages.iter().any(|envelope| announces(envelope, *node, *least)));

@@ -6,15 +6,15 @@ use std::{
     time::Duration,
 };
 
+use super::{
+    FailureDetector, QuiesceSignal,
+    registry::{Registration, Registry},
+};
 use crate::{
     clock::{Clock as _, SystemClock},
     consensus::NodeId,
     env::thread,
     group::GroupId,
-    quiesce::{
-        FailureDetector, QuiesceSignal,
-        registry::{Registration, Registry},
-    },
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
     util::latch::LatchGuard,
 };
