@@ -1,4 +1,6 @@
 //! [`RawNode`], the public interface of the core: a single Raft node, driven by the application.
+//!
+//! This file has every public method that changes the node. Those that only inspect it are in `status.rs`.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{fmt, mem::swap};
@@ -502,7 +504,7 @@ impl RawNode {
     }
 
     /// Starts a linearizable read (thesis §6.4) without writing to the log. A later [`Ready::reads`] reports
-    /// that the read can be served, or that it failed.
+    /// that the read can be served, or that it failed. The reads between two `Ready`s share their messages.
     ///
     /// # Errors
     /// [`ReadError`] if no leader is known, or if too many reads are waiting.
@@ -549,6 +551,22 @@ impl RawNode {
     /// at a time until it responds. This is only a hint.
     pub fn report_unreachable(&mut self, node: NodeId) {
         self.call(|raft| raft.report_unreachable(node));
+    }
+
+    /// Reports that `node`'s process appears to have exited, for example because its connections closed and
+    /// new ones are refused. Call this on every node that detects the failure, after stepping the last
+    /// message from `node`.
+    ///
+    /// If `node` is the leader, this node [forgets](Self::forget_leader) it. The voters then campaign one
+    /// after another, starting immediately, so failover usually takes two round trips instead of an election
+    /// timeout.
+    ///
+    /// The report is only a hint, and false positives are safe: a live leader is replaced only if a quorum of
+    /// voters reports it down. This protection requires [`pre_vote`](Config::pre_vote) and
+    /// [`check_quorum`](Config::check_quorum), so without them the node does not campaign early. Does
+    /// nothing if [`lease_reads`](Config::lease_reads) is set.
+    pub fn report_down(&mut self, node: NodeId) {
+        self.call(|raft| raft.report_down(node));
     }
 
     /// Reports the status of a snapshot transfer to `node`. After ten election timeouts without a report, the
@@ -637,7 +655,7 @@ impl RawNode {
 // The inlining attributes keep rare work off the per-entry hot path.
 impl RawNode {
     /// Runs an operation that may produce work for the next `Ready`.
-    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
+    fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
         self.may_have_ready = true;
         let result = self.checked(call);
         self.notify_tracers(&Call::Other);

@@ -46,10 +46,7 @@ use alloc::boxed::Box;
 use slog::debug;
 
 use super::{Raft, election::Candidacy, role::Role};
-use crate::{
-    raw_node::RawNode,
-    types::{NodeId, Term, Tick},
-};
+use crate::types::{NodeId, Term, Tick};
 
 /// The delay between voters' turns. The next tick may be imminent, so two ticks are needed to guarantee one
 /// full tick interval.
@@ -67,26 +64,9 @@ pub(crate) enum Failover {
     Asking,
 }
 
-impl RawNode {
-    /// Reports that `node`'s process appears to have exited, for example because its connections closed and
-    /// new ones are refused. Call this on every node that detects the failure, after stepping the last
-    /// message from `node`.
-    ///
-    /// If `node` is the leader, this node [forgets](Self::forget_leader) it. The voters then campaign one
-    /// after another, starting immediately, so failover usually takes two round trips instead of an election
-    /// timeout.
-    ///
-    /// The report is only a hint, and false positives are safe: a live leader is replaced only if a quorum of
-    /// voters reports it down. This protection requires [`pre_vote`](crate::Config::pre_vote) and
-    /// [`check_quorum`](crate::Config::check_quorum), so without them the node does not campaign early. Does
-    /// nothing if [`lease_reads`](crate::Config::lease_reads) is set.
-    pub fn report_down(&mut self, node: NodeId) {
-        self.call(|raft| raft.report_down(node));
-    }
-}
-
 impl Raft {
-    fn report_down(&mut self, down: NodeId) {
+    /// See [`RawNode::report_down`](crate::RawNode::report_down).
+    pub(crate) fn report_down(&mut self, down: NodeId) {
         if !self.follows(down) || self.config.lease_reads {
             return;
         }

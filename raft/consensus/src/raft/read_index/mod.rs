@@ -7,9 +7,9 @@
 //! leader, so the follower counts toward the confirming quorum. With three voters, the leader can therefore
 //! respond immediately.
 //!
-//! A response is also valid for all reads that started before its request was sent. If there is no response,
-//! the follower therefore sends one new request for all of its reads. It never reuses a token, because a
-//! raft-rs leader identifies heartbeat rounds by token, and would accept a delayed acknowledgment.
+//! A response is also valid for all reads that started before its request was sent. The follower therefore sends at
+//! most one request per `Ready`, and retries with one new request for all of its reads. It never reuses a token,
+//! because a raft-rs leader identifies heartbeat rounds by token, and would accept a delayed acknowledgment.
 //!
 //! A read is reported to the driver only after a `Ready` has dispatched the entry at its index, so the driver
 //! cannot serve it too early.
@@ -43,9 +43,18 @@ impl Raft {
             self.begin_read(SentRead { reader: Reader::Here(id), follows: false, since: self.now });
         } else {
             self.reads.wait(id, self.now);
-            self.send(leader, Message::ReadIndex { token: id.to_token() });
+            self.ask_for_read_index(leader, id);
         }
         Ok(id)
+    }
+
+    /// Sends a request for all reads up to `newest`. It replaces a request that no `Ready` has taken yet.
+    fn ask_for_read_index(&mut self, leader: NodeId, newest: ReadId) {
+        let unsent = &mut self.outbox.immediate;
+        if let Some(earlier) = unsent.iter().rposition(|it| matches!(it.message, Message::ReadIndex { .. })) {
+            unsent.remove(earlier);
+        }
+        self.send(leader, Message::ReadIndex { token: newest.to_token() });
     }
 
     /// Starts a leadership check: a leader-only read that does not wait for entries to be applied.
@@ -173,7 +182,7 @@ impl Raft {
             && let Some(request) = self.reads.take_retry(&self.config, now)
         {
             debug!(self.logger, "{leader} has not responded to a read -> retry");
-            self.send(leader, Message::ReadIndex { token: request.to_token() });
+            self.ask_for_read_index(leader, request);
         }
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {

@@ -208,6 +208,23 @@ fn follower_read_with_three_voters_needs_no_heartbeats() {
     assert!(cluster.network.in_flight.is_empty());
 }
 
+/// 6.4: one confirmation serves all reads that started before it was requested, and no later one.
+#[test]
+fn follower_reads_share_a_request_until_it_is_sent() {
+    let mut cluster = Cluster::of(3);
+    cluster.elect(1);
+    cluster.on(3, |raw| (0..1_000).for_each(|_| assert!(raw.read_index().is_ok())));
+    assert_eq!(cluster.deliver(|m| m.to.0 == 1), 1);
+    // While the response is in flight, the leader commits an entry without n3. A later read must see that entry.
+    cluster.propose(1, "a");
+    while cluster.deliver(|m| m.to.0 != 3) > 0 {}
+    cluster.read(3);
+    cluster.deliver(|m| m.to.0 == 3);
+    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(1)); 1_000]);
+    cluster.settle();
+    assert_eq!(outcomes(&mut cluster, 3), [ReadOutcome::At(LogIndex(2))]);
+}
+
 /// 6.4.1: with a lease, a leader answers without sending a message, as long as a majority has responded
 /// recently.
 #[test]
