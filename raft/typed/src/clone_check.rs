@@ -1,7 +1,7 @@
 //! Takes snapshots of a state that may share mutable data with its clones.
 //!
 //! A small state is encoded before a command can change it. A large one is encoded from a clone, unless a clone was ever
-//! seen to change. [`Exportable`] limits how much of that work one backup causes.
+//! seen to change. [`Exportable`] limits the memory that this takes in a backup.
 
 mod exportable;
 
@@ -28,7 +28,8 @@ pub use self::exportable::Exportable;
 use crate::{
     EncodingError, Replicated,
     encoding::{
-        Fingerprint, WriteError, fingerprint, read_state, sample, state_to_vec, verify, write, write_verified,
+        Fingerprint, WriteError, fingerprint, full_sample, read_state, sample, state_to_vec, verify, write,
+        write_verified,
     },
 };
 
@@ -45,6 +46,9 @@ const STATE_BYTES_MIN: usize = 256;
 
 /// The size up to which a state is encoded on the state machine's thread, which takes a few milliseconds.
 const SMALL_STATE_BYTES_MAX: usize = 1 << 20;
+
+/// A small state has fewer elements, because each takes at least a byte.
+const SMALL_STATE_ELEMENTS: u32 = 1 << 20;
 
 /// Watches for a clone that changes with its original: during the first commands of a small state, and during each
 /// snapshot. From then on, a state of any size is encoded on the state machine's thread.
@@ -70,9 +74,17 @@ struct Encoded<R> {
     fingerprint: Option<Fingerprint<R>>,
 }
 
-/// The encoding of a small state, or `None` to write its clone instead. The first thread to fill the slot wins. The state
-/// changes only after that, so the winner has seen no change.
-type Slot<R> = OnceLock<Option<Encoded<R>>>;
+/// What is kept of a state, besides its clone, before it changes.
+enum Kept<R> {
+    Encoded(Encoded<R>),
+    /// The [`full_sample`] of a small state that the budget has no room for. It proves that the clone has not changed.
+    Sample(u64),
+    /// The state is large, or cannot be encoded.
+    Nothing,
+}
+
+/// The first thread to fill the slot wins. The state changes only after that, so the winner has seen no change.
+type Slot<R> = OnceLock<Kept<R>>;
 
 /// A clone from before a command, and its fingerprint.
 struct Witness<R> {
@@ -113,22 +125,23 @@ impl CloneCheck {
                 Ok(())
             };
             let output = &mut Tap { output, on_written };
-            let encoded = check.fill(&slot, &clone, &EncodingBudget::unlimited());
-            let mut written = match encoded {
-                Some(encoded) => encoded.write(output).map_err(WriteError::Io),
-                None if R::VERIFY_SNAPSHOTS => write_verified(&clone, output),
-                None => write(&clone, output).map_err(WriteError::Io),
+            let kept = check.fill(&slot, &clone, &EncodingBudget::unlimited());
+            let mut written = match kept {
+                Kept::Encoded(encoded) => encoded.write(output).map_err(WriteError::Io),
+                Kept::Sample(_) | Kept::Nothing if R::VERIFY_SNAPSHOTS => write_verified(&clone, output),
+                Kept::Sample(_) | Kept::Nothing => write(&clone, output).map_err(WriteError::Io),
             };
             if written.is_ok() {
                 check.note_size(bytes);
             }
-            let has_changed = match &written {
-                Ok(()) => before.is_some_and(|before| has_changed(&clone, before)),
-                Err(error) => matches!(error, WriteError::Changed),
+            let has_changed = match (&written, kept) {
+                (Ok(()), Kept::Sample(whole)) => has_changed_anywhere(&clone, *whole),
+                (Ok(()), _) => before.is_some_and(|before| has_changed(&clone, before)),
+                (Err(error), _) => matches!(error, WriteError::Changed),
             };
             if has_changed {
                 check.on_shared_data::<R>();
-                if encoded.is_none() {
+                if !matches!(kept, Kept::Encoded(_)) {
                     written = Err(WriteError::Changed);
                 }
             }
@@ -137,30 +150,26 @@ impl CloneCheck {
     }
 
     /// Fills `slot` unless it is full, and returns its content.
-    fn fill<'a, R: Replicated>(
-        &self,
-        slot: &'a Slot<R>,
-        state: &R,
-        budget: &EncodingBudget,
-    ) -> Option<&'a Encoded<R>> {
-        if let Some(encoded) = slot.get() {
-            return encoded.as_ref();
+    fn fill<'a, R: Replicated>(&self, slot: &'a Slot<R>, state: &R, budget: &EncodingBudget) -> &'a Kept<R> {
+        if let Some(kept) = slot.get() {
+            return kept;
         }
-        // Encode outside the initializer, so that a command never waits for another thread.
-        let encoded = self.encode_if_small(state, budget);
-        slot.get_or_init(|| encoded).as_ref()
+        // Work outside the initializer, so that a command never waits for another thread.
+        let kept = self.keep(state, budget).unwrap_or(Kept::Nothing);
+        slot.get_or_init(|| kept)
     }
 
-    fn encode_if_small<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> Option<Encoded<R>> {
+    fn keep<R: Replicated>(&self, state: &R, budget: &EncodingBudget) -> Option<Kept<R>> {
         if self.progress.is_large.load(Ordering::Relaxed) {
             return None;
         }
-        // The state may have outgrown its last snapshot. If this fails, the clone is written instead.
-        budget.encode::<R, _>(SMALL_STATE_BYTES_MAX, |max_bytes| {
-            let encoded = Encoded::new(state, max_bytes).ok()?;
-            let bytes = encoded.bytes.len();
-            Some((encoded, bytes))
-        })
+        // The state may have outgrown its last snapshot, so both ways have a limit.
+        if !budget.has_room::<R>() {
+            return attempt(|| full_sample(state, SMALL_STATE_ELEMENTS)).map(Kept::Sample);
+        }
+        let encoded = Encoded::new(state, SMALL_STATE_BYTES_MAX).ok()?;
+        budget.spend::<R>(encoded.bytes.len());
+        Some(Kept::Encoded(encoded))
     }
 
     /// Decodes a snapshot.
@@ -280,6 +289,13 @@ fn has_changed(clone: &impl Serialize, before: u64) -> bool {
     // A `Serialize` that collects into a new hash map gives another sample each time, but the same fingerprint.
     let whole = fingerprint(clone).ok();
     sample(clone).ok() == sample(clone).ok() || fingerprint(clone).ok() != whole
+}
+
+/// Like [`has_changed`], for a [`full_sample`]. A sample that differs on every call does not count.
+fn has_changed_anywhere(clone: &impl Serialize, before: u64) -> bool {
+    let after = full_sample(clone, SMALL_STATE_ELEMENTS);
+    // `None` means that the clone has grown.
+    after != Some(before) && after == full_sample(clone, SMALL_STATE_ELEMENTS)
 }
 
 fn describe<R>(error: WriteError) -> io::Error {

@@ -50,7 +50,7 @@ use self::{
 };
 pub use self::{digest::Digest, error::EncodingError, lost_fields::read_state, watch::SeenAnswer};
 pub(crate) use self::{
-    digest::{Fingerprint, fingerprint, sample},
+    digest::{Fingerprint, fingerprint, full_sample, sample},
     snapshot::{WriteError, verify, write, write_verified},
 };
 

@@ -55,8 +55,8 @@
 //! # Large states
 //! To take a snapshot, the library clones the state on the state machine's thread, while no commands are applied. A
 //! state within 1 MiB is encoded there too, unless its last snapshot was larger. Otherwise, the clone is encoded on
-//! another thread. A backup encodes a small state on the state machine's thread only if a command arrives before it is
-//! written, and only up to 16 MiB of them on each server.
+//! another thread. A backup encodes a small state on the state machine's thread only if it changes before it is
+//! written. Beyond 16 MiB of one type on a server, that thread only hashes it.
 //! [Verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state.
 //! `docs/guide/operations.md` says how much memory to allow. Three kinds of types need more:
 //!
@@ -197,13 +197,11 @@ pub mod internals {
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 ///
 /// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a state
-/// above 1 MiB is snapshotted from a clone. So is a smaller one in a backup, if other busy groups have already had
-/// 16 MiB encoded, and none of their next commands has changed a clone of this type.
-///
+/// above 1 MiB is snapshotted from a clone.
 /// Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library logs an error, fails any snapshot of that
 /// clone, and encodes later ones while commands wait. It can miss a change that happens just before a clone is encoded,
 /// past the first 1,024 elements of a collection or the first 4,096 of the state. A restart would then apply that command
-/// again.
+/// again. A [small state](self#large-states) is checked in full.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",

@@ -6,15 +6,7 @@
 //! replicating, voting and processing membership changes. It takes no snapshots, so the log retains the
 //! entries for the next start.
 
-use std::{
-    any::TypeId,
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{any::TypeId, collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use slog::Logger;
@@ -79,67 +71,43 @@ pub trait Extension {
     }
 }
 
-/// Limits what the exports of many nodes encode on their state machines' threads, where commands wait meanwhile. Clones
-/// share the budget.
+/// Limits the memory that the exports of many nodes use for encoded states. Each type of state has the whole budget.
+/// Clones share it.
 #[derive(Clone, Debug)]
-pub struct EncodingBudget(Arc<BudgetState>);
-
-#[derive(Debug)]
-struct BudgetState {
-    /// The bytes that are left for states that turn out to be small enough.
-    useful: AtomicUsize,
-    /// The bytes that are left for failed attempts. They count apart, so that large states do not crowd out small ones.
-    wasted: AtomicUsize,
-    /// The limit for each attempt once `wasted` is used up.
-    share: usize,
-    /// The types of state that the budget does not limit.
-    exempt: Mutex<BTreeSet<TypeId>>,
+pub struct EncodingBudget {
+    bytes: usize,
+    left: Arc<Mutex<BTreeMap<TypeId, usize>>>,
 }
 
 impl EncodingBudget {
-    /// Creates a budget of `bytes` for this number of exports.
+    /// Creates a budget of `bytes`.
     #[must_use]
-    pub fn new(bytes: usize, exports: usize) -> Self {
-        Self(Arc::new(BudgetState {
-            useful: bytes.into(),
-            wasted: bytes.into(),
-            share: bytes / exports.max(1),
-            exempt: Mutex::default(),
-        }))
+    pub fn new(bytes: usize) -> Self {
+        Self { bytes, left: Arc::default() }
     }
 
     /// Creates a budget that no state exhausts.
     #[must_use]
     pub fn unlimited() -> Self {
-        Self::new(usize::MAX, 1)
+        Self::new(usize::MAX)
+    }
+
+    /// Returns whether another state of the type `S` may be encoded.
+    #[must_use]
+    pub fn has_room<S: 'static>(&self) -> bool {
+        *self.left.lock().get(&TypeId::of::<S>()).unwrap_or(&self.bytes) > 0
+    }
+
+    /// Records that a state of the type `S` was encoded.
+    pub fn spend<S: 'static>(&self, bytes: usize) {
+        let mut left = self.left.lock();
+        let left = left.entry(TypeId::of::<S>()).or_insert(self.bytes);
+        *left = left.saturating_sub(bytes);
     }
 
     /// Lifts the limit for states of the type `S`, because their clones cannot be written later.
     pub fn exempt<S: 'static>(&self) {
-        self.0.exempt.lock().insert(TypeId::of::<S>());
-    }
-
-    /// Calls `encode` for a state of the type `S` with a size limit of at most `max_bytes`, unless the budget is used up.
-    /// It returns its result and that result's size, or `None` if the state does not fit.
-    pub fn encode<S: 'static, T>(
-        &self,
-        max_bytes: usize,
-        encode: impl FnOnce(usize) -> Option<(T, usize)>,
-    ) -> Option<T> {
-        let BudgetState { useful, wasted, share, exempt } = &*self.0;
-        if exempt.lock().contains(&TypeId::of::<S>()) {
-            return encode(max_bytes).map(|(encoded, _)| encoded);
-        }
-        if useful.load(Relaxed) == 0 {
-            return None;
-        }
-        let max_bytes = if wasted.load(Relaxed) == 0 { max_bytes.min(*share) } else { max_bytes };
-        let Some((encoded, bytes)) = encode(max_bytes) else {
-            wasted.update(Relaxed, Relaxed, |left| left.saturating_sub(max_bytes));
-            return None;
-        };
-        useful.update(Relaxed, Relaxed, |left| left.saturating_sub(bytes));
-        Some(encoded)
+        self.left.lock().insert(TypeId::of::<S>(), usize::MAX);
     }
 }
 

@@ -47,8 +47,8 @@ use crate::{
 /// Backoff between attempts to take a consistent cut.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
-/// The total size of the small states that a server encodes ahead of their groups' next commands. It writes the other
-/// states from their clones.
+/// The total size of the small states of one type that a server encodes ahead of their groups' next commands. It
+/// writes the other states from their clones.
 const ENCODED_BYTES_MAX: usize = 16 << 20;
 
 /// Takes backups, and exports local states for backups that other servers coordinate.
@@ -395,7 +395,7 @@ impl Backups {
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
-        let budget = EncodingBudget::new(ENCODED_BYTES_MAX, groups.len());
+        let budget = EncodingBudget::new(ENCODED_BYTES_MAX);
         let mut tickets = Vec::new();
         for group in groups {
             let replica = self.replicas.get(*group).ok_or(CutError::NoReplica)?;

@@ -218,7 +218,7 @@ impl<R: Replicated> UserState for InMemory<R> {
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.state.get_mut().advance_time(passed);
+        self.state.change(|state| state.advance_time(passed));
         Ok(())
     }
 
@@ -227,11 +227,11 @@ impl<R: Replicated> UserState for InMemory<R> {
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.state.get_mut().begin_epoch(epoch);
+        self.state.change(|state| state.begin_epoch(epoch));
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.state.get_mut().begin_version(version);
+        self.state.change(|state| state.begin_version(version));
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! Exports a server's state without encoding it first, because a backup pauses the commands of all groups meanwhile.
 //!
 //! A small state is encoded by whichever comes first: the export's writer, or the next change. So only busy groups spend
-//! the backup's [`EncodingBudget`]. Their next command also shows whether their clones share data, in which case the
-//! budget no longer applies to their type.
+//! the backup's [`EncodingBudget`]. If that change reaches a clone, the budget no longer applies to the state's type.
+//!
+//! Beyond the budget, the next change only hashes the state. Its clone is written later, and the export fails if the
+//! clone no longer has that hash. The next export is then exact.
 
 use std::{
     cell::RefCell,
@@ -14,15 +16,25 @@ use quorate_consensus::WriteSnapshotFn;
 use quorate_node::internals::EncodingBudget;
 use slog::Logger;
 
-use super::{CloneCheck, Slot, Witness};
+use super::{CloneCheck, Kept, Slot, Witness};
 use crate::Replicated;
+
+/// The number of changes after an export that are checked for shared data. The time may advance ahead of a command.
+const CHECKED_CHANGES: u8 = 2;
 
 /// A state that cannot change without its pending exports noticing.
 pub struct Exportable<R> {
     state: R,
     check: CloneCheck,
-    /// The exports since the last command. A slot is gone once its export has been written and dropped.
-    pending: RefCell<Vec<(Weak<Slot<R>>, EncodingBudget)>>,
+    pending: RefCell<Vec<Pending<R>>>,
+}
+
+/// An export that may need to see the next change.
+struct Pending<R> {
+    /// Gone once the export has been written and dropped.
+    slot: Weak<Slot<R>>,
+    budget: EncodingBudget,
+    changes: u8,
 }
 
 impl<R: Replicated> Exportable<R> {
@@ -41,27 +53,43 @@ impl<R: Replicated> Exportable<R> {
         &self.state
     }
 
-    /// Returns the state, after encoding it for the pending exports whose budget allows.
-    pub fn get_mut(&mut self) -> &mut R {
-        self.pending.get_mut().retain(|(slot, budget)| {
-            slot.upgrade().is_some_and(|slot| self.check.fill(&slot, &self.state, budget).is_some())
-        });
-        &mut self.state
-    }
-
     /// Applies a command.
     #[inline]
     pub fn apply(&mut self, command: R::Command) -> R::Reply {
-        self.get_mut();
-        let pending = self.pending.get_mut();
-        let witness = if pending.is_empty() { None } else { Witness::of(&self.state) };
+        let witness = self.before_change();
         let reply = self.check.run(&mut self.state, |state| state.apply(command));
+        self.after_change(witness);
+        self.pending.get_mut().clear();
+        reply
+    }
+
+    /// Changes the state other than by a command.
+    #[inline]
+    pub fn change(&mut self, change: impl FnOnce(&mut R)) {
+        let witness = self.before_change();
+        change(&mut self.state);
+        self.after_change(witness);
+    }
+
+    /// Fills the slots of the pending exports. Returns a witness if any of them has spent its budget on this state.
+    fn before_change(&mut self) -> Option<Witness<R>> {
+        let pending = self.pending.get_mut();
+        pending.retain_mut(|export| {
+            let Some(slot) = export.slot.upgrade() else { return false };
+            let kept = self.check.fill(&slot, &self.state, &export.budget);
+            export.changes += 1;
+            matches!(kept, Kept::Encoded(_)) && export.changes <= CHECKED_CHANGES
+        });
+        if pending.is_empty() { None } else { Witness::of(&self.state) }
+    }
+
+    fn after_change(&mut self, witness: Option<Witness<R>>) {
         if witness.is_some_and(Witness::has_changed) {
             self.check.on_shared_data::<R>();
-            pending.iter().for_each(|(_, budget)| budget.exempt::<R>());
+            for export in self.pending.get_mut().drain(..) {
+                export.budget.exempt::<R>();
+            }
         }
-        pending.clear();
-        reply
     }
 
     /// Returns a function that writes the current state. A small state is encoded at once.
@@ -77,8 +105,8 @@ impl<R: Replicated> Exportable<R> {
         }
         let slot = Arc::default();
         let mut pending = self.pending.borrow_mut();
-        pending.retain(|(slot, _)| slot.strong_count() > 0);
-        pending.push((Arc::downgrade(&slot), budget.clone()));
+        pending.retain(|export| export.slot.strong_count() > 0);
+        pending.push(Pending { slot: Arc::downgrade(&slot), budget: budget.clone(), changes: 0 });
         self.check.write_later(&self.state, slot)
     }
 
@@ -156,7 +184,7 @@ mod tests {
 
     /// Room for only the first state that is encoded.
     fn tight_budget() -> EncodingBudget {
-        EncodingBudget::new(1, 1)
+        EncodingBudget::new(1)
     }
 
     fn sum(write: &WriteSnapshotFn) -> io::Result<u64> {
@@ -171,11 +199,31 @@ mod tests {
         let mut groups = [(); 4].map(|()| counters());
         let writes = groups.each_ref().map(|group| group.export(&budget));
         for group in &mut groups[1..] {
-            group.get_mut().advance_time(Duration::ZERO);
+            group.change(|state| state.advance_time(Duration::ZERO));
             group.apply(Some(LAST));
         }
         assert_eq!(writes.map(|write| sum(&write).unwrap()), [0; 4]);
-        assert_eq!(budget.encode::<u8, _>(1, |_| Some(((), 1))), None);
+    }
+
+    #[test]
+    fn timer_that_changes_shared_data_exempts_its_type_whatever_other_types_have_spent() {
+        let budget = tight_budget();
+        budget.spend::<u8>(1);
+        let mut groups = [(); 3].map(|()| counters());
+        let writes = groups.each_ref().map(|group| group.export(&budget));
+        for group in &mut groups {
+            group.change(|state| state.advance_time(Duration::from_secs(1)));
+        }
+        assert_eq!(writes.map(|write| sum(&write).unwrap()), [0; 3]);
+        assert!(!budget.has_room::<u8>());
+    }
+
+    #[test]
+    fn export_beyond_the_budget_succeeds_if_its_clone_is_unchanged() {
+        let mut state = counters();
+        let write = state.export(&EncodingBudget::new(0));
+        state.apply(None);
+        assert_eq!(sum(&write).unwrap(), 0);
     }
 
     #[test]
@@ -195,7 +243,7 @@ mod tests {
     fn concurrent_exports_include_no_later_time_command_or_snapshot() {
         let mut state = counters();
         let first = state.export(&tight_budget());
-        state.get_mut().advance_time(Duration::from_secs(1));
+        state.change(|state| state.advance_time(Duration::from_secs(1)));
         let second = state.export(&tight_budget());
         state.restore(&mut &encode(&[7_u64]).unwrap()[..]).unwrap();
         state.apply(None);
@@ -208,8 +256,9 @@ mod tests {
     fn export_beyond_the_budget_finds_shared_data_and_is_exact_from_then_on() {
         let mut state = counters();
         let mut export_before_a_command = || {
-            let write = state.export(&EncodingBudget::new(0, 1));
-            state.apply(Some(0));
+            let write = state.export(&EncodingBudget::new(0));
+            state.apply(None);
+            state.apply(Some(LAST));
             sum(&write)
         };
         assert!(export_before_a_command().unwrap_err().to_string().contains(SHARED_DATA));

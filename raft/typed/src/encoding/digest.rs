@@ -139,6 +139,15 @@ pub(crate) fn sample<T: Serialize>(value: &T) -> Result<u64, Error> {
     hasher.hash_of(START, value)
 }
 
+/// Returns a [`sample`] that covers all of `value`, or `None` if it has `elements` or more in all its collections. This
+/// also limits the bytes that are covered of one string. Equal values have the same full sample.
+pub(crate) fn full_sample<T: Serialize>(value: &T, elements: u32) -> Option<u64> {
+    let mut hasher =
+        Hasher::<true> { sample_left: Some(elements), sample_prefix: elements, ..Hasher::new(Limits::VALUE) };
+    let hash = hasher.hash_of(START, value).ok()?;
+    if hasher.sample_left == Some(0) { None } else { Some(hash) }
+}
+
 /// A [`sample`] covers this many elements of all collections together, and then only their lengths.
 const SAMPLE_ELEMENTS: u32 = 4_096;
 
@@ -219,6 +228,8 @@ struct Hasher<const IS_EXACT: bool> {
     contents: Option<u64>,
     /// For a [`sample`], the number of elements that it may still cover.
     sample_left: Option<u32>,
+    /// See [`SAMPLE_PREFIX`].
+    sample_prefix: u32,
     /// Whether the error that is being returned only ends the sample of a collection.
     is_leaving: bool,
 }
@@ -243,6 +254,7 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
             lists_names: false,
             contents: None,
             sample_left: None,
+            sample_prefix: SAMPLE_PREFIX,
             is_leaving: false,
         }
     }
@@ -282,7 +294,8 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
             *contents = contents.wrapping_add(hash);
             self.word(kind, 0)
         } else if self.sample_left.is_some() {
-            self.word(kind, bytes.len() as u64).bytes(kind, prefix(SAMPLE_PREFIX as usize))
+            let covered = prefix(self.sample_prefix as usize);
+            self.word(kind, bytes.len() as u64).bytes(kind, covered)
         } else {
             self.bytes(kind, bytes)
         }
@@ -380,7 +393,7 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     #[inline]
     fn next_element(&mut self) -> Result<(), Error> {
         let Some(left) = &mut self.hasher.sample_left else { return Ok(()) };
-        if *left == 0 || self.sampled == SAMPLE_PREFIX {
+        if *left == 0 || self.sampled == self.hasher.sample_prefix {
             self.hasher.word(Kind::List, self.parts);
             self.hasher.is_leaving = true;
             return Err(EncodingError::TooComplex.into());

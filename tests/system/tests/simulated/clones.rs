@@ -332,8 +332,9 @@ impl Clone for Tenant {
 
 impl Serialize for Tenant {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let count =
-            |_: &&str| ENCODED_BYTES.set(ENCODED_BYTES.get() + if self.is_live { ROW_BYTES } else { 0 });
+        // A hash is not human-readable, and takes no memory.
+        let bytes = if self.is_live && serializer.is_human_readable() { ROW_BYTES } else { 0 };
+        let count = |_: &&str| ENCODED_BYTES.set(ENCODED_BYTES.get() + bytes);
         serializer.collect_seq(self.rows.iter().map(String::as_str).inspect(count))
     }
 }
@@ -429,10 +430,10 @@ fn backup_of_many_small_states_is_exact_wherever_they_change() {
 fn large_states_waste_bounded_time_in_a_backup_and_crowd_out_no_small_one() {
     let encoded = |last| {
         let bytes = Cell::new(0);
-        simulate(|| bytes.set(encoded_by_backup(&[&[2_200_000; 60][..], &[last]].concat(), 0)));
+        simulate(|| bytes.set(encoded_by_backup(&[&[4_400_000; 20][..], &[last]].concat(), 0)));
         bytes.get()
     };
     let wasted = encoded(0);
-    assert!(wasted < 48 << 20, "{wasted} bytes");
+    assert!(wasted < 20 * (2 << 20), "{wasted} bytes");
     assert_eq!(encoded(200_000) - wasted, 200_000);
 }
