@@ -7,15 +7,13 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
-//! The writer and the applier are roles, which run on other threads only if the storage or the state machine may block.
-//! In the default `lin-kv`, neither does, so the loop's own thread writes and applies.
+//! The writer and the applier are roles. If the storage or the state machine declares that it never blocks, the loop's
+//! own thread writes or applies. The Maelstrom node `lin-kv` runs that way by default.
 //!
-//! A command on a leader passes through the loop as follows:
-//!
-//! 1. [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with its client's `waiter`.
-//! 2. In the node's next turn, it is proposed. The `Ready` goes to the writer and to the followers.
-//! 3. The writer's report and the followers' responses arrive, and commit the entry.
-//! 4. The next `Ready` goes to the applier, with the `waiter`. The applier replies to the client itself.
+//! Each iteration has the eight steps that are numbered below. On a leader, a command needs two iterations.
+//! [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with a `waiter` for its client. The first
+//! iteration proposes it, and passes the entry to the writer and to the followers. Their reports and responses commit
+//! it in a later one, which passes the entry and the `waiter` to the applier. The applier replies to the client itself.
 //!
 //! Everything that arrives during an iteration is handled together in the next one, so batches grow with load.
 //!
@@ -31,7 +29,7 @@ use crate::{
     applier::{ApplyReport, pool::ApplierPool},
     clock::Clock,
     consensus::Envelope,
-    driver::{Driver, inputs::Request},
+    driver::{Driver, inputs::Request, proposals::Commands},
     env::channel::Receiver,
     error::StopReason,
     host::{
@@ -43,7 +41,7 @@ use crate::{
     writer::{WriteReport, thread::WriterThread},
 };
 
-/// A main loop, which blocks only on its channel. It reads from disk only to get the header of an outgoing
+/// A main loop, which waits only for its channel. It reads from disk only to get the header of an outgoing
 /// snapshot, and to retry a read that failed on a [fetcher thread](crate::fetcher).
 pub(crate) struct MainLoop<C> {
     events: Receiver<(NodeKey, Event)>,
@@ -68,6 +66,7 @@ impl<C: Clock> MainLoop<C> {
         while !self.nodes.has_ended() {
             let tasks = self.iterate(self.nodes.time_to_wait(&self.clock));
             writer.schedule(tasks.writes);
+            // A state machine that never blocks applies its commands in this call.
             appliers.schedule(tasks.applies);
         }
     }
@@ -99,7 +98,7 @@ impl<C: Clock> MainLoop<C> {
         let nodes = &mut self.nodes;
         match event {
             Event::Message(envelope) => nodes.try_update(key, |node, _| step(node, envelope, &self.clock)),
-            Event::Commands(commands) => nodes.queue_commands(key, &commands),
+            Event::Proposal(open) => nodes.queue_proposal(key, &open),
             Event::Request(request) => nodes.queue_request(key, request),
             Event::Written(report) => nodes.update(key, |node| on_written(&mut node.driver, report)),
             Event::Applied(report) => nodes.update(key, |node| on_applied(&mut node.driver, *report)),
@@ -122,18 +121,19 @@ fn step(node: &mut RunningNode, envelope: Envelope, clock: &impl Clock) -> Resul
 }
 
 /// Passes a client's request to the driver. Commands and queries wait there for the node's turn.
-fn admit(node: &mut RunningNode, request: Request, clock: &impl Clock) {
+fn admit(node: &mut RunningNode, request: Request, clock: &impl Clock) -> Result<(), StopReason> {
     if request.takes_effect_at_once() {
         // The request must not overtake the commands that were submitted before it.
-        propose(&mut node.driver, clock.now());
+        propose(&mut node.driver, clock.now())?;
     }
     node.admit(request);
+    Ok(())
 }
 
 /// Lets a node act on everything that it has received.
 fn take_turn(node: &mut RunningNode, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
     // 3. Propose.
-    propose(&mut node.driver, now);
+    propose(&mut node.driver, now)?;
 
     // 4. Tick.
     let is_tick = node.check_timers(now)?;
@@ -144,21 +144,33 @@ fn take_turn(node: &mut RunningNode, now: Duration, tasks: &mut Tasks) -> Result
     // 5. Take the `Ready`.
     handle_ready(&mut node.driver, is_tick)?;
 
-    // 6. Persist, send and apply. None of these waits for another: the core holds back each message that needs a write,
-    //    and returns committed entries only once this node has persisted them (thesis §10.2.1).
+    // 6. Persist, send and apply. Their order does not matter for safety: the core holds back each message that needs a
+    //    write, and returns committed entries only once this node has persisted them (thesis §10.2.1).
     if let Some(report) = node.persist(tasks)? {
         on_written(&mut node.driver, report);
     }
     node.send(now)?;
     node.apply(tasks);
-    node.end_turn(is_tick, now, tasks)
+
+    node.end_turn(is_tick, now, tasks);
+    // A graceful shutdown ends here, once it has drained the node's requests.
+    if node.driver.may_stop() { Err(StopReason::Requested) } else { Ok(()) }
 }
 
-pub(crate) fn propose(driver: &mut Driver, now: Duration) {
-    while let Some(proposal) = driver.next_proposal(now) {
-        let proposed = driver.raw.propose_all(proposal.commands);
-        driver.on_proposed(proposed, proposal.waiter);
+/// Proposes this node's waiting commands, and any that a follower has forwarded and the driver has held back.
+pub(crate) fn propose(driver: &mut Driver, now: Duration) -> Result<(), StopReason> {
+    while let Some(commands) = driver.next_commands(now) {
+        match commands {
+            Commands::Own(proposal) => {
+                let proposed = driver.raw.propose_all(proposal.commands);
+                driver.on_proposed(proposed, proposal.waiter);
+            }
+            Commands::Forwarded(envelope) => {
+                driver.raw.step(*envelope).or_else(|error| driver.on_step_error(error))?;
+            }
+        }
     }
+    Ok(())
 }
 
 pub(crate) fn tick(driver: &mut Driver) {
@@ -174,7 +186,7 @@ pub(crate) fn handle_ready(driver: &mut Driver, is_tick: bool) -> Result<(), Sto
     if driver.raw.has_ready() {
         let mut ready = driver.raw.ready()?;
         driver.on_ready(&mut ready);
-        // Advance without waiting for the jobs. The two functions below finish what raft-rs's `advance` does.
+        // Advance without waiting for the jobs. `on_written` and `on_applied` finish what raft-rs's `advance` does.
         driver.raw.advance_append_async(&ready);
         // A `Ready` that writes nothing gets no report.
         advance_persisted(driver);

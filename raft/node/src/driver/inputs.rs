@@ -18,8 +18,9 @@ use crate::{
 
 /// A client request. See the methods of [`Handle`](crate::Handle).
 pub(crate) enum Request {
+    /// Commands with one outcome, as from [`Handle::propose_all`](crate::Handle::propose_all).
     Propose(Proposal),
-    /// Independent commands that share a batch.
+    /// Independent commands that share a batch, each from one call of [`Handle::propose`](crate::Handle::propose).
     ProposeEach(Proposal),
     Read(Read),
     ChangeMembership(Box<MembershipChange>),

@@ -1,4 +1,4 @@
-//! The decisions around a [`RawNode`], free of threads, channels and clocks.
+//! The decisions around a [`RawNode`], free of threads and channels. The caller supplies the time.
 //!
 //! Each submodule has one type that owns part of the [`Driver`]'s state, except for two that extend the driver itself:
 //! [`open`] creates it, and [`inputs`] takes its requests. This file has the steps of a turn, in the order in which the
@@ -36,7 +36,7 @@ use self::{
     dispatch::Dispatch,
     guards::GuardIssuer,
     membership::MembershipChanges,
-    proposals::{Commands, Proposal, Proposals},
+    proposals::{Commands, Proposals},
     reads::Reads,
     snapshots::{Snapshots, initial, streaming::StorageReads},
     stalled_members::StalledMembers,
@@ -68,9 +68,8 @@ use crate::{
 /// and never blocks.
 ///
 /// The driver puts messages into its outbox and creates **jobs** for the writer and the applier, each of
-/// which must execute and report its jobs in order. One report may cover many jobs. If an entry must be
-/// durable before it is applied, the apply job is created only after the write is reported, so jobs may take
-/// arbitrarily long.
+/// which must execute and report its jobs in order. One report may cover many jobs. An entry's apply
+/// job is created only after its write is reported, so jobs may take arbitrarily long.
 ///
 /// Dropping the driver tells its clients that the node has stopped.
 pub(crate) struct Driver {
@@ -134,30 +133,22 @@ impl Driver {
         Ok(())
     }
 
-    /// Takes the next commands to propose, with `now` as their timestamp. The caller must pass the result to
-    /// [`on_proposed`](Self::on_proposed).
-    pub(crate) fn next_proposal(&mut self, now: Duration) -> Option<Proposal> {
+    /// Takes the next commands that need not wait. This node's own get `now` as their timestamp, and the caller must pass
+    /// the result of proposing them to [`on_proposed`](Self::on_proposed).
+    pub(crate) fn next_commands(&mut self, now: Duration) -> Option<Commands> {
         if let Some(log_clock) = &mut self.log_clock {
             log_clock.advance(now);
         }
         self.proposals.check_pause(&self.raw, self.context.now());
-        let mut proposal = loop {
-            match self.proposals.next(&self.raw, &mut self.context)? {
-                Commands::Own(proposal) => break proposal,
-                Commands::Forwarded(envelope) => {
-                    // `before_ready` reports a failed read.
-                    if let Err(error) = self.raw.step(*envelope) {
-                        self.context.on_wrong_message(&error);
-                    }
-                }
-            }
-        };
-        if let Some(log_clock) = &mut self.log_clock {
+        let mut commands = self.proposals.next(&self.raw, &mut self.context)?;
+        if let Commands::Own(proposal) = &mut commands
+            && let Some(log_clock) = &mut self.log_clock
+        {
             for command in &mut proposal.commands {
                 log_clock.stamp(command, &self.raw);
             }
         }
-        Some(proposal)
+        Some(commands)
     }
 
     /// Stores `waiter`, which represents the proposal's clients, with the indexes of its entries, or rejects it.

@@ -56,16 +56,15 @@ impl Proposals {
         context: &Context,
     ) {
         let ticks = context.options.ticks_of(time);
+        if ticks == 0 {
+            self.pause = None;
+            return client.complete(Outcome::Applied(raw.hard_state().commit));
+        }
         let until = context.now() + ticks;
         let report_by = context.now() + ticks / 2;
         self.pause = Some(Pause { until, client: Some(client), report_by });
-        if ticks > 0 {
-            self.requeue_held(context);
-        }
+        self.requeue_held(context);
         self.check_pause(raw, context.now());
-        if ticks == 0 {
-            self.pause = None;
-        }
     }
 
     /// Returns this node's held commands to the front of the queue, where they wait out a pause. Forwarded ones stay,

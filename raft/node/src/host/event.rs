@@ -27,7 +27,8 @@ pub(crate) struct NodeKey(pub(crate) u64);
 /// to the loop, or by the node's owner.
 pub(crate) enum Event {
     Request(Request),
-    Commands(Arc<OpenProposal>),
+    /// Commands from [`Handle::propose`](crate::Handle::propose), which become a [`Request::ProposeEach`].
+    Proposal(Arc<OpenProposal>),
     Message(Envelope),
     Transport(TransportReport),
     Written(WriteReport),
@@ -48,7 +49,7 @@ pub(crate) type OpenProposal = Mutex<Option<Proposal>>;
 
 impl Event {
     pub(crate) const fn is_request(&self) -> bool {
-        matches!(self, Self::Request(_) | Self::Commands(_))
+        matches!(self, Self::Request(_) | Self::Proposal(_))
     }
 
     /// Returns whether this is a transport event that is expensive to lose: a complete snapshot that the

@@ -114,20 +114,24 @@ impl Nodes {
     }
 
     /// Queues a batch of commands. Clients could add to it until now.
-    pub(crate) fn queue_commands(&mut self, key: NodeKey, commands: &OpenProposal) {
-        if let Some(proposal) = commands.lock().take() {
+    pub(crate) fn queue_proposal(&mut self, key: NodeKey, open: &OpenProposal) {
+        if let Some(proposal) = open.lock().take() {
             self.queue_request(key, Request::ProposeEach(proposal));
         }
     }
 
     /// Passes the oldest requests to their nodes until `limit` client calls have been admitted.
-    pub(crate) fn admit_requests(&mut self, limit: usize, admit: impl Fn(&mut RunningNode, Request)) {
+    pub(crate) fn admit_requests(
+        &mut self,
+        limit: usize,
+        admit: impl Fn(&mut RunningNode, Request) -> Result<(), StopReason>,
+    ) {
         let mut calls = 0;
         while calls < limit
             && let Some((key, request)) = self.requests.pop_front()
         {
             calls += request.calls();
-            self.update(key, |node| admit(node, request));
+            self.try_update(key, |node, _| admit(node, request));
         }
     }
 

@@ -172,13 +172,8 @@ impl RunningNode {
     }
 
     /// Lets the node quiesce or wake up, starts writing a snapshot if the applier has begun one, and reports to the node's
-    /// clients. Fails once a graceful shutdown is complete.
-    pub(crate) fn end_turn(
-        &mut self,
-        is_tick: bool,
-        now: Duration,
-        tasks: &mut Tasks,
-    ) -> Result<(), StopReason> {
+    /// clients.
+    pub(crate) fn end_turn(&mut self, is_tick: bool, now: Duration, tasks: &mut Tasks) {
         self.update_quiescence(is_tick, now, tasks);
         if is_tick {
             self.driver.expire_stalled_requests(|| self.applier.take_waiters());
@@ -189,7 +184,6 @@ impl RunningNode {
         }
         let is_quiesced = self.quiescence.is_quiesced();
         self.driver.end_turn(is_tick, |status| self.shared.publish(NodeStatus { is_quiesced, ..status }));
-        if self.driver.may_stop() { Err(StopReason::Requested) } else { Ok(()) }
     }
 
     fn update_quiescence(&mut self, is_tick: bool, now: Duration, tasks: &mut Tasks) {

@@ -178,7 +178,7 @@ impl Shared {
         // channel.
         let mut open = self.open.lock();
         *open = Arc::downgrade(&next);
-        self.to_loop.send(Event::Commands(next));
+        self.to_loop.send(Event::Proposal(next));
     }
 
     /// Starts a batch of independent commands. The latency metric of each is measured from now.

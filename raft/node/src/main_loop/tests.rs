@@ -256,6 +256,18 @@ fn client_flood_starves_neither_peers_nor_ticks() {
 }
 
 #[test]
+fn handle_knows_the_leader_until_the_node_stops() {
+    let mut bench = Bench::new(3);
+    assert_eq!(bench.handle.leader(), None);
+    bench.deliver(Bench::heartbeat());
+    bench.iterate();
+    assert_eq!(bench.handle.leader(), Some(NodeId(2)));
+    bench.stop();
+    bench.iterate();
+    assert_eq!(bench.handle.leader(), None);
+}
+
+#[test]
 fn peer_flood_does_not_starve_ticks() {
     let mut bench = Bench::new(3);
     bench.propose(1);

@@ -222,3 +222,12 @@ fn pause_reports_the_commit_index_in_time_despite_undecided_commands() {
     cluster.tick(19);
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(LogIndex(1))));
 }
+
+#[test]
+fn end_of_a_pause_is_reported_despite_undecided_commands() {
+    let mut cluster = Cluster::new(3, &options());
+    let _undecided = cluster.propose(1, "a");
+    let (client, mut ticket) = Completion::ticket();
+    cluster.node(1).admit(inputs::Request::Pause(Duration::ZERO, client));
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(LogIndex(1))));
+}

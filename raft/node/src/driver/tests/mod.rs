@@ -11,6 +11,7 @@ use crossbeam_channel::unbounded;
 use slog::{Discard, Logger, o};
 
 use super::{
+    proposals::Proposal,
     reads::{Read, ReadKind},
     *,
 };
@@ -94,7 +95,7 @@ impl Driver {
     }
 
     fn propose(&mut self) {
-        main_loop::propose(self, Duration::ZERO);
+        main_loop::propose(self, Duration::ZERO).unwrap();
     }
 
     fn tick(&mut self) {
