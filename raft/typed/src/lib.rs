@@ -197,11 +197,11 @@ pub mod internals {
 /// A typed state machine that is replicated to all nodes in a cluster. See the [crate documentation](self).
 ///
 /// **A clone should not share mutable data with the original**, as it does through an `Arc<Mutex<_>>`, because a state
-/// above 1 MiB is snapshotted from a clone.
-/// Persistent maps and `Arc::make_mut` are safe. If a clone changes, the library logs an error, fails any snapshot of that
-/// clone, and encodes later ones while commands wait. It can miss a change that happens just before a clone is encoded,
-/// past the first 1,024 elements of a collection or the first 4,096 of the state. A restart would then apply that command
-/// again. A [small state](self#large-states) is checked in full.
+/// above 1 MiB is snapshotted from a clone. Persistent maps and `Arc::make_mut` are safe.
+///
+/// If a clone changes, the library logs an error, fails any snapshot of that clone, and encodes later ones while commands
+/// wait. In a [large state](self#large-states), it can miss a change that happens just before the clone is encoded, past
+/// the first 1,024 elements of a collection or the first 4,096 of the state. A restart would then apply that command again.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a replicated state machine",
     label = "`Replicated` is not implemented for this type",
