@@ -7,7 +7,7 @@
 //! clone no longer has that hash. The next export is then exact.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     io::{self, Read},
     sync::{Arc, Weak},
 };
@@ -19,14 +19,16 @@ use slog::Logger;
 use super::{CloneCheck, Kept, Slot, Witness};
 use crate::Replicated;
 
-/// The number of changes after an export that are checked for shared data. The time may advance ahead of a command.
-const CHECKED_CHANGES: u8 = 2;
+/// The first command after an export is checked for shared data, and so are this many other changes before it.
+const CHECKED_CHANGES: u64 = 2;
 
 /// A state that cannot change without its pending exports noticing.
 pub struct Exportable<R> {
     state: R,
     check: CloneCheck,
     pending: RefCell<Vec<Pending<R>>>,
+    /// The number of changes other than commands since the last export.
+    changes: Cell<u64>,
 }
 
 /// An export that may need to see the next change.
@@ -34,13 +36,12 @@ struct Pending<R> {
     /// Gone once the export has been written and dropped.
     slot: Weak<Slot<R>>,
     budget: EncodingBudget,
-    changes: u8,
 }
 
 impl<R: Replicated> Exportable<R> {
     /// Wraps `state`.
     pub fn new(state: R) -> Self {
-        Self { state, check: CloneCheck::default(), pending: RefCell::default() }
+        Self { state, check: CloneCheck::default(), pending: RefCell::default(), changes: Cell::new(0) }
     }
 
     /// Reports shared data to `logger`.
@@ -56,9 +57,9 @@ impl<R: Replicated> Exportable<R> {
     /// Applies a command.
     #[inline]
     pub fn apply(&mut self, command: R::Command) -> R::Reply {
-        let witness = self.before_change();
+        let witness = if self.fill_slots() { Witness::of(&self.state) } else { None };
         let reply = self.check.run(&mut self.state, |state| state.apply(command));
-        self.after_change(witness);
+        self.examine(witness);
         self.pending.get_mut().clear();
         reply
     }
@@ -66,24 +67,25 @@ impl<R: Replicated> Exportable<R> {
     /// Changes the state other than by a command.
     #[inline]
     pub fn change(&mut self, change: impl FnOnce(&mut R)) {
-        let witness = self.before_change();
+        self.changes.update(|changes| changes + 1);
+        let is_checked = self.fill_slots() && self.changes.get() <= CHECKED_CHANGES;
+        let witness = if is_checked { Witness::of(&self.state) } else { None };
         change(&mut self.state);
-        self.after_change(witness);
+        self.examine(witness);
     }
 
-    /// Fills the slots of the pending exports. Returns a witness if any of them has spent its budget on this state.
-    fn before_change(&mut self) -> Option<Witness<R>> {
+    /// Fills the slots of the pending exports. Returns whether any of them has encoded this state.
+    fn fill_slots(&mut self) -> bool {
         let pending = self.pending.get_mut();
-        pending.retain_mut(|export| {
+        pending.retain(|export| {
             let Some(slot) = export.slot.upgrade() else { return false };
-            let kept = self.check.fill(&slot, &self.state, &export.budget);
-            export.changes += 1;
-            matches!(kept, Kept::Encoded(_)) && export.changes <= CHECKED_CHANGES
+            matches!(self.check.fill(&slot, &self.state, &export.budget), Kept::Encoded(_))
         });
-        if pending.is_empty() { None } else { Witness::of(&self.state) }
+        !pending.is_empty()
     }
 
-    fn after_change(&mut self, witness: Option<Witness<R>>) {
+    /// Lifts the budgets of the pending exports if the last change has reached the clone of `witness`.
+    fn examine(&mut self, witness: Option<Witness<R>>) {
         if witness.is_some_and(Witness::has_changed) {
             self.check.on_shared_data::<R>();
             for export in self.pending.get_mut().drain(..) {
@@ -106,7 +108,8 @@ impl<R: Replicated> Exportable<R> {
         let slot = Arc::default();
         let mut pending = self.pending.borrow_mut();
         pending.retain(|export| export.slot.strong_count() > 0);
-        pending.push(Pending { slot: Arc::downgrade(&slot), budget: budget.clone(), changes: 0 });
+        pending.push(Pending { slot: Arc::downgrade(&slot), budget: budget.clone() });
+        self.changes.set(0);
         self.check.write_later(&self.state, slot)
     }
 
@@ -199,7 +202,7 @@ mod tests {
         let mut groups = [(); 4].map(|()| counters());
         let writes = groups.each_ref().map(|group| group.export(&budget));
         for group in &mut groups[1..] {
-            group.change(|state| state.advance_time(Duration::ZERO));
+            (0..10).for_each(|_| group.change(|state| state.advance_time(Duration::ZERO)));
             group.apply(Some(LAST));
         }
         assert_eq!(writes.map(|write| sum(&write).unwrap()), [0; 4]);
