@@ -146,6 +146,20 @@ impl Host {
         Quiescence::new(Some(registration))
     }
 
+    /// Returns the fetcher that a storage needs if its reads may block.
+    fn fetcher(
+        &self,
+        storage: &(impl StorageWriter + 'static),
+        to_loop: &LoopSender,
+        alive: LatchGuard,
+    ) -> Option<Arc<Fetcher>> {
+        if !storage.may_block() {
+            return None;
+        }
+        let report = to_loop.reporter(|report| Event::Control(Control::Fetched(report)));
+        Some(Fetcher::new(Box::new(storage.reader()), Arc::clone(&self.inner.readers), report, alive))
+    }
+
     fn write_mode(
         &self,
         mut storage: impl StorageWriter + 'static,
@@ -298,10 +312,7 @@ impl HostExt for Host {
         let inner = &self.inner;
         let to_loop = self.next_sender();
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
-        let fetcher = storage.may_block().then(|| {
-            let report = to_loop.reporter(|report| Event::Control(Control::Fetched(report)));
-            Fetcher::new(Box::new(storage.reader()), Arc::clone(&inner.readers), report, reading.0)
-        });
+        let fetcher = self.fetcher(&storage, &to_loop, reading.0);
         driver.attach(inner.budget.share(), fetcher)?;
         let activity = Arc::clone(&applier.activity);
         let shared = Arc::new(Shared::new(

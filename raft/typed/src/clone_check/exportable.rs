@@ -202,7 +202,9 @@ mod tests {
         let mut groups = [(); 4].map(|()| counters());
         let writes = groups.each_ref().map(|group| group.export(&budget));
         for group in &mut groups[1..] {
-            (0..10).for_each(|_| group.change(|state| state.advance_time(Duration::ZERO)));
+            for _ in 0..10 {
+                group.change(|state| state.advance_time(Duration::ZERO));
+            }
             group.apply(Some(LAST));
         }
         assert_eq!(writes.map(|write| sum(&write).unwrap()), [0; 4]);
