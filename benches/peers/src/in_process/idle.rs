@@ -86,20 +86,26 @@ fn resident_mebibytes() -> Result<f64, Failure> {
     Ok(kibibytes / 1_024.0)
 }
 
-pub(super) fn measure(nodes: usize, case: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
-    let mut processor = Row::new(case.to_string(), "% of a core", Better::Lower);
-    let mut memory = Row::new(format!("{case} memory"), "MiB", Better::Lower);
+/// Measures the `variants`, and openraft, in the same rounds.
+pub(super) fn measure(nodes: usize, variants: &[Variant], options: &Options) -> Result<Vec<Row>, Failure> {
+    let rows_of = |variant: &Variant| {
+        let processor = Row::new(variant.to_string(), "% of a core", Better::Lower);
+        [processor, Row::new(format!("{variant} memory"), "MiB", Better::Lower)]
+    };
+    let mut rows: Vec<_> = variants.iter().map(rows_of).collect();
     // CPU time has a resolution of only 10 ms.
     let time = options.turn(TURN).max(TURN);
     for _ in 0..options.rounds {
-        for side in [Side::Quorate, Side::Openraft] {
-            let (used, resident) = run(side, case.threads, nodes / 3, time)?;
-            let is_ours = side == Side::Quorate;
-            if is_ours { &mut processor.ours } else { &mut processor.theirs }.push(used);
-            if is_ours { &mut memory.ours } else { &mut memory.theirs }.push(resident);
+        let theirs = run(Side::Openraft, Threads::Shared, nodes / 3, time)?;
+        for (variant, [processor, memory]) in variants.iter().zip(&mut rows) {
+            let ours = run(Side::Quorate, variant.threads, nodes / 3, time)?;
+            processor.ours.push(ours.0);
+            processor.theirs.push(theirs.0);
+            memory.ours.push(ours.1);
+            memory.theirs.push(theirs.1);
         }
     }
-    Ok(vec![processor, memory])
+    Ok(rows.into_flattened())
 }
 
 fn name_of(value: &impl ValueEnum) -> String {

@@ -14,10 +14,11 @@
 //! threads, whichever is faster in a round.
 //!
 //! Quorate's nodes likewise share one `Host`, and apply commands on its main loop. The cases with
-//! `setup=default` give each node its own threads instead. In each round, each side's client runs once on the
-//! nodes' threads and once on a dedicated thread, and the better result counts.
+//! `setup=default` give each node its own threads instead. Both setups are compared with the same measurements of
+//! openraft. In each round, each side's client runs once on the nodes' threads and once on a dedicated thread, and the
+//! better result counts.
 //!
-//! Batches use `client_write_many` in openraft and `propose_all` in Quorate. In the many-client case, each
+//! Batches use `client_write_many` in openraft and `propose_all` in Quorate. In the `clients` cases, each
 //! client on either side is a thread with one command in flight.
 
 mod idle;
@@ -72,7 +73,7 @@ impl fmt::Display for Case {
 enum Threads {
     /// One host, which applies commands on its main loop.
     Shared,
-    /// Each node has a main loop and a thread for its state machine.
+    /// Each node has its own threads, and its state machine may block.
     Default,
 }
 
@@ -108,63 +109,79 @@ impl fmt::Display for Variant {
 pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let one = [1, 64, 256, 1_024, 4_096].map(|outstanding| Case::One { outstanding });
     let batches = [64, 1_024, 4_096].map(|outstanding| Case::Batches { outstanding, batch: 64 });
-    let others = [Case::Many { clients: 64 }, Case::Idle { nodes: 300 }];
-    let all = one.into_iter().chain(batches).chain(others);
-    let shared = all.map(|case| Variant { case, threads: Threads::Shared });
-    let some = [one[0], one[1], batches[0]].into_iter().chain(others);
-    let default = some.map(|case| Variant { case, threads: Threads::Default });
+    let others = [Case::Many { clients: 1 }, Case::Many { clients: 64 }, Case::Idle { nodes: 300 }];
+    let with_defaults = [one[0], one[1], batches[0]];
+    let mut variants = Vec::new();
+    for case in one.into_iter().chain(batches).chain(others) {
+        variants.push(Variant { case, threads: Threads::Shared });
+        if with_defaults.contains(&case) || others.contains(&case) {
+            variants.push(Variant { case, threads: Threads::Default });
+        }
+    }
     let mut rows = Vec::new();
-    for variant in options.select(shared.chain(default))? {
-        rows.extend(match variant.case {
-            Case::Idle { nodes } => idle::measure(nodes, variant, options)?,
-            Case::One { .. } | Case::Batches { .. } | Case::Many { .. } => measure(variant, options)?,
+    for variants in options.select(variants)?.chunk_by(|one, next| one.case == next.case) {
+        rows.extend(match variants[0].case {
+            Case::Idle { nodes } => idle::measure(nodes, variants, options)?,
+            case => measure(case, variants, options)?,
         });
     }
     let peer = format!("openraft {}", version_of("openraft"));
     Ok(Comparison { name: "in_process", peer, rows, notes: Vec::new() })
 }
 
-fn measure(variant: Variant, options: &Options) -> Result<Vec<Row>, Failure> {
-    let case = variant.case;
-    let ours = Cluster::start(&variant.threads.setup()?)?;
+/// Measures the `variants` of `case`, and openraft, in the same rounds.
+fn measure(case: Case, variants: &[Variant], options: &Options) -> Result<Vec<Row>, Failure> {
+    let mut ours = Vec::new();
+    for variant in variants {
+        ours.push((Cluster::start(&variant.threads.setup()?)?, rows_of(*variant)));
+    }
     let [small, large] = openraft::THREADS.map(openraft::Cluster::start);
     let theirs = [small?, large?];
     let turn = options.turn(TURN);
-    let our_load = || match case {
+    // Round 0 only warms up.
+    for round in 0..=options.rounds {
+        let their_load = faster(their_load(&theirs[0], case, turn)?, their_load(&theirs[1], case, turn)?);
+        for (cluster, rows) in &mut ours {
+            let our_load = our_load(cluster, case, turn)?;
+            if round > 0 {
+                for (row, value) in rows {
+                    row.ours.push(value(&our_load));
+                    row.theirs.push(value(&their_load));
+                }
+            }
+        }
+    }
+    theirs.into_iter().try_for_each(openraft::Cluster::stop)?;
+    let mut all_rows = Vec::new();
+    for (cluster, rows) in ours {
+        cluster.stop()?;
+        all_rows.extend(rows.map(|(row, _)| row));
+    }
+    Ok(all_rows)
+}
+
+fn our_load(cluster: &Cluster, case: Case, turn: Duration) -> Result<Load, Failure> {
+    match case {
         Case::One { outstanding } => {
-            Ok(faster(ours.load_from_callbacks(outstanding, 1, turn)?, ours.load(outstanding, turn)?))
+            Ok(faster(cluster.load_from_callbacks(outstanding, 1, turn)?, cluster.load(outstanding, turn)?))
         }
         Case::Batches { outstanding, batch } => {
             let batches = outstanding / batch;
             Ok(faster(
-                ours.load_from_callbacks(batches, batch, turn)?,
-                ours.load_in_batches(batches, batch, turn)?,
+                cluster.load_from_callbacks(batches, batch, turn)?,
+                cluster.load_in_batches(batches, batch, turn)?,
             ))
         }
-        Case::Many { clients } => ours.load_by_clients(clients, turn),
+        Case::Many { clients } => cluster.load_by_clients(clients, turn),
         Case::Idle { .. } => Load::begin(),
-    };
-    let load_on = |theirs: &openraft::Cluster| -> Result<Load, Failure> {
-        if let Case::Many { clients } = case {
-            return theirs.load_by_clients(clients, turn);
-        }
-        Ok(faster(theirs.load(Client::WithNodes, case, turn)?, theirs.load(Client::Apart, case, turn)?))
-    };
-    let their_load = || -> Result<Load, Failure> { Ok(faster(load_on(&theirs[0])?, load_on(&theirs[1])?)) };
-    // Once to warm up.
-    our_load()?;
-    their_load()?;
-    let mut rows = rows_of(variant);
-    for _ in 0..options.rounds {
-        let (ours, theirs) = (our_load()?, their_load()?);
-        for (row, value) in rows.iter_mut() {
-            row.ours.push(value(&ours));
-            row.theirs.push(value(&theirs));
-        }
     }
-    ours.stop()?;
-    theirs.into_iter().try_for_each(openraft::Cluster::stop)?;
-    Ok(rows.into_iter().map(|(row, _)| row).collect())
+}
+
+fn their_load(cluster: &openraft::Cluster, case: Case, turn: Duration) -> Result<Load, Failure> {
+    if let Case::Many { clients } = case {
+        return cluster.load_by_clients(clients, turn);
+    }
+    Ok(faster(cluster.load(Client::WithNodes, case, turn)?, cluster.load(Client::Apart, case, turn)?))
 }
 
 fn faster(one: Load, other: Load) -> Load {
