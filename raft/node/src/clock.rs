@@ -1,8 +1,8 @@
 //! The main loop's clock and tick scheduling.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
-use crate::env::Instant;
+use crate::env::{Instant, PerProcess};
 
 /// The clock of a main loop.
 pub(crate) trait Clock {
@@ -10,7 +10,7 @@ pub(crate) trait Clock {
     fn now(&self) -> Duration;
 }
 
-/// The operating system's monotonic clock.
+/// The operating system's monotonic clock, counted from its first use in this process.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SystemClock {
     start: Instant,
@@ -18,7 +18,8 @@ pub(crate) struct SystemClock {
 
 impl SystemClock {
     pub(crate) fn new() -> Self {
-        Self { start: Instant::now() }
+        static START: PerProcess<OnceLock<Instant>> = PerProcess::new();
+        Self { start: *START.get().get_or_init(Instant::now) }
     }
 }
 
