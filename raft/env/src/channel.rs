@@ -4,7 +4,6 @@
 //! crossbeam's blocking `send` and `recv` yield several times before they park, and on a busy host each yield gives a
 //! whole time slice to another process. Its `Select` parks immediately, but is woken under a lock that it needs next, so
 //! it often blocks again.
-//! Spinning or yielding before parking would speed up in-process clusters, but slow down real servers and busy hosts.
 //!
 //! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 
@@ -69,8 +68,13 @@ impl<T> Sender<T> {
     /// Returns the message if all receivers have been dropped.
     pub fn send(&self, message: T) -> Result<(), SendError<T>> {
         self.send_without_wakeup(message)?;
-        self.signal.0.notify();
+        self.wake_receiver();
         Ok(())
+    }
+
+    /// Wakes the receiver for the messages that were [sent without a wakeup](Self::send_without_wakeup).
+    pub fn wake_receiver(&self) {
+        self.signal.0.notify();
     }
 
     /// Like [`send`](Self::send), but lets a waiting receiver sleep. It finds the message after the next `send`, or when
@@ -164,6 +168,11 @@ impl<T> Receiver<T> {
     /// Returns the number of messages in the channel.
     pub fn len(&self) -> usize {
         self.messages.len()
+    }
+
+    /// Returns whether the channel holds no message.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
     }
 }
 

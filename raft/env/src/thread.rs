@@ -2,7 +2,7 @@
 //! another.
 
 use std::{
-    io,
+    hint, io,
     num::NonZeroUsize,
     panic::{AssertUnwindSafe, catch_unwind},
     thread as real,
@@ -12,6 +12,7 @@ use std::{
 pub use std::thread::Result;
 
 use super::{
+    Instant,
     channel::{Receiver, bounded},
     simulated,
 };
@@ -156,6 +157,19 @@ pub fn park_timeout(timeout: Duration) {
     }
 }
 
+/// Polls `is_ready` for up to `timeout` without giving up the CPU, and returns its last result. A simulated thread polls only
+/// once, because no other thread can run meanwhile.
+pub fn spin_until(timeout: Duration, is_ready: impl Fn() -> bool) -> bool {
+    let begin = Instant::now();
+    while !is_ready() {
+        if simulated().is_some() || begin.elapsed() >= timeout {
+            return false;
+        }
+        hint::spin_loop();
+    }
+    true
+}
+
 /// Returns whether the running thread is unwinding because of a panic.
 #[must_use]
 pub fn panicking() -> bool {
@@ -170,5 +184,23 @@ pub fn available_parallelism() -> io::Result<NonZeroUsize> {
     match simulated() {
         Some(env) => Ok(NonZeroUsize::new(env.processors()).unwrap_or(NonZeroUsize::MIN)),
         None => real::available_parallelism(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn spinning_ends_when_ready_or_at_the_timeout() {
+        let polls = Cell::new(0);
+        let is_third_poll = || {
+            polls.set(polls.get() + 1);
+            polls.get() == 3
+        };
+        assert!(spin_until(Duration::MAX, is_third_poll));
+        assert!(!spin_until(Duration::from_micros(1), || false));
     }
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The writer and the applier are roles. If the storage or the state machine declares that it never blocks, the loop's
-//! own thread writes or applies. The Maelstrom node `lin-kv` runs that way by default.
+//! own thread writes or applies. The Maelstrom node `lin-kv` runs that way by default. A busy loop's thread also makes
+//! quick calls to any other state machine, while a [standby](crate::host::relay) is ready to take over the loop.
 //!
 //! Each iteration has the eight steps that are numbered below. On a leader, a command needs two iterations.
 //! [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with a `waiter` for its client. The first
@@ -26,15 +27,18 @@ pub(crate) mod tests;
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    applier::{ApplyReport, pool::ApplierPool},
+    applier::{
+        ApplyReport,
+        pool::{ApplierPool, ApplyTask},
+    },
     clock::Clock,
     consensus::Envelope,
     driver::{Driver, inputs::Request, proposals::Commands},
-    env::channel::Receiver,
     error::StopReason,
     host::{
         Nodes,
         event::{Event, NodeKey},
+        receiver::LoopReceiver,
         running_node::{RunningNode, Tasks},
     },
     metrics::node::NodeMetrics,
@@ -44,7 +48,7 @@ use crate::{
 /// A main loop, which waits only for its channel. It reads from disk only to get the header of an outgoing
 /// snapshot, and to retry a read that failed on a [fetcher thread](crate::fetcher).
 pub(crate) struct MainLoop<C> {
-    events: Receiver<(NodeKey, Event)>,
+    events: LoopReceiver,
     nodes: Nodes,
     /// Per-iteration limit, applied separately to requests and to other events.
     limit: usize,
@@ -52,30 +56,39 @@ pub(crate) struct MainLoop<C> {
 }
 
 impl<C: Clock> MainLoop<C> {
-    pub(crate) fn new(
-        events: Receiver<(NodeKey, Event)>,
-        limit: usize,
-        clock: C,
-        metrics: Arc<NodeMetrics>,
-    ) -> Self {
+    pub(crate) fn new(events: LoopReceiver, limit: usize, clock: C, metrics: Arc<NodeMetrics>) -> Self {
         Self { events, nodes: Nodes::new(metrics), limit, clock }
     }
 
     /// Iterates until the host is dropped and all nodes have stopped.
-    pub(crate) fn run(mut self, writer: &WriterThread, appliers: &ApplierPool) {
+    ///
+    /// Rather than wake an applier for one quick task and go to sleep, the loop returns that task early. The caller
+    /// [runs it](crate::host::relay), and then calls this method again.
+    pub(crate) fn run(&mut self, writer: &WriterThread, appliers: &ApplierPool) -> Option<Arc<ApplyTask>> {
         while !self.nodes.has_ended() {
-            let tasks = self.iterate(self.nodes.time_to_wait(&self.clock));
+            let mut tasks = self.iterate(self.time_to_wait());
             writer.schedule(tasks.writes);
+            // One node's task must not delay the events of another. Its own events can wait, and form a larger batch.
+            let may_leave = self.events.is_empty() || self.nodes.running.len() == 1;
+            if may_leave && tasks.applies.len() == 1 && tasks.applies[0].is_quick() {
+                return tasks.applies.pop();
+            }
             // A state machine that never blocks applies its commands in this call.
             appliers.schedule(tasks.applies);
         }
+        None
+    }
+
+    /// Returns for how long the loop has nothing to do, unless an event arrives.
+    pub(crate) fn time_to_wait(&self) -> Duration {
+        self.nodes.time_to_wait(&self.clock)
     }
 
     /// Waits up to `timeout` for events, and gives a turn to each node that got one or whose timer is due. Returns the
     /// writers and appliers that received jobs.
     fn iterate(&mut self, timeout: Duration) -> Tasks {
         // 1. Receive. Client requests are only queued at first, so that a flood delays neither peers nor ticks.
-        let mut next = self.events.recv_timeout(timeout).ok();
+        let mut next = self.events.recv_timeout(timeout);
         let begin = self.clock.now();
         let mut handled = 0;
         while let Some((key, event)) = next {
@@ -83,7 +96,7 @@ impl<C: Clock> MainLoop<C> {
                 handled += 1;
             }
             self.handle(key, event);
-            next = if handled < self.limit { self.events.try_recv().ok() } else { None };
+            next = if handled < self.limit { self.events.try_recv() } else { None };
         }
         self.nodes.admit_requests(self.limit, |node, request| admit(node, request, &self.clock));
 

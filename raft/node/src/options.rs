@@ -148,6 +148,8 @@ pub struct Overrides {
     /// - Reporting a hung state machine and stalled members, because the watchdog does so for all groups together.
     /// - Keeping a voter that lost its disk from voting again, because such a server gets a new ID.
     /// - Recording the initial state and an imported epoch, which are part of the server's own data.
+    ///
+    /// A server's main loops also never spin, and leave all calls of a state machine to the appliers.
     pub is_managed: bool,
     /// Whether the node raises conditions for unresponsive members and undelivered snapshots. A `Server`
     /// enables this only in its main group, because thousands of groups would otherwise report the same

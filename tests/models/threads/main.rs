@@ -12,6 +12,7 @@ mod env;
 mod jobs;
 mod observed_channel;
 mod quiesce;
+mod relay;
 
 use std::{
     io::{self, Write as _},
@@ -35,7 +36,9 @@ mod runtime {
     pub(crate) mod job_queue;
 
     pub(crate) mod host {
+        mod backoff;
         pub(crate) mod lazy_wakeup;
+        pub(crate) mod relay;
 
         pub(crate) mod quiesce {
             pub(crate) mod registry;

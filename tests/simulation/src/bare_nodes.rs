@@ -38,6 +38,9 @@ use crate::database::Database;
 
 /// The maximum delay of a reordered message. The delay can span several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
+/// Some commands take so long that a loop's standby takes over, if the loop's own thread applies them.
+const SLOW_COMMAND: Duration = Duration::from_millis(4);
+const SLOW_COMMAND_INTERVAL: u64 = 7;
 
 /// The [ledger](quorate_simulator::ledger) as a byte-level state machine. See [`command`] for the encoding.
 #[derive(Default)]
@@ -64,6 +67,9 @@ impl StateMachine for Ledger {
     type Answer = Contents;
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Contents, BoxError> {
+        if !self.is_inline && id.index.0.is_multiple_of(SLOW_COMMAND_INTERVAL) {
+            os::sleep(SLOW_COMMAND);
+        }
         self.last = id;
         let mut command = command.clone();
         let number = command.get_u64();

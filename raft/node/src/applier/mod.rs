@@ -98,6 +98,8 @@ pub(crate) struct ApplyReport {
     /// Time spent applying entries. `copy_time` is the time spent copying the state for a snapshot.
     pub(crate) apply_time: Duration,
     pub(crate) copy_time: Duration,
+    /// Time spent waking clients, which may preempt the applier.
+    pub(crate) wake_time: Duration,
     pub(crate) snapshot_task: Option<SnapshotTask>,
     /// The duration of this run, if it was so slow that the state machine must leave the main loop.
     pub(crate) slow_on_loop: Option<Duration>,
@@ -546,9 +548,7 @@ impl<S: StateMachine> Applier<S> {
             let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);
             wakes.extend(waiter.complete(own));
         }
-        // Complete all tickets before waking any thread. A client waiting for many responses then finds them
-        // all at once, instead of competing with this thread for the CPU after each one.
-        drop(wakes);
+        wake_clients(wakes, report);
         Ok(())
     }
 
@@ -565,8 +565,7 @@ impl<S: StateMachine> Applier<S> {
             wakes.extend(self.complete_current(answer.map(Outcome::Applied)));
             slice.end_call(&self.activity);
         }
-        // As for commands, complete all tickets before waking any thread.
-        drop(wakes);
+        wake_clients(wakes, report);
     }
 
     fn next_query(&self) -> Option<AnyQuery> {
@@ -574,6 +573,16 @@ impl<S: StateMachine> Applier<S> {
         let (query, waiter) = waiters.queries.pop_front()?;
         waiters.current = Some(waiter);
         Some(query)
+    }
+}
+
+/// Wakes the clients of completed tickets. Call this once all are complete. A client that waits for many responses then finds
+/// them all at once, instead of competing with this thread for the CPU after each one.
+fn wake_clients(wakes: Vec<WakeUp>, report: &mut ApplyReport) {
+    if !wakes.is_empty() {
+        let begin = Instant::now();
+        drop(wakes);
+        report.wake_time += begin.elapsed();
     }
 }
 

@@ -1,5 +1,6 @@
 //! The thread pool that runs a host's state machines, so that a slow call cannot trigger an election. Only a
-//! state machine that [does not block](StateMachine::may_block) applies its commands on the main loop.
+//! state machine that [does not block](StateMachine::may_block) applies its commands on the main loop. For a quick task of
+//! any other, the loop's thread may [leave the loop](crate::host::relay) and act as an applier.
 //!
 //! Tasks are scheduled round-robin, one time slice each. Concurrency is limited to about the number of CPUs,
 //! to avoid starving the main loops. A task whose current or previous run took longer than [`SLOW`] does not
@@ -35,6 +36,8 @@ use crate::{
 const SLICE: Duration = Duration::from_millis(10);
 /// A run that takes this long is assumed to be in a slow or hung state machine call.
 const SLOW: Duration = Duration::from_millis(25);
+/// For a shorter run, another thread would gain less than its wakeup costs.
+const QUICK: Duration = Duration::from_micros(200);
 /// Minimum concurrency limit, even with fewer CPUs, because some tasks block on disk I/O.
 const RUNNING_MIN: usize = 4;
 const THREADS_MAX: usize = 512;
@@ -54,6 +57,8 @@ pub(crate) struct ApplyTask {
     group: GroupId,
     /// Whether the last run was [slow](SLOW).
     was_slow: AtomicBool,
+    /// Whether the last run was [quick](QUICK).
+    was_quick: AtomicBool,
     /// Whether commands may be applied on the main loop.
     is_inline: AtomicBool,
 }
@@ -102,6 +107,7 @@ impl ApplyTask {
             metrics,
             group,
             was_slow: AtomicBool::new(false),
+            was_quick: AtomicBool::new(false),
             is_inline,
         })
     }
@@ -151,6 +157,29 @@ impl ApplyTask {
             && self.queue.with_jobs(|jobs| !jobs.is_empty() && jobs.iter().all(is_apply))
     }
 
+    /// Whether the next run will probably be quick, although it may block.
+    pub(crate) fn is_quick(&self) -> bool {
+        let is_routine = |job: &ApplyJob| {
+            matches!(job, ApplyJob::Apply { .. } | ApplyJob::Answer(..) | ApplyJob::AnswerFirst(..))
+        };
+        self.was_quick.load(Ordering::Relaxed)
+            && !self.may_run_inline()
+            && self.queue.with_jobs(|jobs| !jobs.is_empty() && jobs.iter().all(is_routine))
+    }
+
+    /// Runs the applier on a thread that has [left its loop](crate::host::relay). Returns whether the first run was quick.
+    pub(crate) fn run_until_idle(&self) -> bool {
+        THREAD_ROLE.set(self.activity.role());
+        let mut has_work = self.run();
+        let was_quick = self.was_quick.load(Ordering::Relaxed);
+        // Work remains only if the time slice is over or the loop has added jobs, so the standby has taken over.
+        while has_work {
+            has_work = self.run();
+        }
+        THREAD_ROLE.set(ThreadRole::Loop);
+        was_quick
+    }
+
     /// Runs the applier for one time slice and reports the result. Returns whether work remains.
     pub(crate) fn run(&self) -> bool {
         let mut applier = self.applier.lock();
@@ -158,6 +187,7 @@ impl ApplyTask {
         match applier.as_mut().map(|(applier, _)| applier.run(&self.queue, SLICE)) {
             Some(Ok(mut report)) => {
                 let took = begin.elapsed();
+                self.was_quick.store(took.saturating_sub(report.wake_time) < QUICK, Ordering::Relaxed);
                 if report.batches > 0 {
                     self.metrics.applies.record(took, report.entries);
                 }

@@ -4,9 +4,12 @@
 //! [`Nodes`] tracks which nodes of one loop are due for a turn, and their queued requests. One node's failure does not
 //! affect the others.
 
+mod backoff;
 pub(crate) mod event;
 mod lazy_wakeup;
 pub(crate) mod quiesce;
+pub(crate) mod receiver;
+pub(crate) mod relay;
 pub(crate) mod running_node;
 pub(crate) mod shared;
 

@@ -178,7 +178,11 @@ impl Shared {
         // channel.
         let mut open = self.open.lock();
         *open = Arc::downgrade(&next);
-        self.to_loop.send(Event::Proposal(next));
+        let LoopSender { node, events } = &self.to_loop;
+        let unsent = events.send_without_wakeup((*node, Event::Proposal(next)));
+        // The loop may preempt this thread, so release the lock first.
+        drop((open, unsent));
+        events.wake_receiver();
     }
 
     /// Starts a batch of independent commands. The latency metric of each is measured from now.

@@ -150,7 +150,7 @@ impl Bench {
             _alive: alive(),
         };
         let mut main_loop = MainLoop::new(
-            receiver,
+            LoopReceiver::new(receiver, false),
             LIMIT,
             ManualClock { now: Cell::new(now), pause: Cell::default() },
             Arc::clone(&shared.metrics),
@@ -176,7 +176,7 @@ impl Bench {
     /// Sets the clock, and iterates until the loop would wait.
     pub(crate) fn run_at(&mut self, now: Duration) {
         self.main_loop.clock.now.set(now);
-        while self.main_loop.events.len() > 0
+        while !self.main_loop.events.is_empty()
             || self.main_loop.nodes.time_to_wait(&self.main_loop.clock).is_zero()
         {
             self.iterate();

@@ -19,11 +19,7 @@ use crate::{
     clock::{Clock as _, SystemClock, Ticker},
     consensus::{Config, Storage as _, StorageWriter, Term},
     driver::{Driver, inputs::Control, memory_budget::MemoryBudget},
-    env::{
-        channel::{Sender, unbounded},
-        thread,
-        thread_role::{THREAD_ROLE, ThreadRole},
-    },
+    env::channel::{Sender, unbounded},
     error::{Component, StartError},
     fetcher::Fetcher,
     group::GroupId,
@@ -31,12 +27,13 @@ use crate::{
     host::{
         event::{Event, LoopSender, NodeKey},
         quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
+        receiver::LoopReceiver,
         running_node::{RunningNode, WriteMode},
         shared::Shared,
     },
     main_loop::MainLoop,
     metrics::node::NodeMetrics,
-    node::{Node, Threads, validate::check_settings},
+    node::{Node, Threads, running_loop::RunningLoop, validate::check_settings},
     options::{Options, Overrides},
     snapshotter::Snapshotter,
     state_machine::StateMachine,
@@ -259,16 +256,16 @@ impl HostExt for Host {
             metrics,
             budget,
         };
+        // Spinning and the relay would gain a server little, and a wrong guess would delay many of its groups.
+        let saves_wakeups = !overrides.is_managed;
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
+            let events = LoopReceiver::new(events, saves_wakeups);
             let main_loop =
                 MainLoop::new(events, overrides.max_events_per_iteration, clock, Arc::clone(&inner.metrics));
             let writer = inner.writer.clone();
             let appliers = Arc::clone(&appliers);
-            thread::spawn(format!("{name}-loop"), move || {
-                THREAD_ROLE.set(ThreadRole::Loop);
-                main_loop.run(&writer, &appliers);
-            })?;
+            RunningLoop::spawn(format!("{name}-loop"), main_loop, writer, appliers, saves_wakeups)?;
             inner.loops.push(sender);
         }
         Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })

@@ -2,6 +2,7 @@
 
 pub(crate) mod builder;
 pub(crate) mod host;
+mod running_loop;
 pub(crate) mod validate;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -26,9 +27,10 @@ use crate::{
 ///
 /// A node has its own threads, unless it shares those of a [`Host`]. For node 1, they are:
 ///
-/// - `quorate-n1-loop`, the main loop;
+/// - `quorate-n1-loop`, the main loop. A busy node has two, so that one can make quick calls to the state machine while the
+///   other stands by;
 /// - `quorate-n1-writer`, which writes the log if the storage [may block](StorageWriter::may_block);
-/// - `quorate-n1-applier`, which calls the state machine;
+/// - `quorate-n1-applier`, which makes all other calls to the state machine;
 /// - `quorate-n1-reader`, which exists only while old log entries are being read from a device;
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;
 /// - `quorate-n1-sync`, which exists only while an on-disk state machine [syncs](StateMachine::begin_sync).

@@ -22,8 +22,8 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// files, generate random numbers, or depend on hash map iteration order. If a command needs the time, its
 /// proposer should include it in the command.
 ///
-/// The node calls one method at a time. Unless you [opt out](Self::may_block), it does so on a separate thread,
-/// so that a slow call does not delay heartbeats.
+/// The node calls one method at a time, but not always on the same thread. Unless you [opt out](Self::may_block), it does so
+/// outside its main loop, so that a slow call does not delay heartbeats.
 ///
 /// If a method panics, this node stops while other nodes in the process continue. If
 /// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) reports
@@ -169,13 +169,13 @@ pub trait StateMachine: Send + 'static {
     /// Whether [`apply`](Self::apply) or [`end_batch`](Self::end_batch) may block or take more than a few
     /// microseconds. The default is `true`. The node asks once, when it starts.
     ///
-    /// If this returns `false`, the node usually calls these two methods on its main loop, which saves two thread
-    /// wakeups per batch. The [callbacks](crate::Ticket::on_done) of the commands run there too. Queries,
-    /// snapshots, restores and syncs still run on a separate thread. The storage has [the same
+    /// If this returns `false`, the node usually calls these two methods on its main loop, so that no other thread has to
+    /// wake up or stand by. The [callbacks](crate::Ticket::on_done) of the commands run there too. Queries,
+    /// snapshots, restores and syncs still run outside the loop. The storage has [the same
     /// option](crate::consensus::StorageWriter::may_block).
     ///
     /// A slow call on the main loop delays the heartbeats of all its nodes. If a batch and its callbacks take
-    /// 25 ms, the node logs the event `slow_apply_on_loop`, and uses the separate thread until it restarts. It
+    /// 25 ms, the node logs the event `slow_apply_on_loop`, and applies outside the loop until it restarts. It
     /// cannot interrupt a call that hangs. A pause of the whole process can also cause that event. On a main loop,
     /// calls such as `Ticket::wait` and `Node::stop` return without waiting, for any node.
     fn may_block(&self) -> bool {

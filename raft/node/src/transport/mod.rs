@@ -15,6 +15,9 @@ use crate::{
 };
 
 /// Sends a node's messages.
+///
+/// The node calls one method at a time, but not always on the same thread. Keep connections and runtime handles in the
+/// transport, not in thread-locals.
 pub trait Transport: Send {
     /// Sends all `messages` to their receivers. The node drops any messages left in the vector afterwards.
     ///

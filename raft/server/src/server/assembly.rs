@@ -242,11 +242,12 @@ impl StartingServer {
 
     /// Returns the host that runs the nodes of this server. The nodes of named groups can quiesce.
     fn host(&self, transport: Option<&TcpTransport>) -> io::Result<Host> {
-        let GroupConfig { raft, node } = self.main_config();
+        let GroupConfig { raft, mut node } = self.main_config();
         let [heartbeat, election] =
             [raft.heartbeat_ticks, raft.election_ticks].map(|ticks| node.tick.saturating_mul(ticks));
         // Leave the other CPUs to the log writer, the appliers, the connections and the application.
         let loops = thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
+        node.overrides.is_managed = true;
         Host::named("quorate", loops, &node.overrides)?.with_quiescence(transport, heartbeat, election)
     }
 

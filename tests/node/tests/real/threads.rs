@@ -18,14 +18,38 @@ fn thread_names_include_node_and_component() {
     assert_eq!(on_host.disk(N1).gate.threads(), ["quorate-writer"]);
 }
 
+/// Returns the number of this process's threads whose names start with `prefix`.
+#[cfg(target_os = "linux")]
+fn count_threads(prefix: &str) -> usize {
+    let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+    let names = tasks.flat_map(|task| std::fs::read(task.path().join("comm")));
+    names.filter(|name| name.starts_with(prefix.as_bytes())).count()
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn transport_thread_names_include_node() {
     let _endpoint = endpoints::Endpoint::with_defaults(77);
-    wait_until("a thread has the name", || {
-        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-        tasks.flat_map(|task| std::fs::read(task.path().join("comm"))).any(|name| name.starts_with(b"n77-"))
+    wait_until("a thread has the name", || count_threads("n77-") > 0);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn standby_of_a_busy_node_exits_with_the_node() {
+    use quorate_consensus::{MemStorage, NodeId};
+
+    let id = NodeId(78);
+    let mut nodes = Nodes::new(0);
+    nodes.add_storage(id, MemStorage::with_voters([id]));
+    nodes.start_node(id);
+    wait_until("the loop has two threads", || {
+        for _ in 0..100 {
+            nodes.apply(id, "x");
+        }
+        count_threads("quorate-n78-loo") == 2
     });
+    nodes.take(id).stop().unwrap();
+    wait_until("all threads exit", || count_threads("quorate-n78-") == 0);
 }
 
 /// In a simulation, work takes no time, so nothing could delay the heartbeats.

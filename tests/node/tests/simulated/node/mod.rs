@@ -14,6 +14,7 @@ mod on_disk;
 mod pipeline;
 mod proposals;
 mod queries;
+mod relay;
 mod shutdown;
 mod slow_parts;
 mod snapshots;
