@@ -1,8 +1,12 @@
 //! The main loop's clock and tick scheduling.
 
-use std::{sync::OnceLock, time::Duration};
+use std::time::Duration;
 
-use crate::env::{Instant, PerProcess};
+use crate::env::{Instant, PerProcess, sync::Mutex};
+
+/// How many clocks of a process share an origin, so that their loops tick together. Waking an idle CPU costs more than a
+/// tick, but a busy node waits for all threads that wake at once. This many take about 2 ms.
+const CLOCKS_PER_ORIGIN: u32 = 64;
 
 /// The clock of a main loop.
 pub(crate) trait Clock {
@@ -10,16 +14,29 @@ pub(crate) trait Clock {
     fn now(&self) -> Duration;
 }
 
-/// The operating system's monotonic clock, counted from its first use in this process.
+/// The operating system's monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SystemClock {
     start: Instant,
 }
 
+/// The start of some clocks, which is set when the first of them is created.
+#[derive(Default)]
+struct Origin {
+    start: Option<Instant>,
+    clocks: u32,
+}
+
 impl SystemClock {
     pub(crate) fn new() -> Self {
-        static START: PerProcess<OnceLock<Instant>> = PerProcess::new();
-        Self { start: *START.get().get_or_init(Instant::now) }
+        static LATEST: PerProcess<Mutex<Origin>> = PerProcess::new();
+        let latest = LATEST.get();
+        let mut origin = latest.lock();
+        if origin.clocks == CLOCKS_PER_ORIGIN {
+            *origin = Origin::default();
+        }
+        origin.clocks += 1;
+        Self { start: *origin.start.get_or_insert_with(Instant::now) }
     }
 }
 
@@ -29,8 +46,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// Decides when the next tick is due. Ticks are aligned to multiples of the tick interval, so all nodes in a
-/// process tick together.
+/// Decides when the next tick is due. Ticks are aligned to multiples of the tick interval, so nodes whose clocks
+/// [share an origin](CLOCKS_PER_ORIGIN) tick together.
 ///
 /// After a long pause, only one tick is due and the missed ones are skipped. A burst of ticks would make the
 /// node consider its leader unresponsive while the leader's messages are still waiting in the queue.

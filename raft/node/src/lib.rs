@@ -22,7 +22,7 @@
 //! - the **fetcher** reads old entries for a lagging follower or state machine.
 //!
 //! While a loop is busy and its state machine is quick, the loop's thread acts as the applier, which saves a wakeup. If a
-//! call turns out to be slow, a **standby** thread takes over the loop at its next timer, or after 2 ms at most. While
+//! call turns out to be slow, a **standby** thread takes over the loop at its next timer, or after about 2 ms. While
 //! events keep arriving within 30 µs, the loop also spins for that long before it sleeps. A `Server`'s loops do neither.
 //!
 //! A leader therefore keeps sending, ticking and receiving while its disk or state machine is busy.

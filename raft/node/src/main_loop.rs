@@ -14,7 +14,8 @@
 //! Each iteration has the eight steps that are numbered below. On a leader, a command needs two iterations.
 //! [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with a `waiter` for its client. The first
 //! iteration proposes it, and passes the entry to the writer and to the followers. Their reports and responses commit
-//! it in a later one, which passes the entry and the `waiter` to the applier. The applier replies to the client itself.
+//! it in a later one, which passes the entry and the `waiter` to the applier. The applier replies to the client itself,
+//! in `Applier::end_batch`.
 //!
 //! Everything that arrives during an iteration is handled together in the next one, so batches grow with load.
 //!
@@ -68,9 +69,9 @@ impl<C: Clock> MainLoop<C> {
         while !self.nodes.has_ended() {
             let mut tasks = self.iterate(self.time_to_wait());
             writer.schedule(tasks.writes);
-            // One node's task must not delay the events of another. Its own events can wait, and form a larger batch.
-            let may_leave = self.events.is_empty() || self.nodes.running.len() == 1;
-            if may_leave && tasks.applies.len() == 1 && tasks.applies[0].is_quick() {
+            // The task's own node can wait for its events, which then form a larger batch.
+            let delays_no_other_node = self.events.is_empty() || self.nodes.running.len() == 1;
+            if delays_no_other_node && tasks.applies.len() == 1 && tasks.applies[0].is_quick() {
                 return tasks.applies.pop();
             }
             // A state machine that never blocks applies its commands in this call.

@@ -2,7 +2,13 @@
 //!
 //! Two threads take turns to run a loop. Before one of them calls the state machine, it leaves the loop here. The other,
 //! the **standby**, takes the loop if the first is not back in time, and the first becomes the standby once it is done. A
-//! slow or hung call therefore delays no timer, and no event for longer than [`AWAY_MAX`].
+//! slow or hung call therefore delays no timer, and no event for longer than [`AWAY_MAX`], plus the standby's wait for a CPU.
+//!
+//! | the standby finds | it |
+//! |---|---|
+//! | that the loop is not due yet | sleeps until it is |
+//! | the loop due, and still left | takes the loop |
+//! | the loop due, but taken back | sleeps until the loop is left again |
 //!
 //! That a call will be quick is a guess, so the loop [backs off](Backoff) after a wrong one. Quick commands may alternate
 //! with slow queries, and a callback that waits for another node of the loop is slow only while the loop is left.

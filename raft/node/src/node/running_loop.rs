@@ -1,6 +1,6 @@
 //! Runs a main loop on one thread, adds a [standby](crate::host::relay) once the loop is busy, and decides when to leave it.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use crate::{
     applier::pool::ApplierPool,
@@ -14,16 +14,24 @@ use crate::{
     writer::thread::WriterThread,
 };
 
+/// A loop is **busy** while its quick tasks are less than this apart. The standby wakes up every 1 or 2 ms, so with longer
+/// gaps it would cost more wakeups than it saves.
+const BUSY_GAP: Duration = Duration::from_micros(500);
+/// How many tasks a busy loop runs before it starts its standby, so that a short burst starts no thread.
+const STANDBY_AFTER_TASKS: u64 = 16;
+
 /// A main loop with its workers. A thread that leaves the loop leaves them too, so that it keeps none alive if it hangs.
 pub(super) struct RunningLoop {
     main_loop: MainLoop<SystemClock>,
     writer: WriterThread,
     appliers: Arc<ApplierPool>,
     relay: Arc<Relay<Box<Self>>>,
-    /// The name for the standby, until it is started. `None` from the start if the loop never gets one.
-    standby_name: Option<String>,
+    uses_relay: bool,
+    thread_name: String,
     /// When the loop last had a quick task.
     last_task: Option<Instant>,
+    /// The number of quick tasks that found the loop busy.
+    busy_tasks: u64,
 }
 
 impl RunningLoop {
@@ -35,9 +43,16 @@ impl RunningLoop {
         appliers: Arc<ApplierPool>,
         uses_relay: bool,
     ) -> io::Result<()> {
-        let relay = Arc::new(Relay::new());
-        let standby_name = if uses_relay { Some(name.clone()) } else { None };
-        let running = Box::new(Self { main_loop, writer, appliers, relay, standby_name, last_task: None });
+        let running = Box::new(Self {
+            main_loop,
+            writer,
+            appliers,
+            relay: Arc::new(Relay::new()),
+            uses_relay,
+            thread_name: name.clone(),
+            last_task: None,
+            busy_tasks: 0,
+        });
         thread::spawn(name, move || running.run())?;
         Ok(())
     }
@@ -46,7 +61,7 @@ impl RunningLoop {
         THREAD_ROLE.set(ThreadRole::Loop);
         let relay = Arc::clone(&self.relay);
         while let Some(task) = self.main_loop.run(&self.writer, &self.appliers) {
-            let Some(due) = self.may_leave_until() else {
+            let Some(due) = self.due_back() else {
                 self.appliers.schedule(vec![task]);
                 continue;
             };
@@ -55,20 +70,23 @@ impl RunningLoop {
         }
     }
 
-    /// Returns when the loop needs a thread again, or `None` if the pool should run the loop's quick task.
-    fn may_leave_until(&mut self) -> Option<Instant> {
-        let now = Instant::now();
-        let previous_task = self.last_task.replace(now)?;
-        // After a longer gap, the standby's alarm is off. Setting it would cost two wakeups, and save only one.
-        let is_busy = now - previous_task < AWAY_MAX;
-        let spare_time = self.main_loop.time_to_wait().min(AWAY_MAX);
-        if !is_busy || spare_time.is_zero() {
+    /// Decides who runs the loop's quick task. Returns when the loop needs a thread again if this one leaves it for the task, or
+    /// `None` if the pool should run it.
+    fn due_back(&mut self) -> Option<Instant> {
+        if !self.uses_relay {
             return None;
         }
-        if let Some(name) = self.standby_name.take() {
+        let now = Instant::now();
+        let previous_task = self.last_task.replace(now)?;
+        let spare_time = self.main_loop.time_to_wait().min(AWAY_MAX);
+        if now - previous_task >= BUSY_GAP || spare_time.is_zero() {
+            return None;
+        }
+        self.busy_tasks += 1;
+        if self.busy_tasks == STANDBY_AFTER_TASKS {
             let relay = Arc::clone(&self.relay);
             // If the process cannot start another thread, the pool keeps running all tasks.
-            let _standby = thread::spawn(name, move || relay.stand_by().map(Self::run));
+            let _standby = thread::spawn(&self.thread_name, move || relay.stand_by().map(Self::run));
         }
         if self.relay.may_leave() { Some(now + spare_time) } else { None }
     }

@@ -91,7 +91,7 @@ impl Alone {
 
     /// Keeps the loop busy until its thread applies the commands, as it then does with the next one.
     fn warm_up(&self) {
-        self.count_on_loop(20, BUSY);
+        self.count_on_loop(40, BUSY);
         assert_eq!(self.count_on_loop(1, BUSY), 1);
         sleep(BUSY);
     }
@@ -116,8 +116,13 @@ fn quiet_loop_leaves_commands_to_the_pool() {
     simulate(|| {
         let alone = Alone::launch(&Nodes::new(1));
         alone.warm_up();
-        assert_eq!(alone.count_on_loop(20, 5 * MILLISECOND), 0);
+        assert_eq!(alone.count_on_loop(20, MILLISECOND), 0);
     });
+}
+
+#[test]
+fn short_burst_starts_no_standby() {
+    simulate(|| assert_eq!(Alone::launch(&Nodes::new(1)).count_on_loop(10, BUSY), 0));
 }
 
 #[test]
@@ -232,18 +237,21 @@ fn node_stops_while_its_loops_thread_hangs() {
 }
 
 #[test]
-fn standalone_nodes_tick_together() {
+fn standalone_nodes_tick_together_in_groups() {
     simulate(|| {
-        let first = Alone::launch(&Nodes::new(1));
-        sleep(TICK / 2);
-        let second = Alone::launch(&Nodes::new(1));
-        let lead = || first.handle.status().counters.ticks - second.handle.status().counters.ticks;
-        // Avoid the instants of the ticks themselves.
-        sleep(MILLISECOND);
-        let before = lead();
-        for _ in 0..20 {
-            sleep(TICK / 10);
-            assert_eq!(lead(), before);
+        let start = |()| {
+            sleep(TICK / 128);
+            Alone::launch(&Nodes::new(1))
+        };
+        let nodes = [(); 128].map(start);
+        let ticks = || nodes.iter().map(|alone| alone.handle.status().counters.ticks).sum::<u64>();
+        let mut groups = Vec::new();
+        for _ in 0..7 {
+            let before = ticks();
+            sleep(TICK / 7);
+            groups.push(ticks() - before);
         }
+        groups.retain(|size| *size > 0);
+        assert_eq!(groups, [64, 64]);
     });
 }
