@@ -321,9 +321,11 @@ impl Program {
             config.node = plan.nodes.options();
         });
         let node = builder.start(ledger, storage, self.clone())?;
-        for (name, body) in
-            [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]
-        {
+        for (name, body) in [
+            ("receiver", Self::receive as fn(&Self, &Handle<Ledger>)),
+            ("client", Self::use_node),
+            ("poller", Self::poll),
+        ] {
             let program = self.clone();
             let handle = node.handle();
             os::spawn(name, move || body(&program, &handle));
@@ -469,6 +471,20 @@ impl Program {
                 return;
             }
             os::sleep(TICK);
+        }
+    }
+
+    /// Keeps the node's loop busy with bursts of local queries, so that its own thread also applies commands.
+    fn poll(&self, handle: &Handle<Ledger>) {
+        let context = &self.context;
+        let mut random =
+            Random::new(context.plan.seed, &format!("poller {} at {:?}", self.at, context.now()));
+        while !self.world.lock().is_healed {
+            for _ in 0..200 {
+                let _answer = handle.query_at(false, Consistency::AtLeast(LogIndex::ZERO));
+                os::sleep(random.duration(Duration::ZERO, Duration::from_micros(400)));
+            }
+            os::sleep(random.duration(Duration::ZERO, Duration::from_millis(400)));
         }
     }
 
