@@ -4,7 +4,7 @@
 const LENGTH_MAX: u32 = 64;
 
 /// Skips one chance to guess after a wrong guess, and four times as many after each further one, until guessing pays off again.
-pub(super) struct Backoff {
+pub(super) struct GuessBackoff {
     /// How many right guesses save about as much time as a wrong one can cost.
     break_even: u32,
     /// The number of chances to skip after the last wrong guess.
@@ -14,7 +14,7 @@ pub(super) struct Backoff {
     right_guesses: u32,
 }
 
-impl Backoff {
+impl GuessBackoff {
     pub(super) const fn new(break_even: u32) -> Self {
         Self { break_even, length: 0, remaining: 0, right_guesses: 0 }
     }
@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     /// Records a wrong guess, and returns the number of chances that are then skipped.
-    fn skipped(backoff: &mut Backoff) -> usize {
+    fn skipped(backoff: &mut GuessBackoff) -> usize {
         backoff.record(false);
         std::iter::repeat_with(|| backoff.allows_guess()).take_while(|is_allowed| !is_allowed).count()
     }
 
     #[test]
     fn backoff_grows_up_to_a_limit_until_guessing_pays_off() {
-        let mut backoff = Backoff::new(2);
+        let mut backoff = GuessBackoff::new(2);
         assert_eq!([(); 6].map(|()| skipped(&mut backoff)), [1, 4, 16, 64, 128, 128]);
         backoff.record(true);
         assert_eq!(skipped(&mut backoff), 128);

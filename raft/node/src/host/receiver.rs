@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    backoff::Backoff,
+    backoff::GuessBackoff,
     event::{Event, NodeKey},
 };
 use crate::env::{channel::Receiver, thread};
@@ -18,12 +18,12 @@ const BREAK_EVEN: u32 = 2;
 pub(crate) struct LoopReceiver {
     events: Receiver<(NodeKey, Event)>,
     /// `None` if the loop never spins.
-    spins: Option<Backoff>,
+    spins: Option<GuessBackoff>,
 }
 
 impl LoopReceiver {
     pub(crate) const fn new(events: Receiver<(NodeKey, Event)>, may_spin: bool) -> Self {
-        Self { events, spins: if may_spin { Some(Backoff::new(BREAK_EVEN)) } else { None } }
+        Self { events, spins: if may_spin { Some(GuessBackoff::new(BREAK_EVEN)) } else { None } }
     }
 
     pub(crate) fn recv_timeout(&mut self, timeout: Duration) -> Option<(NodeKey, Event)> {

@@ -10,14 +10,14 @@
 //! | the loop due, and still left | takes the loop |
 //! | the loop due, but taken back | sleeps until the loop is left again |
 //!
-//! That a call will be quick is a guess, so the loop [backs off](Backoff) after a wrong one. Quick commands may alternate
+//! That a call will be quick is a guess, so the loop [backs off](GuessBackoff) after a wrong one. Quick commands may alternate
 //! with slow queries, and a callback that waits for another node of the loop is slow only while the loop is left.
 //!
 //! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 
 use std::time::Duration;
 
-use super::backoff::Backoff;
+use super::backoff::GuessBackoff;
 use crate::env::{
     Instant,
     sync::{Condvar, Mutex},
@@ -44,7 +44,7 @@ struct State<T> {
     alarm: Option<Instant>,
     has_standby: bool,
     is_closed: bool,
-    backoff: Backoff,
+    backoff: GuessBackoff,
 }
 
 impl<T> Relay<T> {
@@ -55,7 +55,7 @@ impl<T> Relay<T> {
             alarm: None,
             has_standby: false,
             is_closed: false,
-            backoff: Backoff::new(BREAK_EVEN),
+            backoff: GuessBackoff::new(BREAK_EVEN),
         };
         Self { state: Mutex::new(state), changed: Condvar::default() }
     }
