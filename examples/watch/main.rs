@@ -1,48 +1,70 @@
-//! Watches temperature readings while the leader is killed.
+//! A replicated ledger whose events reach a read model in another process, and a webhook. The example starts three
+//! servers and a consumer as processes, kills each of them, and checks that no event is lost.
 //!
 //! Run it with `cargo run --example watch`.
 #![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
+mod demo;
+mod ledger;
+mod read_model;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
-mod tests;
-mod watch;
+mod simulation;
 
-use std::{error::Error, thread, time::Duration};
+use std::{error::Error, path::Path, thread, time::Duration};
 
-use quorate::{CallError, TestCluster};
-use quorate_examples::without_leadership_transfer;
+use quorate::{Client, Server};
+use quorate_events::{Delivery, EventError};
+use redb::Database;
 
-use watch::{Command, Store, Updates, next_updates};
+use ledger::{EVENTS, Event, Ledger, WEBHOOK};
+use read_model::ReadModel;
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = TestCluster::start_with(3, Store::keeping(1_000), without_leadership_transfer)?;
-    let client = cluster.client();
-    let watcher = client.clone();
-    let mut known = None;
-    let watching = thread::spawn(move || -> Result<(), CallError> {
-        loop {
-            match next_updates(&watcher, "temperature/", &mut known)? {
-                Updates::All(values) => println!("The initial values are {values:?}."),
-                Updates::Changes(changes) => {
-                    for change in &changes {
-                        println!("{change:?}");
-                    }
-                    if changes.iter().any(|change| change.value.is_none()) {
-                        return Ok(());
-                    }
-                }
-            }
-        }
-    });
-    for degrees in (15..30).map(Some).chain([None]) {
-        thread::sleep(Duration::from_millis(200));
-        if degrees == Some(20) {
-            println!("The leader is killed. The watcher still sees each change exactly once.");
-            cluster.stop(cluster.leader()?)?;
-        }
-        let value = degrees.map(|degrees| degrees.to_string());
-        client.call(Command::Put("temperature/kitchen".into(), value))?;
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+fn main() -> Result {
+    demo::run()
+}
+
+/// The program of each server. The leader sends every event to `url`.
+fn run_server(directory: &Path, address: &str, cluster: &[String], url: &str) -> Result {
+    let server = Server::builder(directory).listen(address).cluster(cluster).start(Ledger::new(1_000_000))?;
+    let send = |delivery: Delivery<'_, Event>| {
+        post(url, &delivery).inspect_err(|error| eprintln!("cannot deliver {}: {error}", delivery.key))
+    };
+    while let Err(error) = EVENTS.run_outbox(&server, WEBHOOK, send) {
+        eprintln!("the outbox is waiting: {error}");
+        thread::sleep(Duration::from_secs(1));
     }
-    Ok(watching.join().map_err(|_| "the watcher panicked")??)
+    Err(server.wait().into())
+}
+
+fn post(url: &str, delivery: &Delivery<'_, Event>) -> Result {
+    let response = minreq::post(url)
+        .with_header("Idempotency-Key", delivery.key)
+        .with_header("Fencing-Token", delivery.token.to_string())
+        .with_body(serde_json::to_vec(delivery.event)?)
+        .with_timeout(5)
+        .send()?;
+    match response.status_code {
+        200..300 => Ok(()),
+        status => Err(format!("the receiver responded with status {status}").into()),
+    }
+}
+
+/// The program of the consumer, which is not a member of the cluster.
+fn run_consumer(file: &Path, cluster: &[String]) -> Result {
+    let client = Client::<Ledger>::builder(cluster).build();
+    let model = ReadModel::new(Database::create(file)?, 10_000)?;
+    while let Err(error) = model.follow(&client, || true) {
+        if !error
+            .downcast_ref()
+            .is_some_and(|error: &EventError| error.is_retryable() || error.is_position_lost())
+        {
+            return Err(error);
+        }
+        eprintln!("the read model is not being updated: {error}");
+        thread::sleep(Duration::from_secs(1));
+    }
+    Ok(())
 }

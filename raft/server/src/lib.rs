@@ -59,7 +59,8 @@
 //!
 //! An [`Import`] creates a cluster from existing data. An [`Admin`] reports cluster status and changes membership,
 //! and [`recovery`] handles backups. [`metrics`] exports to Prometheus, and [`logging`] configures log output. The
-//! `quorate-simulator` crate tests your state machine in complete clusters with simulated time, networks and disks.
+//! `quorate-simulator` crate tests your state machine in complete clusters with simulated time, networks and disks, and
+//! `quorate-events` delivers its events to other systems.
 //!
 //! # Without a server
 //!

@@ -6,6 +6,9 @@ struct Readme;
 #[doc = include_str!("../../../docs/guide/clients.md")]
 struct Clients;
 
+#[doc = include_str!("../../../docs/guide/events.md")]
+struct Events;
+
 #[doc = include_str!("../../../docs/guide/getting_started.md")]
 struct GettingStarted;
 

@@ -8,6 +8,7 @@
 
 mod counter;
 mod directories;
+mod events;
 mod files;
 mod incarnations;
 mod log;

@@ -35,6 +35,7 @@ mod default_faults;
 mod digests;
 mod dns;
 mod ending;
+mod events;
 mod failures;
 mod feed;
 mod fencing_tokens;

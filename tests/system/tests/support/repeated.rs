@@ -64,7 +64,9 @@ pub(crate) fn commit(addresses: &[String], options: &TcpOptions, group: GroupId,
     let propose = |address: &String| {
         let mut connection = RawClient::connect(address, options, timeout()).ok()?;
         connection.send(0, &proposal(group, command)).ok()?;
-        let (_, Verdict::Served(response)) = connection.receive().ok()? else { return None };
+        let (_, Verdict::Served(response)) = connection.receive().ok()? else {
+            return None;
+        };
         response.starts_with("Applied([Some").then_some(response)
     };
     eventually("the command is committed", || addresses.iter().find_map(propose))

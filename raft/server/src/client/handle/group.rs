@@ -300,8 +300,8 @@ impl<S: State> Group<S> {
     ///
     /// Unless the consistency level is [`Local`](Consistency::Local), the answer is never older than one that
     /// this handle returned earlier, even if it comes from another server. Rapid changes are coalesced. If
-    /// you must see every change, [`subscribe`](crate::LocalGroup::subscribe) on a server, or keep a history in the
-    /// state, as the `watch` example does.
+    /// you must see every change, [`subscribe`](crate::LocalGroup::subscribe) on a server, or record events
+    /// (`docs/guide/events.md`).
     ///
     /// Answers are compared as this client decodes them, so a field that only the server's version has is no change.
     /// Any other difference in their content is one. If only the order of elements differs, `==` decides: the order
