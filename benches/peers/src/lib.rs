@@ -53,6 +53,11 @@ pub const COMPARISONS: &[Entry] = &[
         compare: end_to_end::compare,
     },
     Entry {
+        name: "events",
+        about: "a consumer of the events of a three-server key-value store, compared with etcd's watch",
+        compare: end_to_end::events::compare,
+    },
+    Entry {
         name: "sqlite",
         about: "three servers of the sqlite example with disks and a client, compared with hiqlite",
         compare: end_to_end::sqlite::compare,

@@ -11,7 +11,7 @@ use std::{
 use clap::{Parser, Subcommand};
 use peers::{
     COMPARISONS, Entry, Failure, Omitted, Options,
-    end_to_end::{FullLoad, HiqliteProcess, MillionKeys, ServerProcess},
+    end_to_end::{FullLoad, HiqliteProcess, MillionKeys, ServerProcess, events::EventBacklog},
     in_process::IdleNodes,
     log_replication::Workload,
     machine,
@@ -55,6 +55,8 @@ enum Part {
     FullLoad(FullLoad),
     /// Writes a million keys to a Quorate cluster and an etcd cluster, then kills and restarts their servers.
     MillionKeys(MillionKeys),
+    /// Builds up a backlog of events on three Quorate servers, then reads it, loads the state, and frees it.
+    EventBacklog(EventBacklog),
     /// Runs one library's workload for instruction counting.
     #[command(hide = true)]
     Work(Workload),
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         None => run(&arguments),
         Some(Part::FullLoad(load)) => load.run(),
         Some(Part::MillionKeys(keys)) => keys.run(),
+        Some(Part::EventBacklog(backlog)) => backlog.run(),
         Some(Part::Work(workload)) => workload.run(),
         Some(Part::IdleNodes(idle)) => idle.run(),
         Some(Part::Server(server)) => server.run(),

@@ -1,8 +1,9 @@
 //! The subset of etcd's gRPC API that the benchmarks use. To avoid a `.proto` compiler, the messages are
 //! written by hand, with only the fields in use and etcd's field numbers.
 
+use futures_util::{StreamExt as _, stream};
 use tonic::{
-    Request, Status,
+    Request, Status, Streaming,
     client::Grpc,
     codegen::http::uri::PathAndQuery,
     transport::{Channel, Endpoint},
@@ -41,6 +42,54 @@ struct RangeResponse {
 struct KeyValue {
     #[prost(bytes = "vec", tag = "5")]
     value: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WatchRequest {
+    #[prost(message, optional, tag = "1")]
+    create: Option<WatchCreateRequest>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WatchCreateRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    range_end: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    start_revision: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WatchResponse {
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Event {
+    #[prost(message, optional, tag = "2")]
+    pair: Option<KeyValue>,
+}
+
+/// The responses to a watch.
+pub(super) struct Watch(Streaming<WatchResponse>);
+
+impl Watch {
+    /// Waits for the next puts, and returns their values.
+    pub(super) async fn next(&mut self) -> Result<Vec<Vec<u8>>, Status> {
+        loop {
+            let response = self.0.message().await?.ok_or_else(|| Status::aborted("the watch has ended"))?;
+            // The first response only confirms the watch.
+            if !response.events.is_empty() {
+                return Ok(response
+                    .events
+                    .into_iter()
+                    .map(|event| event.pair.unwrap_or_default().value)
+                    .collect());
+            }
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -88,6 +137,17 @@ impl Client {
         let request = RangeRequest { key: key.into_bytes() };
         let response: RangeResponse = self.call("/etcdserverpb.KV/Range", request).await?;
         Ok(response.pairs.into_iter().next().map(|pair| pair.value))
+    }
+
+    /// Watches all keys, from a revision on.
+    pub(super) async fn watch_all(&mut self, start_revision: u64) -> Result<Watch, Status> {
+        let create = WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision };
+        // The watch lasts only as long as the stream of requests.
+        let requests = stream::iter([WatchRequest { create: Some(create) }]).chain(stream::pending());
+        self.0.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let response = self.0.streaming(Request::new(requests), path, ProstCodec::default()).await?;
+        Ok(Watch(response.into_inner()))
     }
 
     /// Asks the server for its leader and its term.

@@ -11,6 +11,9 @@ pub(super) enum LoadError {
     /// Our client has given up.
     #[error(transparent)]
     Call(#[from] quorate::client::CallError),
+    /// Our consumer has given up.
+    #[error(transparent)]
+    Event(#[from] quorate_events::EventError),
     /// There is no connection to etcd.
     #[error("etcd cannot be reached: {0}")]
     Channel(#[from] tonic::transport::Error),

@@ -16,7 +16,7 @@ use super::{
     etcd::{self, Etcd},
     failure::{EndToEndError, LoadError},
     load::{Data, Extent, Load, Operation},
-    quorate::Quorate,
+    quorate::{Quorate, StoreKind},
 };
 use crate::{Failure, machine};
 
@@ -65,7 +65,7 @@ impl MillionKeys {
             writeln!(io::stdout(), "quorate")?;
             self.measure(Cluster::start(&parent, |directory| {
                 let mut servers = Quorate::new(directory, Duration::ZERO)?;
-                servers.is_unverified = self.unverified;
+                servers.kind = if self.unverified { StoreKind::Unverified } else { StoreKind::Example };
                 Ok(servers)
             })?)?;
         }
@@ -92,7 +92,7 @@ impl MillionKeys {
 }
 
 /// Returns the highest peak resident memory among the running servers, in MiB.
-fn peak_mebibytes(cluster: &Cluster) -> Result<u64, Failure> {
+pub(super) fn peak_mebibytes(cluster: &Cluster) -> Result<u64, Failure> {
     let mut kibibytes = 0;
     for process in &cluster.processes {
         let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;

@@ -22,6 +22,7 @@ mod cluster;
 mod cpu_hogs;
 mod etcd;
 mod etcd_api;
+pub mod events;
 mod failover;
 mod failure;
 mod full_load;

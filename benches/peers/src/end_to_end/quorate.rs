@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate::{
     Replicated, Server,
     admin::Admin,
@@ -21,6 +21,7 @@ use tokio::runtime::Runtime;
 use super::{
     client::Client,
     cluster::{Leader, SERVERS, Store},
+    events::EventStore,
     failure::LoadError,
     network::{Endpoint, endpoints},
 };
@@ -32,8 +33,15 @@ pub(super) struct Quorate {
     directory: PathBuf,
     endpoints: Vec<Endpoint>,
     secret: Secret,
-    /// Whether snapshot verification is disabled.
-    pub(super) is_unverified: bool,
+    pub(super) kind: StoreKind,
+}
+
+/// The state machine of the main group.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum StoreKind {
+    Example,
+    Unverified,
+    Events,
 }
 
 /// A server child process, equivalent to `kv_server` with a secret.
@@ -49,8 +57,8 @@ pub struct ServerProcess {
     advertise: String,
     #[arg(long, value_delimiter = ',')]
     cluster: Vec<String>,
-    #[arg(long)]
-    unverified: bool,
+    #[arg(long, ignore_case = true)]
+    kind: StoreKind,
 }
 
 /// The key-value store with batched commands. Gives an upper bound on what the library's own batching can
@@ -102,7 +110,11 @@ impl ServerProcess {
     /// # Errors
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
-        if self.unverified { self.run_with::<Unverified>() } else { self.run_with::<kv_store::Store>() }
+        match self.kind {
+            StoreKind::Example => self.run_with::<kv_store::Store>(),
+            StoreKind::Unverified => self.run_with::<Unverified>(),
+            StoreKind::Events => self.run_with::<EventStore>(),
+        }
     }
 
     fn run_with<R: Replicated + Default>(&self) -> Result<(), Failure> {
@@ -126,7 +138,7 @@ impl Quorate {
             directory: directory.to_owned(),
             endpoints,
             secret,
-            is_unverified: false,
+            kind: StoreKind::Example,
         })
     }
 
@@ -150,6 +162,10 @@ impl Quorate {
         Ok(quorate::Client::<R>::builder(addresses).secret(secret).build())
     }
 
+    pub(super) fn admin(&self) -> Admin {
+        Admin::builder(self.addresses()).secret(self.secret.clone()).build()
+    }
+
     fn addresses(&self) -> Vec<&str> {
         self.endpoints.iter().map(|endpoint| endpoint.advertise.as_str()).collect()
     }
@@ -163,14 +179,12 @@ impl Store for Quorate {
     fn command_line(&self, server: usize) -> Vec<OsString> {
         let mut line = self.command_line_of(&self.program, server);
         line.push(format!("--advertise={}", self.endpoints[server].advertise).into());
-        if self.is_unverified {
-            line.push("--unverified".into());
-        }
+        line.push(format!("--kind={:?}", self.kind).into());
         line
     }
 
     fn leader(&self, _runtime: &Runtime) -> Option<Leader> {
-        let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).build().status().ok()?;
+        let servers = self.admin().status().ok()?;
         let reports = &servers.servers;
         let leader = reports.get(&servers.leader?)?;
         let server =
