@@ -185,7 +185,10 @@ impl<G: GroupApi<S>, S: State<Answer: PartialEq>, E: Serialize + DeserializeOwne
                 // The servers may have a lower message size limit than the default.
                 Err(CallError::ReadFailed(_)) if self.max_bytes > READ_BYTES_MIN => self.max_bytes /= 4,
                 no_answer => {
-                    self.max_bytes = READ_BYTES_MAX;
+                    // A failure may have had another cause, so try the full size once the consumer is idle or gives up.
+                    if self.watch.is_none() {
+                        self.max_bytes = READ_BYTES_MAX;
+                    }
                     no_answer?;
                     return Ok(Vec::new());
                 }
@@ -226,8 +229,9 @@ impl<G: GroupApi<S>, S: State<Answer: PartialEq>, E: Serialize + DeserializeOwne
         mut timeout: Duration,
         through: Option<u64>,
     ) -> Result<Option<S::Answer>, CallError> {
-        let until_due = (self.progress.sent_at + ACKNOWLEDGE_INTERVAL).saturating_sub(self.group.now());
-        if until_due < timeout && self.progress.needs_acknowledgement() {
+        while let Some(until_due) = self.progress.time_until_due(self.group.now())
+            && until_due < timeout
+        {
             self.begin_watch(through);
             if let Some(answer) = finish(&mut self.watch, &self.group, wait, until_due).await? {
                 return Ok(Some(answer));
@@ -328,6 +332,17 @@ impl<G: GroupApi<S>, S: State<Answer: PartialEq>, E: Serialize + DeserializeOwne
 }
 
 impl<R> Progress<R> {
+    /// Returns when to send the next acknowledgement, or to check on the last one. Returns `None` once all is settled.
+    fn time_until_due(&mut self, now: Duration) -> Option<Duration> {
+        if self.needs_acknowledgement() {
+            Some((self.sent_at + ACKNOWLEDGE_INTERVAL).saturating_sub(now))
+        } else if self.in_flight.is_some() {
+            Some(ACKNOWLEDGE_INTERVAL)
+        } else {
+            None
+        }
+    }
+
     fn needs_acknowledgement(&mut self) -> bool {
         if let Some(call) = &mut self.in_flight
             && let Poll::Ready(result) = poll_once(Pin::new(call))

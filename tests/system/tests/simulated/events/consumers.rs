@@ -42,7 +42,9 @@ fn backlog_larger_than_a_message_arrives_in_pages() {
 
 #[test]
 fn event_larger_than_a_message_arrives_whole() {
-    for (max_message_bytes, memo_bytes) in [(16 << 20, 17 << 20), (128 << 10, 300_000)] {
+    for (max_message_bytes, memo_bytes, timeout) in
+        [(16 << 20, 17 << 20, TIMEOUT), (128 << 10, 300_000, TIMEOUT), (128 << 10, 300_000, Duration::ZERO)]
+    {
         simulate(|| {
             let addresses = addresses::<1>();
             let builder = server(&addresses[0]).configure(|config| {
@@ -57,10 +59,11 @@ fn event_larger_than_a_message_arrives_whole() {
 
             let mut consumer = EVENTS.consumer(&client(&addresses), MODEL, Position::START);
             let mut received = Vec::new();
-            while received.len() < sizes.len() {
-                let events = consumer.poll(TIMEOUT).unwrap();
+            wait_until("all events arrive", || {
+                let events = consumer.poll(timeout).unwrap();
                 received.extend(events.into_iter().map(|(_, event)| New::from(event).memo.len()));
-            }
+                received.len() >= sizes.len()
+            });
             assert_eq!(received, sizes);
         });
     }
@@ -320,12 +323,13 @@ fn failed_acknowledgement_is_sent_again() {
         set_capacity(Some(0));
         let filler = Command::Events(EventCommand::remove("x".repeat(3_000)));
         wait_until("the disks are full", || client.call(&filler).is_err());
-        for _ in 0..5 {
-            let _may_fail = consumer.poll(SECOND);
-        }
+        // One long poll must notice the failure, because a full log has no event that would end it.
+        let polling = spawn(move || consumer.poll(60 * SECOND));
+        sleep(10 * SECOND);
         assert_eq!(servers[0].run(kept), 3);
         set_capacity(None);
-        wait_until("the events are freed", || consumer.poll(SECOND).is_ok() && servers[0].run(kept) == 0);
+        wait_until("the events are freed", || servers[0].run(kept) == 0);
+        assert_eq!(polling(), Ok(Vec::new()));
     });
 }
 
