@@ -113,7 +113,7 @@ impl Replicated for Ledger {
             Command::Events(command) => self.events.apply(command),
             _ if self.events.is_full() => return Err(Rejection::Backlog),
             Command::Deposit { account, amount } => {
-                self.record(Event::Deposited { account, amount: amount.into() })
+                self.record(Event::Deposited { account, amount: amount.into() });
             }
             Command::Transfer { from, to, amount } => {
                 let amount = self.require_funds(from, amount)?;

@@ -27,7 +27,8 @@ fn new_cluster_needs_no_other_epoch() {
 fn adopt_returns_on_every_server_and_lets_the_group_quiesce() {
     simulate(|| {
         let servers = start_cluster(&addresses::<3>(), &Bank::<New>::new(None));
-        let adoptions = servers.clone().map(|server| {
+        let adoptions = servers.each_ref().map(|server| {
+            let server = server.clone();
             spawn(move || {
                 let group = server.group("orders").start(Bank::<New>::new(None)).unwrap();
                 EVENTS.adopt(&group).map(|()| group)
@@ -117,7 +118,8 @@ fn forgotten_epoch_is_reported_and_loses_no_event() {
         bank.epochs = Epochs::None;
         let (server, _) = start_single(&bank);
         pay(&server, 0..5);
-        let error = catch_up(EVENTS, &server, &mut Model::EMPTY.clone()).unwrap_err();
+        let mut model = Model::EMPTY;
+        let error = catch_up(EVENTS, &server, &mut model).unwrap_err();
         assert_contains(&error, "call `EventLog::begin_epoch` from the state machine's `begin_epoch`");
         assert_eq!(EVENTS.adopt(&server), Err(error.clone()));
         let receiver = Receiver::default();
@@ -126,7 +128,6 @@ fn forgotten_epoch_is_reported_and_loses_no_event() {
 
         server.call(Command::ForwardEpochs).unwrap();
         EVENTS.adopt(&server).unwrap();
-        let mut model = Model::EMPTY;
         catch_up(EVENTS, &server, &mut model).unwrap();
         assert_eq!(model, exact(&server));
     });

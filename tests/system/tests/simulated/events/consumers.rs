@@ -362,7 +362,7 @@ impl Replicated for Tagged {
         match command {
             Message::Command(command) => self.0.apply(command),
             Message::Push | Message::Query(_) | Message::Page(_) => {
-                self.0.push(TaggedEvent::Happened { times: 1 })
+                self.0.push(TaggedEvent::Happened { times: 1 });
             }
         }
     }
