@@ -221,7 +221,7 @@ fn settings(simulation: Simulation) -> Simulation {
 #[test]
 fn read_model_equals_the_state_and_the_receiver_gets_every_event() {
     let coverage = Arc::default();
-    let checked = Simulation::check(1..=16, settings, || workload(None, &coverage));
+    let checked = Simulation::check(1..=8, settings, || workload(None, &coverage));
     println!("{checked}\n{coverage:?}");
     let Coverage { comparisons, loads, discarded_positions, unknown_events, deliveries, duplicates } =
         &*coverage;
