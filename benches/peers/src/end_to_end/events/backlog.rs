@@ -24,6 +24,8 @@ use crate::{Failure, machine};
 /// A consumer that never reads.
 pub(super) const KEEPER: &str = "keeper";
 
+type Phase<'a> = &'a dyn Fn() -> Result<(), Failure>;
+
 /// Writes keys while no consumer reads, then reads their events, loads the state, and frees the backlog.
 #[derive(Args)]
 pub struct EventBacklog {
@@ -49,7 +51,7 @@ impl EventBacklog {
         let group = group_of(&connect(&cluster)?)?;
         let writer = group_of(&connect(&cluster)?)?;
         let events = u64::from(self.events);
-        let phases: [(&str, &dyn Fn() -> Result<(), Failure>); 4] = [
+        let phases: [(&str, Phase<'_>); 4] = [
             ("snapshot", &|| Ok(admin.compact().map(drop)?)),
             ("catch up", &|| catch_up(&group, events)),
             ("load", &|| load(&group, events)),
@@ -64,10 +66,7 @@ impl EventBacklog {
 }
 
 /// Runs `phase` while another thread sends one put at a time. Returns its duration, and that of the slowest put.
-fn beside_a_writer(
-    writer: &Group<EventStore>,
-    phase: &dyn Fn() -> Result<(), Failure>,
-) -> Result<(Duration, Duration), Failure> {
+fn beside_a_writer(writer: &Group<EventStore>, phase: Phase<'_>) -> Result<(Duration, Duration), Failure> {
     let is_over = AtomicBool::new(false);
     let write = || -> Result<Duration, LoadError> {
         let mut slowest = Duration::ZERO;
