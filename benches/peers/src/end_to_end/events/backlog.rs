@@ -45,7 +45,8 @@ impl EventBacklog {
         let mut cluster = start_quorate(&machine::directory()?, |servers| admin = Some(servers.admin()))?;
         let admin = admin.ok_or("the servers have not started")?.with_timeout(10 * TIMEOUT);
         let cost = cluster.measure(&puts(Data { keys: self.events, value_bytes: 32 }, self.events))?;
-        let (rate, gap) = (cost.measured.rate(), cost.measured.longest_gap.as_millis());
+        let rate = cost.measured.rate();
+        let gap = cost.measured.longest_gap.as_millis();
         writeln!(out, "write: {rate:.0} puts/s, {} elections, longest stall {gap} ms", cost.elections)?;
 
         let group = group_of(&connect(&cluster)?)?;
