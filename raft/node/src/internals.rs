@@ -5,7 +5,7 @@
 //! | part | why it must live in the loop |
 //! |---|---|
 //! | The methods of [`Extension`](crate::Extension), [`LogClock`] and [`Checks`] | A leader stamps and checks each command as it enters the log, also when a follower has forwarded it. Only the loop sees that moment |
-//! | [`Failure`] | A replica whose state machine has halted keeps voting and replicating, so the applier must skip entries for it |
+//! | [`Failure`](crate::Failure) | A replica whose state machine has halted keeps voting and replicating, so the applier must skip entries for it |
 //! | [`HostExt`] and the server heartbeats | A quiesced node gets no ticks, and only its loop can tell whether it has work left |
 //! | [`HandleExt`] | Pauses, urgent queries and stops must be ordered with the node's other requests. The rest reads what the loop and the applier publish |
 //! | [`Overrides`] | They are limits of the loop itself, or turn off the checks that a `Server` makes in its own way |
@@ -15,11 +15,9 @@ pub use crate::{
     applier::{activity::Call, checkpoint::checkpoint_index},
     handle::ext::HandleExt,
     log_time::{LogClock, Timestamp},
-    metrics::{durations::Durations, node::Totals},
     node::{host::HostExt, stop_without_waiting, validate::check_settings},
     options::Overrides,
     request::{batch::Outcomes, ticket::Completion},
     state_machine::extension::{Checks, EncodingBudget, Report, Setup},
-    status::failure::{Failure, FailureCause, Method},
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, QuiesceNotice, ServerHeartbeat},
 };

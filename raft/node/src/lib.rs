@@ -88,6 +88,7 @@ pub use self::{
     error::{BoxError, Component, RestoreError, StartError, StateError, StopReason, UnknownCommand},
     export::{Export, ImportError},
     handle::{Handle, leadership_changes::LeadershipChanges, status_changes::StatusChanges},
+    metrics::{durations::Durations, node::Totals},
     node::{Node, builder::NodeBuilder, host::Host},
     options::{GroupConfig, Options, OptionsError},
     request::{
@@ -98,5 +99,8 @@ pub use self::{
         ticket::{StillPending, Ticket},
     },
     state_machine::{StateMachine, SyncFn, extension::Extension},
-    status::{Counters, MemberStatus, NodeStatus, ReplicaRole},
+    status::{
+        Counters, MemberStatus, NodeStatus, ReplicaRole,
+        failure::{Failure, FailureCause, Method},
+    },
 };

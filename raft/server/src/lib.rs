@@ -118,10 +118,7 @@ pub use {quorate_consensus as consensus, quorate_log as log, quorate_tcp as tcp}
 /// The `quorate-node` and `quorate-typed` crates, which run a server's replicas.
 pub mod node {
     #[doc(inline)]
-    pub use quorate_node::{
-        internals::{Durations, Failure, FailureCause, Method, Totals},
-        *,
-    };
+    pub use quorate_node::*;
     #[doc(inline)]
     pub use quorate_typed::{self as typed, Replicated};
 }

@@ -38,7 +38,7 @@ pub(crate) struct BatchMetrics {
     entries: Histogram,
 }
 
-/// A server's cumulative totals since startup, across all its groups. To compute rates, compare two samples.
+/// A `Server`'s cumulative totals since startup, across all its groups. To compute rates, compare two samples.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
