@@ -1,71 +1,105 @@
 //! A template for benchmarking your own state machine: `apply` alone, and commands replicated by three servers.
 //!
-//! Copy this file into your crate, and replace `Prices` and `command`. See `docs/guide/benchmarking.md`.
+//! Copy this file into your crate, and replace `Bank`, `preload`, `command` and `check`. See `docs/guide/benchmarking.md`.
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 
 use std::{collections::BTreeMap, error::Error, hint::black_box, time::Duration};
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use quorate::{CallError, Client, Replicated, TestCluster, log::DiskOptions};
+use quorate::{Client, Replicated, TestCluster, log::DiskOptions};
 use serde::{Deserialize, Serialize};
 
-/// Commands cycle through this many articles, so that the state stops growing.
-const ARTICLES: u64 = 10_000;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Commands cycle through this many accounts, so that the state does not grow.
+const ACCOUNTS: u64 = 10_000;
+/// The load that you expect. `apply/alone` advances the state's time by a millisecond after this many commands.
+const COMMANDS_PER_MILLISECOND: u64 = 10;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Prices(BTreeMap<u64, u64>);
+struct Bank(BTreeMap<u64, u64>);
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    Set { article: u64, price: u64 },
+    Deposit { to: u64, amount: u64 },
+    Transfer { from: u64, to: u64, amount: u64 },
 }
 
-impl Replicated for Prices {
+type Reply = Result<(), String>;
+
+impl Replicated for Bank {
     type Command = Command;
-    type Reply = Option<u64>;
-    type Query = u64;
-    type Answer = Option<u64>;
+    type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
-    fn apply(&mut self, command: Command) -> Option<u64> {
-        match command {
-            Command::Set { article, price } => self.0.insert(article, price),
+    fn apply(&mut self, command: Command) -> Reply {
+        if let Command::Transfer { from, amount, .. } = command {
+            let balance = self.0.get_mut(&from).ok_or("no such account")?;
+            *balance = balance.checked_sub(amount).ok_or("insufficient funds")?;
         }
+        let (Command::Deposit { to, amount } | Command::Transfer { to, amount, .. }) = command;
+        *self.0.entry(to).or_default() += amount;
+        Ok(())
     }
 
-    fn query(&self, article: u64) -> Option<u64> {
-        self.0.get(&article).copied()
-    }
+    fn query(&self, (): ()) {}
 }
 
-/// Returns the command with this sequence number.
+/// Returns the commands that build the state to measure on. They are applied in order, and are not timed.
+fn preload() -> impl Iterator<Item = Command> {
+    (0..ACCOUNTS).map(|to| Command::Deposit { to, amount: 100 })
+}
+
+/// Returns the timed command with this sequence number, which counts from 0.
 fn command(number: u64) -> Command {
-    Command::Set { article: number % ARTICLES, price: number }
+    Command::Transfer { from: number % ACCOUNTS, to: (number + 1) % ACCOUNTS, amount: 1 }
+}
+
+/// Stops the benchmark if the state machine has refused a command, because a refusal skips most of the work.
+fn check(reply: Reply) {
+    reply.expect("the state machine refused a command");
 }
 
 fn measure_apply(criterion: &mut Criterion) {
-    let mut state = Prices::default();
+    // A server makes these calls too.
+    let mut state = Bank::default();
+    state.begin_epoch(1);
+    for version in (1..=Bank::VERSION).skip(1) {
+        state.begin_version(version);
+    }
+    for command in preload() {
+        check(state.apply(command));
+    }
+
     let mut number = 0;
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(1));
     group.bench_function("alone", |bencher| {
         bencher.iter(|| {
+            check(black_box(state.apply(black_box(command(number)))));
             number += 1;
-            state.apply(black_box(command(number)))
+            if number % COMMANDS_PER_MILLISECOND == 0 {
+                black_box(state.time_until_deadline());
+                state.advance_time(Duration::from_millis(1));
+            }
         });
     });
     group.finish();
 }
 
-fn measure_replicated(criterion: &mut Criterion, client: &Client<Prices>) {
+fn measure_replicated(criterion: &mut Criterion, client: &Client<Bank>) {
+    let mut commands = preload().peekable();
+    while commands.peek().is_some() {
+        pipeline(client, commands.by_ref().take(256));
+    }
+
     let mut first = 0;
     let mut group = criterion.benchmark_group("replicated");
     for count in [1, 16, 256] {
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
             bencher.iter(|| {
-                pipeline(client, first, count).expect("a healthy cluster applies commands");
+                pipeline(client, (first..first + count).map(command));
                 first += count;
             });
         });
@@ -73,16 +107,12 @@ fn measure_replicated(criterion: &mut Criterion, client: &Client<Prices>) {
     group.finish();
 }
 
-/// Sends `count` commands without waiting, and then waits for all replies.
-fn pipeline(client: &Client<Prices>, first: u64, count: u64) -> Result<(), CallError> {
-    let mut in_flight = Vec::new();
-    for number in first..first + count {
-        in_flight.push(client.call_async(command(number)));
-    }
+/// Sends the commands without waiting, and then checks all replies.
+fn pipeline(client: &Client<Bank>, commands: impl Iterator<Item = Command>) {
+    let in_flight: Vec<_> = commands.map(|command| client.call_async(command)).collect();
     for mut call in in_flight {
-        call.wait(TIMEOUT)?;
+        check(call.wait(Duration::from_secs(10)).expect("a healthy cluster applies commands"));
     }
-    Ok(())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -90,7 +120,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     measure_apply(&mut criterion);
 
     // A test cluster has small log segments, whose rollovers would distort the result.
-    let cluster = TestCluster::start_with(3, Prices::default(), |builder| {
+    let cluster = TestCluster::start_with(3, Bank::default(), |builder| {
         builder.configure(|config| config.disk.segment_bytes = DiskOptions::default().segment_bytes)
     })?;
     measure_replicated(&mut criterion, &cluster.client());
