@@ -88,13 +88,13 @@ fn execute(request: Request, handle: &Handle<Numbers>, network: &Network) -> Res
     match request {
         Request::Next { client, sequence } => {
             let ticket = handle.propose(encode(&Command::Next { client, sequence })?);
-            Ok(ticket.wait(TIMEOUT)?.into_result()?.ok_or("stale request")?)
+            Ok(ticket.wait_result(TIMEOUT)?.ok_or("stale request")?)
         }
-        Request::Last => Ok(handle.query(()).wait(TIMEOUT)?.into_result()?),
+        Request::Last => Ok(handle.query(()).wait_result(TIMEOUT)?),
         Request::Leader => Ok(handle.leader().ok_or("no known leader")?.0),
-        Request::Snapshot => Ok(handle.snapshot().wait(TIMEOUT)?.into_result()?.0),
+        Request::Snapshot => Ok(handle.snapshot().wait_result(TIMEOUT)?.0),
         Request::Join(member) => {
-            handle.propose(encode(&Command::Register(member.clone()))?).wait(TIMEOUT)?.into_result()?;
+            handle.propose(encode(&Command::Register(member.clone()))?).wait_result(TIMEOUT)?;
             handle.add_voter(member.id, TIMEOUT).into_result()?;
             Ok(member.id.0)
         }

@@ -46,7 +46,7 @@
 //! let propose = |command| encode(&command).map(|command| node.handle().propose(command));
 //! let _add = propose(Command::Add("paint the fence".into()))?;
 //! let take = propose(Command::Take)?;
-//! let reply = take.wait(Duration::from_secs(10))?.into_result()?;
+//! let reply = take.wait_result(Duration::from_secs(10))?;
 //! assert_eq!(reply.as_deref(), Some("paint the fence"));
 //! # Ok(())
 //! # }

@@ -46,7 +46,7 @@ quorate_consensus::debug_with_message!(Rejection);
 quorate_consensus::debug_with_message! {
     RejectionReason: NoLeader, NotLeader, TooLarge, UnknownCommand, Busy, StorageFull, TransferringLeadership,
     Overwritten, RejectedByLeader, ReadTimeout, Stopped, VersionPending, StateMachineFailed, NotLeaderInTerm,
-    ConfChange, Membership, Transfer, NotTransferred, SnapshotFailed
+    ConfChange, Membership, Transfer, NotTransferred, SnapshotFailed, QueryPanicked
 }
 
 /// The reason why a request was rejected.
@@ -152,14 +152,18 @@ pub enum RejectionReason {
     #[error("cannot create a snapshot; check the node's status and logs for the cause")]
     #[serde(skip)]
     SnapshotFailed,
+    /// `Replicated::query` panicked. The node keeps running.
+    #[error("the state machine panicked while answering the query; see the panic message")]
+    #[serde(skip)]
+    QueryPanicked,
 }
 
 /// The reason why a command's outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownReason {
-    /// The command was in the log when its leader stepped down or stopped making progress, and its outcome
-    /// was not decided in time ([`Options::request_timeout`](crate::Options::request_timeout)).
+    /// The outcome was not decided in time. Either the caller's timeout expired, or the command's leader stepped down
+    /// or stopped making progress for [`Options::request_timeout`](crate::Options::request_timeout).
     #[error("timed out waiting for the outcome; the command may or may not take effect")]
     Undecided,
     /// This node received a snapshot from the leader that covers the command's index, so it does not know
@@ -207,7 +211,7 @@ impl<T> Outcome<T> {
         self.into_result().ok()
     }
 
-    /// Converts the outcome into a `Result`, for use with `?`: `ticket.wait(timeout)?.into_result()?`.
+    /// Converts the outcome into a `Result`, for use with `?`: `ticket.await.into_result()?`.
     ///
     /// # Errors
     /// [`RequestError`] says whether the request may have taken effect.
@@ -293,8 +297,8 @@ impl RejectionReason {
             | Self::StorageFull
             | Self::TooLarge { .. }
             | Self::UnknownCommand
+            | Self::QueryPanicked
             | Self::Stopped
-
             | Self::StateMachineFailed { .. }
 
             // Commands and queries are never rejected for these reasons.

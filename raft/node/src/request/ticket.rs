@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::outcome::{Outcome, RejectionReason, UnknownReason};
+use super::outcome::{Outcome, RejectionReason, RequestError, UnknownReason};
 use crate::{
     env::thread_role::ThreadRole,
     util::oneshot::{self, WakeUp},
@@ -60,7 +60,16 @@ impl<T> Ticket<T> {
         ticket
     }
 
-    /// Waits up to `timeout` for the outcome.
+    /// Waits up to `timeout` for the reply or the answer.
+    ///
+    /// # Errors
+    /// [`RequestError`] says whether the request may have taken effect. Where [`wait`](Self::wait) would fail, as on
+    /// timeout, the error is [`Unknown`](RequestError::Unknown), because the command may still be applied.
+    pub fn wait_result(self, timeout: Duration) -> Result<T, RequestError> {
+        self.wait(timeout).unwrap_or(Outcome::Unknown(UnknownReason::Undecided)).into_result()
+    }
+
+    /// Waits up to `timeout` for the outcome. Unlike [`wait_result`](Self::wait_result), this lets you wait again.
     ///
     /// # Errors
     /// Returns [`StillPending`] on timeout. The command may still be applied later. The error is returned

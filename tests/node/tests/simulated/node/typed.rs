@@ -1,6 +1,6 @@
 //! Tests nodes that replicate an application-defined type, including mixed versions.
 
-use quorate_node::Consistency;
+use quorate_node::{Consistency, RequestError};
 use quorate_simulated_os::os::channel::unbounded;
 use quorate_typed::{EncodingError, QueryTyped as _, Replicated, Typed, decode_command, encode};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,48 @@ fn typed_commands_and_reads_work_on_every_node() {
                 assert_eq!(read(node, consistency).counts["a"], count);
             }
         }
+    });
+}
+
+/// Answers a query with the element at that index, which may be `None`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Slots([Option<u8>; 1]);
+
+impl Replicated for Slots {
+    type Command = u8;
+    type Reply = ();
+    type Query = usize;
+    type Answer = Option<u8>;
+
+    fn apply(&mut self, value: u8) {
+        self.0[0] = Some(value);
+    }
+
+    fn query(&self, index: usize) -> Option<u8> {
+        self.0[index]
+    }
+}
+
+#[test]
+fn typed_query_that_panics_is_rejected_and_an_empty_answer_is_not() {
+    simulate_with_panics(|| {
+        let node = launch::<Slots>(&Nodes::new(1), N1);
+        let query = |index| node.handle().query_typed(index, Consistency::Linearizable).wait_result(TIMEOUT);
+        let Err(RequestError::Rejected(rejection)) = query(1) else { panic!("the query was not rejected") };
+        assert_eq!(rejection.reason, RejectionReason::QueryPanicked);
+        assert!(!rejection.reason.is_retryable());
+        assert_eq!(query(0), Ok(None));
+    });
+}
+
+#[test]
+fn command_whose_wait_times_out_is_unknown_and_takes_effect() {
+    simulate(|| {
+        let node = launch::<Slots>(&Nodes::new(1), N1);
+        let result = node.handle().propose(encode(&7_u8).unwrap()).wait_result(Duration::ZERO);
+        assert_eq!(result, Err(RequestError::Unknown(UnknownReason::Undecided)));
+        sleep(SECOND);
+        assert_eq!(node.handle().query_typed(0, Consistency::Linearizable).wait_result(TIMEOUT), Ok(Some(7)));
     });
 }
 
@@ -296,7 +338,7 @@ fn time_and_epoch_are_replicated_and_survive_snapshot() {
         for (time, is_held) in [(9500, true), (700, false)] {
             sleep(time * MILLISECOND);
             let answer = outcome(three.handle().query_typed((), Consistency::Linearizable));
-            assert_eq!(answer, Outcome::Applied(Some(is_held)));
+            assert_eq!(answer, Outcome::Applied(is_held));
         }
         let state = read(&three, Consistency::Linearizable);
         assert_eq!(state, read(&two, Consistency::Linearizable));
@@ -340,7 +382,7 @@ fn versioned_state_machine_is_rejected() {
     });
 }
 
-/// Follows sections 3 and 4 of `docs/guide/nodes.md`: start the nodes and propose, without waiting or retrying.
+/// Follows `docs/guide/nodes.md`: start the nodes and propose, without waiting or retrying.
 #[test]
 fn first_proposal_with_default_options_waits_for_the_first_election() {
     simulate_seeds(10, || {
@@ -356,7 +398,7 @@ fn first_proposal_with_default_options_waits_for_the_first_election() {
             node
         });
         let ticket = nodes[0].handle().propose(encode(&add("a")).unwrap());
-        assert_eq!(ticket.wait(TIMEOUT).unwrap().into_result(), Ok(1));
+        assert_eq!(ticket.wait_result(TIMEOUT), Ok(1));
     });
 }
 
@@ -369,6 +411,6 @@ fn deadline_expires_at_the_first_tick_after_it() {
         elect(&one);
         call(&one, &()).into_result().unwrap();
         sleep(LONG_TICK);
-        assert_eq!(outcome(two.handle().query_typed((), Consistency::Local)), Outcome::Applied(Some(false)));
+        assert_eq!(outcome(two.handle().query_typed((), Consistency::Local)), Outcome::Applied(false));
     });
 }
