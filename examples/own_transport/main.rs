@@ -1,7 +1,7 @@
 //! A service that issues consecutive numbers, using a custom transport over Unix domain sockets.
 //!
 //! The service needs `quorate-log`, `quorate-typed`, and `quorate-node` with the `prost` feature. It trusts any process that
-//! can open its sockets. `docs/guide/nodes.md` builds it step by step.
+//! can open its sockets. `docs/guide/nodes.md` explains its transport and its node IDs.
 //!
 //! Run it with `cargo run --example own_transport`.
 

@@ -174,13 +174,20 @@ fn server_example_matches_in_readmes_and_crate_docs() {
     assert_eq!(program("README.md"), program("raft/server/src/lib.rs"));
 }
 
+#[test]
+fn node_guide_starts_with_the_three_nodes_example() {
+    let example = read("examples/three_nodes/node.rs").replace("pub(crate) ", "");
+    let (_header, program) = example.split_once("\n\n").unwrap();
+    assert!(read("docs/guide/nodes.md").contains(program), "copy the example into the guide");
+}
+
 /// Rustdoc does not compile these excerpts, so each must match consecutive lines of an example, ignoring
 /// indentation.
 #[test]
 fn guide_excerpts_match_examples() {
     let unindented =
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
-    let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
+    let files = ["main", "node", "storage", "tcp", "tests"];
     let mut files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs")))).to_vec();
     for file in ["service", "state", "transport"] {
         files.push(unindented(&read(format!("examples/own_transport/{file}.rs"))));
@@ -239,7 +246,7 @@ fn documented_commands_have_flags_that_maelstrom_accepts() {
     commands.retain(|command| !is_valid_for_maelstrom(command));
     expect_none(
         &commands,
-        "Maelstrom accepts only `--nemesis partition`, and lin-kv needs `--concurrency 2n` or `4n`",
+        "Maelstrom 0.2.4 accepts only `--nemesis partition`, and lin-kv needs `--concurrency 2n` or `4n`",
     );
 }
 
