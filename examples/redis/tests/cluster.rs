@@ -77,11 +77,16 @@ impl Cluster {
     fn block(&self, key: &str, requests: &str) -> TcpStream {
         let () = self.connect(0).set("opens", "the session").unwrap();
         // No other entry may be mistaken for the attempt, so wait until the latest version is active.
-        self.exchange(resp(&["INCRBY version 2"]));
+        self.wait_for_latest_version();
         let before = self.last_index();
         let socket = self.send(resp(&[&format!("BLPOP {key} 0")]) + requests);
         eventually(|| (self.last_index() > before).then_some(()));
         socket
+    }
+
+    /// `INCRBY` waits for version 2, and a cluster switches to all the versions that it supports in one entry.
+    fn wait_for_latest_version(&self) {
+        self.exchange(resp(&["INCRBY version 2"]));
     }
 
     fn terminate(&self) {
@@ -446,6 +451,184 @@ fn incrby_adds_signed_amount_without_overflow() {
     assert_eq!(redis.incr::<_, _, i64>("list", 2).unwrap_err().code(), Some("WRONGTYPE"));
 }
 
+/// Checks the reply to each request. The expected replies are those of Redis 8.8.
+#[track_caller]
+fn assert_replies(cluster: &Cluster, cases: &[(&str, &str)]) {
+    for (request, reply) in cases {
+        assert_eq!(cluster.exchange(format!("{request}\r\n")), format!("{reply}\r\n"), "{request}");
+    }
+}
+
+const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range";
+
+/// Words of an inline command that Redis does not accept as integers.
+const INVALID_INTEGERS: [&str; 14] = [
+    "007",
+    "+5",
+    "-0",
+    "00",
+    "-05",
+    "''",
+    "' 5'",
+    "'5 '",
+    "-",
+    "1.0",
+    "1e3",
+    "0x10",
+    "9223372036854775808",
+    "-9223372036854775809",
+];
+
+#[test]
+fn integer_argument_must_be_canonical() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_latest_version();
+    for word in INVALID_INTEGERS {
+        let cases = [
+            (&*format!("INCRBY key {word}"), NOT_AN_INTEGER),
+            (&format!("SET key 1 EX {word}"), NOT_AN_INTEGER),
+            (&format!("SET key 1 PX {word}"), NOT_AN_INTEGER),
+            (&format!("HELLO {word}"), "-ERR Protocol version is not an integer or out of range"),
+        ];
+        assert_replies(&cluster, &cases);
+    }
+    let cases = [
+        ("GET key", "$-1"),
+        ("INCRBY key 0", ":0"),
+        ("INCRBY key -9223372036854775808", ":-9223372036854775808"),
+        ("INCRBY key 9223372036854775807", ":-1"),
+        ("HELLO -1", "-NOPROTO unsupported protocol version"),
+        ("HELLO 258", "-NOPROTO unsupported protocol version"),
+    ];
+    assert_replies(&cluster, &cases);
+}
+
+#[test]
+fn stored_integer_must_be_canonical() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_latest_version();
+    for word in INVALID_INTEGERS {
+        let value = word.trim_matches('\'');
+        let cases = [
+            (&*format!("SET key {word}"), "+OK"),
+            ("INCR key", NOT_AN_INTEGER),
+            ("INCRBY key -1", NOT_AN_INTEGER),
+            ("GET key", &format!("${}\r\n{value}", value.len())),
+        ];
+        assert_replies(&cluster, &cases);
+    }
+}
+
+#[test]
+fn increment_reports_overflow() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_latest_version();
+    let cases = [
+        ("SET key 9223372036854775807", "+OK"),
+        ("INCR key", "-ERR increment or decrement would overflow"),
+        ("SET key -9223372036854775808", "+OK"),
+        ("INCRBY key -1", "-ERR increment or decrement would overflow"),
+        ("INCR key", ":-9223372036854775807"),
+    ];
+    assert_replies(&cluster, &cases);
+}
+
+#[test]
+fn set_validates_its_expiry() {
+    let invalid_time = "-ERR invalid expire time in 'set' command";
+    let cases = [
+        ("SET key 1 EX 0", invalid_time),
+        ("SET key 1 PX -1", invalid_time),
+        ("SET key 1 EX 9223372036854775", invalid_time),
+        ("SET key 1 EX 9223372036854775807", invalid_time),
+        ("SET key 1 PX 9223372036854775807", invalid_time),
+        ("SET key 1 EX", "-ERR syntax error"),
+        ("SET key 1 XY x", "-ERR syntax error"),
+        ("SET key 1 EX x y", "-ERR syntax error"),
+        ("SET key 1 EX 1 PX 1", "-ERR syntax error"),
+        ("SET key 1 EX 6 EX x", NOT_AN_INTEGER),
+        ("GET key", "$-1"),
+        ("SET key 1 EX x ex 6", "+OK"),
+        ("SET key 1 EX 9000000000000000", "+OK"),
+        ("SET key 1 PX 9000000000000000000", "+OK"),
+    ];
+    assert_replies(&Cluster::start(1), &cases);
+}
+
+#[test]
+fn blpop_validates_its_timeout() {
+    let cluster = Cluster::start(1);
+    let popped = "*2\r\n$4\r\njobs\r\n$1\r\n7";
+    let groups: [(&[&str], &str); 4] = [
+        (&["007", "+5", "-0", "-0.0001", ".5", "5.", "1e3", "9e15"], popped),
+        (&["''", "' 5'", "'5 '", "x", "nan"], "-ERR timeout is not a float or out of range"),
+        (&["-1", "-0.002", "-inf"], "-ERR timeout is negative"),
+        (&["1e16", "9223372036854775807", "inf"], "-ERR timeout is out of range"),
+    ];
+    cluster.exchange(format!("LPUSH jobs{}\r\n", " 7".repeat(20)));
+    for (timeouts, reply) in groups {
+        for timeout in timeouts {
+            assert_replies(&cluster, &[(&format!("BLPOP jobs {timeout}"), reply)]);
+        }
+    }
+}
+
+#[test]
+fn blpop_with_tiny_timeout_does_not_block_forever() {
+    let cluster = Cluster::start(1);
+    assert_eq!(read_to_end(cluster.send(resp(&["BLPOP jobs 1e-12", "QUIT"]))), "*-1\r\n+OK\r\n");
+}
+
+#[test]
+fn ping_returns_its_message() {
+    let cases = [("PING", "+PONG"), ("ping 'a b'", "$3\r\na b"), ("PING ''", "$0\r\n")];
+    assert_replies(&Cluster::start(1), &cases);
+}
+
+#[test]
+fn wrong_argument_count_names_the_command() {
+    let cluster = Cluster::start(1);
+    let wrong_counts: [(&str, &[usize]); 8] = [
+        ("GET", &[0, 2]),
+        ("SET", &[0, 1]),
+        ("INCR", &[0, 2]),
+        ("INCRBY", &[0, 1, 3]),
+        ("LPUSH", &[0, 1]),
+        ("BLPOP", &[0, 1]),
+        ("PING", &[2]),
+        ("ECHO", &[0, 2]),
+    ];
+    for (name, counts) in wrong_counts {
+        let reply = format!("-ERR wrong number of arguments for '{}' command", name.to_lowercase());
+        for count in counts {
+            assert_replies(&cluster, &[(&format!("{name}{}", " 1".repeat(*count)), &reply)]);
+        }
+    }
+    let cases = [
+        ("HELLO 2 x", "-ERR Syntax error in HELLO option 'x'"),
+        ("HELLO 4 x", "-NOPROTO unsupported protocol version"),
+    ];
+    assert_replies(&cluster, &cases);
+}
+
+#[test]
+fn length_prefix_must_be_canonical() {
+    let invalid_count = "-ERR Protocol error: invalid multibulk length";
+    let invalid_length = "-ERR Protocol error: invalid bulk length";
+    let cases = [
+        ("*01\r\n$4\r\nPING", invalid_count),
+        ("*+1\r\n$4\r\nPING", invalid_count),
+        ("*1 \r\n$4\r\nPING", invalid_count),
+        ("*-0", invalid_count),
+        ("*2147483648", invalid_count),
+        ("*1\r\n$04\r\nPING", invalid_length),
+        ("*1\r\n$+4\r\nPING", invalid_length),
+        ("*1\r\n$4 \r\nPING", invalid_length),
+        ("*-1\r\nPING", "+PONG"),
+    ];
+    assert_replies(&Cluster::start(1), &cases);
+}
+
 /// A new cluster starts at version 1 of the state machine.
 #[test]
 fn incrby_one_is_pipelined_before_version_2() {
@@ -529,7 +712,8 @@ fn upgrade_replays_log_of_version_1() {
     let mut cluster = Cluster::new(1);
     let builder = quorate::Server::builder(cluster.directory.path().join("0"));
     let old = builder.listen(&cluster.peers[0]).cluster(&cluster.peers).start(Store::default()).unwrap();
-    old.call(Command::Set { key: "count".into(), value: "1".into(), ttl: None }).unwrap();
+    // Version 1 accepts this as an integer, so the replay must too.
+    old.call(Command::Set { key: "count".into(), value: "01".into(), ttl: None }).unwrap();
     old.call(Command::Incr("count".into())).unwrap();
     old.call(Command::Push("jobs".into(), vec!["7".into(), "8".into()])).unwrap();
     old.call(Command::Pop("jobs".into())).unwrap();

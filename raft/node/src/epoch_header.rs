@@ -1,6 +1,6 @@
 //! Stores the epoch of an [imported](crate::Export::import) cluster in a header before the data of each snapshot.
 //!
-//! A snapshot is the only thing that every storage keeps after compaction, and that every new member receives. The
+//! Only a snapshot can hold it: nothing else survives compaction in every storage and reaches every new member. The
 //! state machine never sees the header, and a cluster that was not imported omits it, so that releases without
 //! the header can read its snapshots. `docs/disk-format.md` specifies the format.
 

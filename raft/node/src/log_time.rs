@@ -12,7 +12,7 @@
 //!
 //! **Log time lags only slightly.** Every node, including followers, counts time while it knows a leader. A
 //! leader change therefore loses the leaderless period, plus the time the last command took to reach the new
-//! leader. If that node was down or partitioned, the loss is bounded by the periodic
+//! leader. If the new leader was down or partitioned, the loss is bounded by the periodic
 //! [timestamps](REFRESH_MIN) that an idle leader writes. While the state machine has a pending deadline, a
 //! leader also writes a timestamp when it is elected and when it stops. Otherwise time would never advance on
 //! servers that restart more often than the refresh interval.

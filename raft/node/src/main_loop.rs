@@ -7,20 +7,20 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
-//! The writer and the applier are roles. If the storage or the state machine declares that it never blocks, the loop's
+//! The writer and the applier need not be threads. If the storage or the state machine declares that it never blocks, the loop's
 //! own thread writes or applies. The Maelstrom node `lin-kv` runs that way by default. A busy loop's thread also makes
 //! quick calls to any other state machine, while a [standby](crate::host::relay) is ready to take over the loop.
 //!
 //! Each iteration has the eight steps that are numbered below. On a leader, a command needs two iterations.
 //! [`Handle::propose`](crate::Handle::propose) puts it in the channel, together with a `waiter` for its client. The first
-//! iteration proposes it, and passes the entry to the writer and to the followers. Their reports and responses commit
-//! it in a later one, which passes the entry and the `waiter` to the applier. The applier replies to the client itself,
-//! in `Applier::end_batch`.
+//! iteration proposes it, and passes the entry to the writer and to the followers. In a later iteration, the writer's
+//! report and the followers' responses commit the entry, and the loop passes the entry and the `waiter` to the
+//! applier. The applier replies to the client itself, in `Applier::end_batch`.
 //!
 //! Everything that arrives during an iteration is handled together in the next one, so batches grow with load.
 //!
-//! This file has the order of the steps. The [`Driver`] holds the `RawNode` (`raw`) and makes the decisions around each
-//! step. The [host](crate::host) lets many nodes share the loop, and connects them to their threads.
+//! This file only puts the steps in order. The [`Driver`] holds the `RawNode` (in its field `raw`), and decides what
+//! each step does. The [host](crate::host) lets many nodes share the loop, and connects them to their threads.
 
 #[cfg(test)]
 pub(crate) mod tests;

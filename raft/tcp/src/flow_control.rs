@@ -10,12 +10,13 @@
 //! queues drain before any of them can mistake the others' queuing delay for base latency.
 //!
 //! Round-trip times report a queue only after it has formed, and not at all if the base latency is
-//! overestimated. The window can therefore be far too large when a message ends. The next message would send it
-//! in one burst, so the unused part of the window is limited to what the link has been seen to deliver in less
-//! than an election timeout.
+//! overestimated. The window can therefore be far too large by the time a message has been sent. The next message
+//! would then fill the whole window in one burst. To prevent that, the unused part of the window is capped at about
+//! as much data as the link has been seen to deliver in a period shorter than an election timeout.
 //!
-//! The time limits below suit the default election timeout, and grow with a longer one. That is what an operator
-//! sets for a long link, on which each TCP retransmission would otherwise look like a queue.
+//! The time limits below suit the default election timeout, and grow with a longer one. Operators set a longer
+//! timeout for a high-latency link. On such a link, the delay of one TCP retransmission would exceed the default
+//! limits, and be mistaken for a queue.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -3,7 +3,7 @@
 //!
 //! This traffic shares the network with heartbeats and must not build up a queue ahead of them. The client
 //! connection itself cannot carry acknowledgments, because a busy server stops reading from it. Instead,
-//! after each piece, a ping is sent on the heartbeat connection. This **probe** passes through the same
+//! after each piece of data, a ping is sent on the peer connection to that server. This **probe** passes through the same
 //! queues as heartbeats, and its pong serves as the acknowledgment for [flow control](FlowControl).
 
 use std::{

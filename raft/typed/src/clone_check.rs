@@ -1,7 +1,11 @@
 //! Takes snapshots of a state that may share mutable data with its clones.
 //!
-//! A small state is encoded before a command can change it. A large one is encoded from a clone, unless a clone was ever
-//! seen to change. [`Exportable`] limits the memory that this takes in a backup.
+//! A snapshot is written on another thread while commands continue. If the state shares data with its clone, as
+//! through an `Arc<Mutex<_>>`, those commands would change the snapshot. A small state is therefore encoded before
+//! the next command runs. That would take too long for a large state, so it is encoded from a clone. Once any clone
+//! has been seen to change, large states are encoded before the next command too.
+//!
+//! A backup exports the states of all groups at once. [`Exportable`] limits the memory that their encodings take.
 
 mod exportable;
 

@@ -1,6 +1,7 @@
-//! The thread pool that runs a host's state machines, so that a slow call cannot trigger an election. Only a
-//! state machine that [does not block](StateMachine::may_block) applies its commands on the main loop. For a quick task of
-//! any other, the loop's thread may [leave the loop](crate::host::relay) and act as an applier.
+//! The thread pool that runs a host's state machines, so that a slow call cannot trigger an election. Two kinds of
+//! tasks bypass the pool. A state machine that declares that it [does not block](StateMachine::may_block) applies its
+//! commands on the main loop. For any other state machine, the loop's thread may run a task that it expects to be quick,
+//! while a [standby thread](crate::host::relay) is ready to take over the loop.
 //!
 //! Tasks are scheduled round-robin, one time slice each. Concurrency is limited to about the number of CPUs,
 //! to avoid starving the main loops. A task whose current or previous run took longer than [`SLOW`] does not

@@ -1,9 +1,11 @@
-//! Keeps an initial voter with empty storage out of the cluster until all other initial voters know its storage.
+//! Keeps an initial voter with empty storage out of the cluster until all other initial voters have stored its
+//! **incarnation**, the random number that identifies its storage.
 //!
 //! Such a node cannot tell whether it is new or has lost its disk. If it has lost its disk, it has forgotten its votes
 //! and entries, and could help to elect a leader that lacks acknowledged commands. So a node first votes or stores
-//! entries only after each other voter has stored its incarnation. All of them then reject a later incarnation,
-//! and a single one that still has its disk keeps the node waiting.
+//! entries only after each other voter has stored its incarnation. If the node later loses its disk, it comes back
+//! with a new incarnation and waits again. Every voter that has stored the old incarnation rejects the new one, so
+//! the node keeps waiting as long as even one of them still has its disk.
 //!
 //! A waiting node steps no message and does not tick the core, so its storage stays empty, and it waits again
 //! after a restart.

@@ -1,4 +1,5 @@
-//! Briefly delays commit notices, because the next append often makes them redundant.
+//! Briefly delays commit notices, the messages that only tell a follower the new commit index. The next append
+//! carries that index too, which often makes the notice redundant.
 
 use std::time::Duration;
 

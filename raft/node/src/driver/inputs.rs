@@ -1,4 +1,5 @@
-//! The requests and reports that a driver takes between its turns, other than messages and the results of its jobs.
+//! Handles the client requests, transport reports and rare [`Control`] events that reach a driver between its turns.
+//! Peer messages and the routine reports of the writer and the applier are handled elsewhere.
 
 use std::time::Duration;
 

@@ -1,8 +1,11 @@
-//! The decisions around a [`RawNode`], free of threads and channels. The caller supplies the time.
+//! The [`Driver`] wraps a [`RawNode`], and makes the decisions that the core leaves to its runtime, such as when to
+//! propose a command, answer a query or take a snapshot. It has no threads or channels, and its caller supplies the
+//! time.
 //!
 //! Each submodule has one type that owns part of the [`Driver`]'s state, except for two that extend the driver itself:
-//! [`open`] creates it, and [`inputs`] takes its requests. This file has the steps of a turn, in the order in which the
-//! [main loop](crate::main_loop) takes them.
+//! [`open`] creates it, and [`inputs`] takes its requests. In each iteration, the [main loop](crate::main_loop) gives
+//! a **turn** to every node that has received something or whose timer is due. This file has the steps of a turn, in
+//! the order in which the loop takes them.
 //!
 //! Only `open` does I/O. Afterwards, just the `RawNode` reads from the storage.
 

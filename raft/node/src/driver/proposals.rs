@@ -1,7 +1,8 @@
 //! Tracks client commands from arrival until they are dispatched to the applier.
 //!
 //! A batch of commands is queued until it can be proposed. This is usually immediate, but the batch may have
-//! to wait for a leader. On a [server](super::server), it may also wait for a pause to end, or for room.
+//! to wait for a leader. On a [server](super::server), it may also wait for a pause to end, or until it fits within
+//! the limits on uncommitted bytes.
 
 use std::collections::VecDeque;
 

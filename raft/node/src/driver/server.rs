@@ -3,9 +3,10 @@
 //!
 //! - A **pause** briefly holds back new commands, so that a backup can copy all groups at the same point in time. Pauses
 //!   expire automatically, and safety never depends on them.
-//! - Commands that exceed the limits on uncommitted bytes are **held** until there is room, and their clients take
-//!   turns. If a batch were rejected, the leader might accept the client's next one, and log it only to find it out of
-//!   order. The wait ends once nothing has been committed for an election timeout.
+//! - Commands that exceed the limits on uncommitted bytes are **held** until there is room, and their clients are
+//!   served round-robin. If a batch were rejected instead, the leader might still accept the same client's next
+//!   batch. That batch would take space in the log, but then fail for being out of order. If nothing is committed for
+//!   an election timeout, the held commands that still have no room are rejected.
 //! - An [**urgent query**](super::reads::ReadKind::UrgentQuery) overtakes the applier's queued jobs. It needs no code
 //!   here, because it differs from other queries only in its job.
 

@@ -1,8 +1,13 @@
 //! Detects members that respond to this leader but acknowledge no entries.
 //!
-//! Rejections tell the causes apart. After an unacknowledged append, the leader sends empty appends. A member
-//! with a slow or full disk has the entries in memory and does not reject these, and on a slow link they queue
-//! behind the entries. A member that never receives the entries rejects them, always with the same hint.
+//! Such a member is either slow, or never receives the entries, for example because they exceed the transport's
+//! message size limit. After an unacknowledged append, the leader sends empty appends, and the member's responses to
+//! these show which is the case:
+//!
+//! - A member with a slow or full disk has the entries in memory, so it does not reject the empty appends. Neither
+//!   does a member on a slow link, where the empty appends arrive after the entries.
+//! - A member that never receives the entries rejects every empty append. Each rejection has the same hint (the
+//!   member's last entry that could match the leader's log), because its log does not grow.
 
 use std::time::Duration;
 

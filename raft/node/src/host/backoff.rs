@@ -1,4 +1,7 @@
-//! Keeps a main loop from repeating a guess that costs more than it saves.
+//! Suspends an optimization of the main loop while it costs more time than it saves.
+//!
+//! Two optimizations rely on a guess: [spinning](super::receiver) guesses that an event is about to arrive, and the
+//! [relay](super::relay) guesses that a call to the state machine will be quick.
 
 /// The longest backoff, as a multiple of the break-even.
 const LENGTH_MAX: u32 = 64;

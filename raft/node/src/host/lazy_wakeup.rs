@@ -1,7 +1,8 @@
-//! Saves the wakeup of the main loop for an applier report that nothing is waiting for.
+//! Avoids waking the main loop for an applier report that nothing is waiting for.
 //!
 //! The applier replies to clients itself, so most of its reports only advance the applied index. Such a report goes into the
-//! channel without a wakeup. The loop finds it ahead of its next event or tick, so it never acts on an outdated index.
+//! channel without a wakeup. The loop receives it before it handles any later event or tick, so it never acts on an
+//! outdated index.
 //!
 //! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 

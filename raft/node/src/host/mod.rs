@@ -1,5 +1,5 @@
 //! Lets many nodes share a [main loop](crate::main_loop), and connects each to its transport and its worker threads. A
-//! standalone node is a host of one. [`Host`](crate::Host) starts the threads.
+//! standalone node is a host with only one node. [`Host`](crate::Host) starts the threads.
 //!
 //! [`Nodes`] tracks which nodes of one loop are due for a turn, and their queued requests. One node's failure does not
 //! affect the others.

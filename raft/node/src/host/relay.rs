@@ -1,17 +1,22 @@
 //! Lets a loop's thread call a state machine itself, instead of waking an applier and going to sleep.
 //!
-//! Two threads take turns to run a loop. Before one of them calls the state machine, it leaves the loop here. The other,
-//! the **standby**, takes the loop if the first is not back in time, and the first becomes the standby once it is done. A
-//! slow or hung call therefore delays no timer, and no event for longer than [`AWAY_MAX`], plus the standby's wait for a CPU.
+//! Two threads take turns running a loop. Before the running thread calls the state machine, it **leaves** the loop:
+//! it stores the loop's state in the [`Relay`], with a deadline. The deadline is the loop's next timer, but at most
+//! [`AWAY_MAX`] away. If the call returns in time, the same thread takes the loop back. Otherwise the other thread,
+//! the **standby**, takes the loop over, and the first thread becomes the standby once its call returns. A slow or
+//! hung call therefore delays no timer, and delays an event by at most `AWAY_MAX`, apart from the time that the
+//! standby waits for a CPU.
 //!
-//! | the standby finds | it |
+//! | when the standby wakes up | what it does |
 //! |---|---|
-//! | that the loop is not due yet | sleeps until it is |
-//! | the loop due, and still left | takes the loop |
-//! | the loop due, but taken back | sleeps until the loop is left again |
+//! | the deadline has not passed | sleeps until the deadline |
+//! | the deadline has passed, and the loop is still in the relay | takes the loop over |
+//! | the deadline has passed, but the other thread has taken the loop back | sleeps until that thread leaves the loop again |
 //!
-//! That a call will be quick is a guess, so the loop [backs off](GuessBackoff) after a wrong one. Quick commands may alternate
-//! with slow queries, and a callback that waits for another node of the loop is slow only while the loop is left.
+//! The loop can only guess from earlier calls that the next one will be quick, so it [backs off](GuessBackoff) after
+//! a wrong guess. Otherwise, some workloads would make it guess wrong again and again. For example, quick commands
+//! may alternate with slow queries. Or a callback may wait for another node of the same loop, which is quick on an
+//! applier's thread, but slow while no thread runs the loop.
 //!
 //! The model tests in `tests/models/threads/` explore the thread interleavings of this code.
 

@@ -1,4 +1,5 @@
-//! Runs a main loop on one thread, adds a [standby](crate::host::relay) once the loop is busy, and decides when to leave it.
+//! Runs a main loop on a thread. Once the loop is busy, this module starts a [standby thread](crate::host::relay). It
+//! then decides for each quick state machine task whether the loop's own thread runs it, or the applier pool.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,7 +1,5 @@
 //! The thread that writes for all nodes of a host.
 //!
-//! Writing on the main loop instead would not noticeably reduce a command's latency.
-//!
 //! The thread works in rounds. It first has the storage of every node with pending jobs
 //! [stage](crate::consensus::StorageWriter::stage) them, then has each storage
 //! [sync](crate::consensus::StorageWriter::sync), and reports the results. If the nodes share one log, the

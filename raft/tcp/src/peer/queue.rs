@@ -6,7 +6,7 @@
 //!
 //! If several groups are catching up, their combined windows exceed the queue's capacity and some appends are
 //! dropped, leaving a gap. The follower would reject the appends after the gap, and the leader's
-//! retransmissions would duplicate the appends still queued before it. This wasted traffic could use most of
+//! retransmissions would duplicate those that are still queued before the gap. This wasted traffic could use most of
 //! the bandwidth, so the queue allows neither gaps nor duplicates in a follower's appends. It also ignores the
 //! retransmission of proposals that are still queued, for example behind those of other groups.
 

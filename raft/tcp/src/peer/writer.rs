@@ -6,9 +6,9 @@
 //! order.
 //!
 //! Heartbeats must not be stuck behind entries for long, locally or in the network. Large messages are
-//! therefore split into fragments, and entries are subject to [flow control](FlowControl): each piece ends
-//! with a ping, and the pong acknowledges it. All of this traffic shares one connection, so a link that drops
-//! large packets also stops heartbeats.
+//! therefore split into fragments, and entries are subject to [flow control](FlowControl): they are sent in pieces,
+//! each followed by a ping, whose pong acknowledges the piece. All of this traffic shares one connection, so a link
+//! that drops large packets also stops heartbeats.
 
 use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 

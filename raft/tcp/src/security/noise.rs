@@ -12,8 +12,6 @@
 //! After the handshake, data is sent in records, each consisting of a length and one Noise message. The
 //! record number is the nonce, so if a record is modified, dropped, replayed or reordered in transit,
 //! decryption fails and the connection is closed.
-//!
-//! A faster cipher than ChaChaPoly would not noticeably reduce a command's latency.
 
 use std::{
     io::{self, Write as _},

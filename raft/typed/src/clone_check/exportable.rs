@@ -1,10 +1,14 @@
-//! Exports a server's state without encoding it first, because a backup pauses the commands of all groups meanwhile.
+//! Exports a state for a backup, and defers its encoding. The commands of all groups are paused while a backup starts
+//! its exports, so starting one must be quick.
 //!
-//! A small state is encoded by whichever comes first: the export's writer, or the next change. So only busy groups spend
-//! the backup's [`EncodingBudget`]. If that change reaches a clone, the budget no longer applies to the state's type.
+//! An export clones the state. A small state is then encoded when the export is written, or just before the state
+//! next changes, whichever comes first. Only in the second case does the encoding wait in memory, and count against
+//! the backup's [`EncodingBudget`]. Idle groups therefore spend none of it. If the change also alters a clone of the
+//! state, clones cannot be relied on, so the budget no longer applies to states of that type.
 //!
-//! Beyond the budget, the next change only hashes the state. Its clone is written later, and the export fails if the
-//! clone no longer has that hash. The next export is then exact.
+//! Once the budget is spent, the state is only hashed before it changes. The export later writes the clone, and fails
+//! if the clone no longer has that hash. After such a failure, each export of this state encodes it at once, so the
+//! next backup does not fail in the same way.
 
 use std::{
     cell::{Cell, RefCell},

@@ -5,14 +5,15 @@
 //!   and field order.
 //! - A [`fingerprint`] lets one process check that a value round-trips, or has changed. It covers everything that the
 //!   value passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
-//!   enum is decoded as a different variant, even though both have the same bytes. A [`shape`] and a [`sample`] are
-//!   fingerprints that cover less.
+//!   enum is decoded as a different variant, even though both have the same bytes. There are two partial
+//!   fingerprints: a [`shape`] sets the content of floats and strings apart, and a [`sample`] covers only the length
+//!   and the start of large collections and strings.
 //!
 //! Element order is ignored in sets and maps, because equal `HashSet`s and `HashMap`s iterate in different
 //! orders. Serde presents a set like a list, so only the collection's type name distinguishes them. List
-//! order affects digests but not fingerprints. A `Serialize` implementation may collect a `Vec` from a
-//! `HashMap`, in arbitrary order. That can cause a false divergence alarm, which is tolerable, but it must
-//! not make every snapshot fail its round-trip check.
+//! order affects digests but not fingerprints. Fingerprints ignore it because a `Serialize` implementation may
+//! collect a `Vec` from a `HashMap`, in arbitrary order. In a digest, that can cause a false divergence alarm, which
+//! is tolerable. In a fingerprint, it would make every snapshot fail its round-trip check.
 //!
 //! These hashes detect accidental errors. They are not meant to resist an attacker, who could send any value
 //! anyway.

@@ -1,8 +1,10 @@
-//! Compares the map keys of an encoded value with those that it has after decoding and encoding it again.
+//! Finds the map keys that a type drops. A value is decoded and encoded again, and a key of the original encoding
+//! **reappears** if the second encoding has it too.
 //!
 //! For `tag`, `untagged` and `flatten`, serde buffers items and decodes them from the buffer, so the deserializer cannot
-//! see which ones are dropped. Only the second encoding shows that. Keys are counted per path. Array positions are not
-//! part of a path, because the order of a set is not stable.
+//! see which ones are dropped. Only the second encoding shows that. Keys are counted per **path**, which is a key
+//! together with the keys that enclose it. Array positions are not part of a path, because the order of a set is not
+//! stable.
 //!
 //! The result depends only on the bytes and the type, so all servers running the same application version agree on it.
 

@@ -1,5 +1,5 @@
-//! Limits the nesting depth of values, because serde uses stack space for each level, and the memory of a request,
-//! because one byte of input can make a struct of hundreds of bytes.
+//! Limits the nesting depth of values, and the memory that a decoded request takes. Serde uses stack space for each
+//! level of nesting, and one byte of input can decode to a struct of hundreds of bytes.
 //!
 //! The limits are part of the format. If they depended on the size of a thread's stack or on the free memory, one server
 //! would accept a command that another one cannot apply.

@@ -1,12 +1,17 @@
 //! Loads a state, unless its type would lose some of the data.
 //!
-//! A type can lose only what it skips or buffers, which is the snapshot's [`Residue`]. Data is lost if neither its key
-//! nor the data itself reappears when the state is encoded again. That is decided in two steps:
+//! A type can lose only the items that it skips, or that serde buffers for `tag`, `untagged` and `flatten`. These
+//! items are collected while the snapshot is decoded, and are called its [`Residue`]. An item is lost if neither its
+//! key nor its data reappears when the loaded state is encoded again.
 //!
-//! 1. The data is summed up for each [site](super::keys::Path::site), in the residue and in a stream of the state's own
-//!    encoding. This needs no memory, and the sums are equal if the type is unchanged or has only gained fields.
-//! 2. Otherwise, the state's own encoding is decoded too, and the keys of both residues are [compared](super::keys) at
-//!    the sites that differ.
+//! The check works per [site](super::keys::Path::site). A site is one field of the type, and covers that field in all
+//! elements of a collection. There are two steps:
+//!
+//! 1. The hashes of the data are summed for each site, once over the residue and once over a new encoding of the
+//!    loaded state. That encoding is streamed, so it is never in memory as a whole. The sums are equal if the type is
+//!    unchanged or has only gained fields.
+//! 2. If they differ, the new encoding is decoded too, which yields a second residue. The keys of the two residues
+//!    are then [compared](super::keys) at the sites whose sums differ.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

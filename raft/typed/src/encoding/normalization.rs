@@ -1,7 +1,8 @@
-//! Tells a type that normalizes a float or a string from one that replaces it with a default.
+//! Finds out why a float or a string has changed in a round trip. The type may have normalized it, for example by
+//! rounding, which is allowed. Or the type may have ignored it and filled in a default, which loses data.
 //!
-//! **A type may normalize only what it has read.** Each [site](super::keys::Path::site) at which the decoded value
-//! differs is therefore [probed](super::probe).
+//! **A type may normalize only what it has read.** Each field ([site](super::keys::Path::site)) in which the decoded
+//! value differs is therefore [probed](super::probe), to test whether the type reads it.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,5 @@
-//! Collects the part of a streamed value that its type may have dropped, so that the rest need not be kept in memory.
+//! Collects the items that a type may have dropped while it decoded a snapshot. The check for [lost
+//! fields](super::lost_fields) needs only these, so the rest of the snapshot need not stay in memory.
 
 use cbor4ii::core::{major, marker};
 

@@ -1,8 +1,9 @@
 //! Finds the fields of an encoded command or query that were ignored during decoding.
 //!
 //! In a new request, **every key must [reappear](super::keys), unless its value is null**. That is cheap to check, but
-//! also rejects some keys that the type knows, such as an `alias`. A command in the log cannot be rejected, so it fails
-//! only if the type provably ignores such a key.
+//! also rejects some keys that the type knows, such as an `alias`. A command that is already in the log cannot be
+//! rejected, so its check is more lenient. Decoding it fails only if a key does not reappear and a
+//! [probe](super::probe) proves that the type ignores that key.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,8 @@
 //!
 //! Equal answers can have different encodings: another version of the application may have other fields, and a hash set
 //! has no fixed order. Serde presents a set like a list, so only the type's `==` can tell whether the order matters.
-//! It decides nothing else, because it may ignore some of the content.
+//! However, a custom `==` may ignore some of the content. The content is therefore compared first, by a
+//! [`fingerprint`] that ignores order, and `==` is used only if the fingerprints are equal.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};

@@ -1,11 +1,13 @@
-//! Records a new node's initial state in an ordinary snapshot, so that later starts ignore the state passed to them.
+//! Records a new node's initial state in an ordinary snapshot, so that a restarted node restores that state, whatever
+//! state the application passes to it.
 //!
 //! The first entry of a log is the first leader's no-op, so the state after that entry is the initial state. A new
 //! initial member takes a snapshot there, and the core holds back all later entries until the snapshot is installed or
 //! has failed. No client sees the effect of a command before then.
 //!
-//! The snapshot removes the first entry from the log, and membership changes are among the entries that are held
-//! back. So no leader can send the first entry to a node that joins, and that node starts from a snapshot too.
+//! A node that joins later also gets the initial state from a snapshot. The membership change that adds it is among
+//! the entries that are held back, so it takes effect only after the snapshot has removed the first entry from the
+//! log. The leader then cannot send its log from the start, and must send a snapshot.
 
 use crate::{
     Options,
