@@ -1,7 +1,6 @@
 //! The protobuf structs of the wire format. They are private to `wire`.
 //!
 //! A test compares them with `proto/quorate.proto`, so change both files together.
-//! The codec is derived, because a hand-written one for entries would save only 0.3% of a command's CPU time.
 
 use alloc::{boxed::Box, vec::Vec};
 

@@ -15,8 +15,7 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId};
 /// A follower that forwarded a command or query has a client waiting for the commit, so it is notified
 /// immediately.
 ///
-/// A follower applies entries as soon as it learns of their commit, because deferring that by up to 2 ms gains 5% on
-/// real servers but loses 20% on in-process nodes.
+/// Only the notice is delayed: a follower applies entries as soon as it learns of their commit.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     /// The latest notice for each follower.

@@ -62,7 +62,6 @@ struct Caller {
 /// If no other request is in flight, the calling thread writes its request directly, which is faster than
 /// waking another thread. Otherwise the [writer thread](Self::start_writer) batches the request with any
 /// others that arrive in the meantime. A third thread [receives](Self::receive) the responses.
-/// It does so even for a lone caller, which would gain at most 11% by reading its own response.
 pub(super) struct Stream {
     socket: Socket,
     writing: Mutex<WriteHalf>,

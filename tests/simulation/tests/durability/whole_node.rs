@@ -1,26 +1,4 @@
 //! A real node with its log on a simulated disk, in simulated time. The test plays the other nodes.
-//!
-//! The following known storage bugs are tested elsewhere.
-//!
-//! - Every user of the machine could read the log, the snapshots and the backups. See
-//!   `fresh_volumes_count_as_empty_and_all_data_and_backups_are_private`.
-//! - A restore rejected a new volume as not empty, because it contained `lost+found`. See the same test.
-//! - A server kept a record of each removed group in memory and in a file, so both grew while groups came
-//!   and went. See `records_of_removed_groups_are_reused`.
-//! - A recovery ignored every log with a corrupt byte. It continued with an outdated survivor, or gave
-//!   up, although each entry was intact somewhere. See
-//!   `nothing_is_lost_while_each_entry_is_intact_somewhere`.
-//! - A recovery dropped committed entries or a whole group, and reported success. See
-//!   `lossy_recovery_requires_accept_loss`.
-//! - A recovery was rejected as unnecessary when exactly half of the voters had survived, although these
-//!   cannot elect a leader. See `membership_change_is_read_from_other_survivor`.
-//! - A server's last write was corrupt and was mistaken for a torn write. The server
-//!   then elected a leader without it, and an acknowledged command was lost. See
-//!   `corrupt_last_write_waits_for_intact_peer` and
-//!   `idle_log_confirms_last_write`.
-//! - Each server had one corrupt entry and failed to start, although every entry was intact on two
-//!   others. See `three_servers_with_different_corrupt_entries_repair_each_other` and
-//!   `only_entries_with_intact_copy_are_repaired`.
 
 use std::{
     io::{self, Read},

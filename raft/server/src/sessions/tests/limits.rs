@@ -66,6 +66,7 @@ fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
     }
 }
 
+/// Every replica keeps unacknowledged responses in memory and in snapshots, so their total size must be limited.
 #[test]
 fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
     let mut replica = Replica::new(0);

@@ -59,6 +59,7 @@ fn absent_peer_is_logged_once_after_five_seconds() {
     });
 }
 
+/// The TCP health checks of a load balancer are such probes.
 #[test]
 fn probes_that_send_nothing_are_not_logged() {
     simulate(|| {

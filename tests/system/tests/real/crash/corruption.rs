@@ -176,6 +176,7 @@ fn entry_corrupt_on_both_servers_is_replaced_by_snapshot() {
     cluster.await_registers(&[1, 2, 3], 40);
 }
 
+/// A server that mistook its corrupt last write for a torn one could elect a leader without an acknowledged command.
 #[test]
 fn corrupt_last_write_waits_for_intact_peer() {
     let mut cluster = Cluster::new();

@@ -26,6 +26,8 @@ fn full_pipe(path: &Path) -> File {
     pipe
 }
 
+/// A follower logs each election, so a blocking write to a pipe that nobody reads would prevent the failover.
+/// A panic message can still block, unless the application sets a panic hook that does not.
 #[test]
 fn full_or_closed_stderr_does_not_block_failover() {
     let directory = tempfile::tempdir().unwrap();

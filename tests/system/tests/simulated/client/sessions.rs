@@ -61,6 +61,7 @@ fn unawaited_commands_are_retried_after_leader_crash() {
     });
 }
 
+/// Otherwise, the sessions of short-lived clients would eventually evict those of other clients.
 #[test]
 fn dropped_client_closes_sessions_within_a_second() {
     simulate(|| {
