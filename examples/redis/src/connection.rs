@@ -9,8 +9,8 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use quorate::{Group, Pending};
 
 use crate::socket::{is_readable, is_reset, send_some};
-use crate::store::{Command, Reply, Store, number};
-use crate::{CHECK_INTERVAL, CLIENT_TIMEOUT, is_draining, resp, waiters::Waiters};
+use crate::store::{Command, Reply, Store};
+use crate::{CHECK_INTERVAL, CLIENT_TIMEOUT, arguments, is_draining, resp, waiters::Waiters};
 
 /// How many of a connection's requests may wait for the cluster.
 const PIPELINE_MAX: usize = 256;
@@ -48,7 +48,6 @@ pub fn serve(mut socket: &TcpStream, group: &Group<Store>, waiters: &Waiters) ->
 }
 
 fn read_requests(socket: &TcpStream, group: &Group<Store>, waiters: &Waiters, responses: Sender<Response>) {
-    let invalid = || Response::Ready(Reply::error("unknown command or invalid arguments"));
     let mut input = BufReader::new(socket);
     let mut is_in_transaction = false;
     while !is_draining() {
@@ -62,7 +61,7 @@ fn read_requests(socket: &TcpStream, group: &Group<Store>, waiters: &Waiters, re
                 is_in_transaction = !matches!(&words[0].to_ascii_uppercase()[..], b"EXEC" | b"DISCARD");
                 Response::Ready(Reply::error("transactions are not supported"))
             }
-            Ok(words) => submit(&words, socket, group, waiters).unwrap_or_else(invalid),
+            Ok(words) => submit(&words, socket, group, waiters).unwrap_or_else(Response::Ready),
             Err(error) if error.kind() != ErrorKind::InvalidData => return,
             Err(violation) => Response::Close(Some(Reply::error(violation))),
         };
@@ -73,45 +72,54 @@ fn read_requests(socket: &TcpStream, group: &Group<Store>, waiters: &Waiters, re
     }
 }
 
-/// Starts a request. Only `BLPOP` blocks, and so delays the client's later requests, as in Redis.
-fn submit(words: &[Bytes], socket: &TcpStream, group: &Group<Store>, waiters: &Waiters) -> Option<Response> {
+/// Starts a request, or returns the error reply for an invalid one. Only `BLPOP` blocks, and so delays the client's
+/// later requests, as in Redis.
+fn submit(
+    words: &[Bytes],
+    socket: &TcpStream,
+    group: &Group<Store>,
+    waiters: &Waiters,
+) -> Result<Response, Reply> {
     let call = |command: Command| Response::Pending(group.call_async(command));
-    let (name, arguments) = words.split_first()?;
-    Some(match (&name.to_ascii_uppercase()[..], arguments) {
+    let unsupported = || Reply::error("unknown command or invalid arguments");
+    let (name, rest) = words.split_first().ok_or_else(unsupported)?;
+    Ok(match (&name.to_ascii_uppercase()[..], rest) {
         (b"GET", [key]) => Response::Pending(group.query_async(key)),
-        (b"SET", [key, value]) => call(Command::Set { key: key.clone(), value: value.clone(), ttl: None }),
-        (b"SET", [key, value, unit, count]) => {
-            let count = number(count).filter(|count| *count > 0)?;
-            let ttl = match &unit.to_ascii_uppercase()[..] {
-                b"EX" => Duration::from_secs(count),
-                b"PX" => Duration::from_millis(count),
-                _ => return None,
-            };
-            call(Command::Set { key: key.clone(), value: value.clone(), ttl: Some(ttl) })
+        (b"SET", [key, value, options @ ..]) => {
+            call(Command::Set { key: key.clone(), value: value.clone(), ttl: arguments::ttl(options)? })
         }
         (b"INCR", [key]) => call(Command::Incr(key.clone())),
         // redis-py sends this for `incr`. Unlike `IncrBy`, `Incr` also works before version 2 is active.
         (b"INCRBY", [key, amount]) if amount == "1" => call(Command::Incr(key.clone())),
-        (b"INCRBY", [key, amount]) => call(Command::IncrBy(key.clone(), number(amount)?)),
-        (b"LPUSH", [key, _, ..]) => call(Command::Push(key.clone(), arguments[1..].to_vec())),
+        (b"INCRBY", [key, amount]) => call(Command::IncrBy(key.clone(), arguments::amount(amount)?)),
+        (b"LPUSH", [key, _, ..]) => call(Command::Push(key.clone(), rest[1..].to_vec())),
         (b"BLPOP", _) if is_reset(socket) => Response::Close(None),
         (b"BLPOP", [key, seconds]) => {
-            let timeout = Duration::try_from_secs_f64(number(seconds)?).ok()?;
-            let timeout = if timeout.is_zero() { Duration::MAX } else { timeout };
+            let timeout = arguments::timeout(seconds)?;
             waiters.pop(group, key, timeout, socket).map_or(Response::Close(None), Response::Ready)
         }
+        (b"BLPOP", [_, _, _, ..]) => return Err(unsupported()),
         (b"PING", []) => Response::Ready(Reply::Status("PONG".into())),
-        (b"ECHO", [message]) => Response::Ready(Reply::Bulk(Some(message.clone()))),
+        (b"PING" | b"ECHO", [message]) => Response::Ready(Reply::Bulk(Some(message.clone()))),
         (b"INFO", _) => Response::Ready(Reply::Bulk(Some("loading:0\r\n".into()))),
         (b"HELLO", []) => Response::Hello(None),
-        (b"HELLO", [version]) => match number(version) {
-            Some(version @ (2 | 3)) => Response::Hello(Some(version)),
-            _ => Response::Ready(Reply::Error("NOPROTO unsupported protocol version".into())),
-        },
+        (b"HELLO", [version]) => Response::Hello(Some(arguments::protocol(version)?)),
+        (b"HELLO", [version, option, ..]) => {
+            arguments::protocol(version)?;
+            if matches!(&option.to_ascii_uppercase()[..], b"AUTH" | b"SETNAME") {
+                return Err(unsupported());
+            }
+            let option = String::from_utf8_lossy(option);
+            return Err(Reply::error(format!("Syntax error in HELLO option '{option}'")));
+        }
         (b"QUIT", _) => Response::Close(Some(Reply::Status("OK".into()))),
         // A web page could otherwise send inline commands in the body of an HTTP request.
         (b"POST" | b"HOST:", _) => Response::Close(None),
-        _ => return None,
+        (b"GET" | b"SET" | b"INCR" | b"INCRBY" | b"LPUSH" | b"BLPOP" | b"PING" | b"ECHO", _) => {
+            let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+            return Err(Reply::error(format!("wrong number of arguments for '{name}' command")));
+        }
+        _ => return Err(unsupported()),
     })
 }
 

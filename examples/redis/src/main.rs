@@ -3,6 +3,7 @@
 //! Each connection has an [ordered](quorate::Group::ordered) handle, so its requests are pipelined without changing
 //! their meaning. One [change feed](quorate::LocalGroup::subscribe) wakes the connections that block in `BLPOP`.
 
+mod arguments;
 mod connection;
 mod resp;
 mod socket;

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, ErrorKind, Read as _, Take};
 
 use bytes::Bytes;
 
-use crate::store::{Reply, number};
+use crate::store::{Reply, integer};
 
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -13,15 +13,21 @@ pub fn read_request(input: impl BufRead) -> io::Result<Vec<Bytes>> {
     let mut input = input.take(REQUEST_BYTES_MAX);
     let line = read_line(&mut input)?;
     let Some(count) = line.strip_prefix(b"*") else { return split_inline(&line) };
-    let count: usize = number(count).ok_or_else(|| violation("invalid array length"))?;
+    let Some(count) = integer(count).filter(|count| *count <= i32::MAX.into()) else {
+        return Err(violation("invalid multibulk length"));
+    };
     (0..count).map(|_| read_bulk(&mut input)).collect()
 }
 
 fn read_bulk(input: &mut Take<impl BufRead>) -> io::Result<Bytes> {
-    let length = read_line(input)?.strip_prefix(b"$").and_then(number::<u64>);
-    let Some(length) = length.filter(|length| *length < input.limit()) else {
-        return Err(violation("expected a bulk string within the request's 1 MiB"));
+    let line = read_line(input)?;
+    let length = line.strip_prefix(b"$").ok_or_else(|| violation("expected a bulk string"))?;
+    let Some(Ok(length)) = integer(length).map(u64::try_from) else {
+        return Err(violation("invalid bulk length"));
     };
+    if length >= input.limit() {
+        return Err(violation("request exceeds 1 MiB"));
+    }
     let mut word = vec![0; length as usize];
     input.read_exact(&mut word)?;
     if read_line(input)?.is_empty() { Ok(word.into()) } else { Err(violation("wrong string length")) }
@@ -30,8 +36,8 @@ fn read_bulk(input: &mut Take<impl BufRead>) -> io::Result<Bytes> {
 fn read_line(input: &mut Take<impl BufRead>) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line)?;
-    match line[..] {
-        [.., b'\n'] => Ok(line.trim_ascii_end().to_vec()),
+    match &line[..] {
+        [text @ .., b'\r', b'\n'] | [text @ .., b'\n'] => Ok(text.to_vec()),
         _ if input.limit() == 0 => Err(violation("request exceeds 1 MiB")),
         _ => Err(ErrorKind::UnexpectedEof.into()),
     }

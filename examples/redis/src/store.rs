@@ -7,6 +7,8 @@ use imbl::{OrdMap, OrdSet, Vector};
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
+pub const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
+const OVERFLOW: &str = "increment or decrement would overflow";
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -16,6 +18,9 @@ pub struct Store {
     lists: OrdMap<Bytes, Vector<Bytes>>,
     deadlines: OrdSet<(Duration, Bytes)>,
     now: Duration,
+    /// Set from version 3 on. Before that, an increment accepts a stored `007` or `+5`, and must do so on replay too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_strict_integers: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -48,10 +53,14 @@ impl Replicated for Store {
     type Reply = Reply;
     type Query = Bytes;
     type Answer = Reply;
-    const VERSION: u32 = 2;
+    const VERSION: u32 = 3;
 
     fn introduced_in(command: &Command) -> u32 {
         if matches!(command, Command::IncrBy(..)) { 2 } else { 1 }
+    }
+
+    fn begin_version(&mut self, version: u32) {
+        self.has_strict_integers = version >= 3;
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -74,8 +83,12 @@ impl Replicated for Store {
             Command::Incr(key) => self.apply(Command::IncrBy(key, 1)),
             Command::IncrBy(key, amount) => {
                 let (value, _) = self.strings.entry(key).or_insert(("0".into(), None));
-                let Some(next) = number::<i64>(value).and_then(|number| number.checked_add(amount)) else {
-                    return Reply::error("value is not an integer or out of range");
+                let current = if self.has_strict_integers { integer(value) } else { number(value) };
+                let Some(current) = current else { return Reply::error(NOT_AN_INTEGER) };
+                let next = match current.checked_add(amount) {
+                    Some(next) => next,
+                    None if self.has_strict_integers => return Reply::error(OVERFLOW),
+                    None => return Reply::error(NOT_AN_INTEGER),
                 };
                 *value = next.to_string().into();
                 Reply::Integer(next)
@@ -118,6 +131,11 @@ impl Replicated for Store {
     fn time_until_deadline(&self) -> Option<Duration> {
         self.deadlines.get_min().map(|(deadline, _)| deadline.saturating_sub(self.now))
     }
+}
+
+/// Parses an integer as Redis does, which accepts only the form that it prints: not `007`, `+5` or `-0`.
+pub fn integer(text: &[u8]) -> Option<i64> {
+    number::<i64>(text).filter(|integer| integer.to_string().as_bytes() == text)
 }
 
 pub fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
