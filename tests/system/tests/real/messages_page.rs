@@ -2,7 +2,7 @@
 //!
 //! `.ci/browser` runs these tests. Set `QUORATE_SCREENSHOTS=DIRECTORY` to save screenshots.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::browser::Browser;
 use crate::support::wait_until;
@@ -10,6 +10,9 @@ use crate::support::wait_until;
 const TEMPLATE: &str = include_str!("../../../../maelstrom-adapter/workbench/src/report/messages.html");
 
 const DRAWN: &str = "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))";
+
+const PARTITION: &str = "partition: halves n0, n1 | n2, n3, n4";
+const PAUSE: &str = "pause: <b>n2</b>";
 
 /// Opens the page of a run with five nodes, in which three of the messages mention a needle.
 fn open() -> Browser {
@@ -23,8 +26,23 @@ fn open() -> Browser {
         let sent = 1_000 * (number / 200);
         messages.push(json!([number % 5, (number + 1) % 5, sent, sent, body]));
     }
+    open_run(&messages, &json!([[500, 900, "partition"]]))
+}
+
+/// Opens the page of a run in which the first 60 messages are lost, one per millisecond, during two faults.
+fn open_partitioned() -> Browser {
+    let mut messages = Vec::new();
+    for number in 0..200 {
+        let sent = 1_000 * number;
+        let received = if number < 60 { None } else { Some(sent + 500) };
+        let body = json!({ "type": "append", "term": 3, "index": number });
+        messages.push(json!([number % 5, (number + 2) % 5, sent, received, body]));
+    }
+    open_run(&messages, &json!([[0, 60_000, PARTITION], [0, 50_000, PAUSE]]))
+}
+
+fn open_run(messages: &[Value], faults: &Value) -> Browser {
     let nodes = ["n0", "n1", "n2", "n3", "n4"];
-    let faults = json!([[500, 900, "partition"]]);
     let run = json!({ "nodes": nodes, "services": [], "faults": faults, "missing": 0, "messages": messages });
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("messages.html");
@@ -33,6 +51,78 @@ fn open() -> Browser {
     browser.call("Page.navigate", json!({ "url": format!("file://{}", path.display()) }));
     wait_until("it is loaded", || browser.evaluate("document.querySelector('aside h2') !== null") == true);
     browser
+}
+
+fn resize(browser: &mut Browser, width: u32) {
+    let size = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 800 });
+    browser.call("Emulation.setDeviceMetricsOverride", size);
+    browser.evaluate(DRAWN);
+}
+
+#[test]
+#[ignore = "needs Chromium: run .ci/browser"]
+fn label_of_a_lost_message_leaves_its_arrow_visible() {
+    // Counts the pixels in the first 20 of a message's arrow that are much more blue than red.
+    let blue_pixels = "(message) => {
+        const left = xOf(message.from) + (message.to > message.from ? 3 : -23);
+        const { data } = pen.getImageData(left, yOf(message.start) - 1, 20, 3);
+        return data.filter((red, at) => at % 4 === 0 && data[at + 2] > red + 60).length;
+    }";
+    let mut browser = open_partitioned();
+    let scheme = json!({ "features": [{ "name": "prefers-color-scheme", "value": "light" }] });
+    browser.call("Emulation.setEmulatedMedia", scheme);
+    for width in [1280, 400] {
+        resize(&mut browser, width);
+        browser.keep_screenshot(&format!("messages-lost-{width}"));
+        assert_eq!(browser.evaluate("isLegible()"), true);
+        let counts = browser.evaluate(&format!("messages.slice(5, 10).map({blue_pixels})"));
+        let counts: [u32; 5] = serde_json::from_value(counts).unwrap();
+        assert!(counts.iter().all(|count| *count >= 16), "at {width} px: {counts:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium: run .ci/browser"]
+fn count_of_matches_follows_the_filters() {
+    let mut browser = open();
+    browser.evaluate("search.value = 'needle'; search.dispatchEvent(new Event('input'))");
+    let state = "[document.getElementById('matches').textContent, view.matches.size, view.selected !== null]";
+    assert_eq!(browser.evaluate(state), json!(["3 found", 3, true]));
+
+    // The first needle, which the search has selected, is the only one of its type.
+    let toggle = "[...document.querySelectorAll('#kinds button')]
+        .find((chip) => chip.textContent.startsWith('append_response ')).click()";
+    browser.evaluate(toggle);
+    assert_eq!(browser.evaluate(state), json!(["2 found", 2, false]));
+    browser.evaluate(toggle);
+    assert_eq!(browser.evaluate(state), json!(["3 found", 3, false]));
+}
+
+#[test]
+#[ignore = "needs Chromium: run .ci/browser"]
+fn names_of_the_faults_in_view_are_not_covered() {
+    // Returns the text of each name whose first and last lines are on top, and are not clipped.
+    let uncovered = "[...document.querySelectorAll('#faults span')].filter((name) => {
+        const { left, top, right, bottom } = name.getBoundingClientRect();
+        const corners = [[left + 1, top + 1], [right - 1, bottom - 1]];
+        return corners.every(([x, y]) => document.elementFromPoint(x, y) === name);
+    }).map((name) => name.textContent)";
+    let partition = format!("0.0000–0.0600 s {PARTITION}");
+    let pause = format!("0.0000–0.0500 s {PAUSE}");
+    let mut browser = open_partitioned();
+    for width in [400, 1280] {
+        resize(&mut browser, width);
+        let views = [
+            (0, json!([partition, pause])),
+            (20, json!([partition, pause])),
+            (55, json!([partition])),
+            (100, json!(["no fault in view"])),
+        ];
+        for (row, names) in views {
+            browser.evaluate(&format!("goTo({row}); {DRAWN}"));
+            assert_eq!(browser.evaluate(uncovered), names, "row {row} at {width} px");
+        }
+    }
 }
 
 #[test]
@@ -71,10 +161,8 @@ fn page_works_with_all_types_switched_off() {
 #[ignore = "needs Chromium: run .ci/browser"]
 fn page_is_legible_and_scrolls_on_a_phone() {
     let mut browser = open();
-    let size = json!({ "width": 400, "height": 800, "deviceScaleFactor": 1, "mobile": true });
-    browser.call("Emulation.setDeviceMetricsOverride", size);
     browser.call("Emulation.setTouchEmulationEnabled", json!({ "enabled": true }));
-    browser.evaluate(DRAWN);
+    resize(&mut browser, 400);
     browser.keep_screenshot("messages-phone");
     assert_eq!(browser.evaluate("[innerWidth, document.body.scrollWidth]"), json!([400, 400]));
     assert_eq!(browser.evaluate("xOf(4) < diagram.clientWidth && isLegible() && visible() > 20"), true);
