@@ -47,26 +47,31 @@ pub enum Error {
         source: io::Error,
     },
     /// A node exited before responding to `init`.
-    #[error("node {node} exited before responding to init ({status}); last lines of stderr:\n{stderr}")]
+    #[error("node {node} exited before responding to init ({status})\n{stderr}")]
     EndedEarly {
         /// The name of the node.
         node: String,
         /// The exit status.
         status: String,
-        /// The last lines of the node's stderr.
+        /// The path of the node's log, and an excerpt of it.
         stderr: String,
     },
     /// A node did not respond to `init` in time.
-    #[error(
-        "node {node} did not respond to init within {seconds} s (expected init_ok on stdout); last lines \
-         of stderr:\n{stderr}"
-    )]
+    #[error("node {node} did not respond to init within {seconds} s (expected init_ok on stdout)\n{stderr}")]
     NoInit {
         /// The name of the node.
         node: String,
         /// The timeout in seconds.
         seconds: u64,
-        /// The last lines of the node's stderr.
+        /// The path of the node's log, and an excerpt of it.
+        stderr: String,
+    },
+    /// A node responded to `init` or the workload's setup request with an error or an invalid reply.
+    #[error("{problem}\n{stderr}")]
+    InitReply {
+        /// What is wrong with the reply.
+        problem: String,
+        /// The path of the node's log, and an excerpt of it.
         stderr: String,
     },
     /// A node wrote invalid output before the test started.

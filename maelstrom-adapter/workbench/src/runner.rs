@@ -94,7 +94,11 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
     store.save("messages.html", |out| diagram::write_diagram(&finished, journal, names, out))?;
     store.save("messages.json", |out| store::write_messages(journal.counts(), out))?;
 
-    let findings = verdict::judge(&finished, &mut *adapter, names, options.availability);
+    let mut findings = verdict::judge(&finished, &mut *adapter, names, options.availability);
+    // A violation already names its cause.
+    if !findings.problems.is_empty() && finished.violation.is_none() {
+        findings.remarks.extend(cluster.find_panic());
+    }
     store
         .save("timeline.html", |out| timeline::write_timeline(&finished, &*adapter, &findings, names, out))?;
     let arguments: Vec<String> = std::env::args().collect();

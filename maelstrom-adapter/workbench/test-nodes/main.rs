@@ -9,6 +9,7 @@ mod counter;
 mod echo;
 mod kafka;
 mod lin_kv;
+mod panics;
 mod primary_backup;
 mod set;
 mod transactions;
@@ -29,6 +30,7 @@ enum Node {
     TxnRwRegister(Flaw<transactions::Bug>),
     LinKv(Flaw<lin_kv::Bug>),
     HandOver(primary_backup::Options),
+    Panics { place: panics::Place },
 }
 
 #[derive(Args)]
@@ -50,5 +52,6 @@ fn main() -> maelstrom::Result {
         Node::TxnRwRegister(Flaw { bug }) => transactions::run(transactions::Kind::Registers, bug),
         Node::LinKv(Flaw { bug }) => lin_kv::run(bug),
         Node::HandOver(options) => primary_backup::run(options),
+        Node::Panics { place } => panics::run(place),
     }
 }

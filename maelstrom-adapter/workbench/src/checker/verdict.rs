@@ -4,7 +4,10 @@ use crate::{
     cluster::node_names::Names,
     history::{Findings, Problem},
     options::Availability,
-    report::statistics::ratio,
+    report::{
+        error_counts::CommonestError,
+        statistics::{Statistics, ratio},
+    },
     run::Finished,
     workload::adapter::WorkloadAdapter,
 };
@@ -27,8 +30,10 @@ pub(crate) fn judge(
         check_responsiveness(finished).or_else(|| check_kinds(finished)),
         availability.and_then(|expected| check_availability(finished, expected)),
     ];
-    let problems = demands.into_iter().flatten();
-    findings.problems.extend(problems.map(|summary| Problem { summary, ..Problem::default() }));
+    let problems = demands.into_iter().flatten().map(|summary| Problem { summary, ..Problem::default() });
+    // The verdict shows the first problem. If nothing succeeded, the checker's problems only follow from that.
+    let place = if finished.statistics.last_success.is_none() { 0 } else { findings.problems.len() };
+    findings.problems.splice(place..place, problems);
     findings
 }
 
@@ -37,9 +42,10 @@ pub(crate) fn judge(
 fn check_responsiveness(finished: &Finished) -> Option<String> {
     let statistics = &finished.statistics;
     if statistics.last_success.is_none() && finished.is_service_due {
-        Some("no operation succeeded".to_owned())
+        Some(with_error("no operation succeeded", statistics.errors.commonest()))
     } else if finished.is_recovery_due && statistics.last_success < statistics.last_heal {
-        Some("no operation succeeded after the last fault healed".to_owned())
+        let error = statistics.errors_after_heal.commonest();
+        Some(with_error("no operation succeeded after the last fault healed", error))
     } else {
         None
     }
@@ -48,10 +54,15 @@ fn check_responsiveness(finished: &Finished) -> Option<String> {
 /// Checks that each request type succeeded at least once, as Jepsen's `stats` checker does. Otherwise a node
 /// could pass by rejecting every request that might expose a bug.
 fn check_kinds(finished: &Finished) -> Option<String> {
-    let never = finished.statistics.kinds.iter().filter(|(_, counts)| counts.ok == 0);
+    let Statistics { kinds, errors, .. } = &finished.statistics;
+    let never = kinds.iter().filter(|(_, counts)| counts.ok == 0);
     let never: Vec<_> =
         never.map(|(kind, counts)| format!("none of {} {kind} requests", counts.all())).collect();
-    (!never.is_empty()).then(|| format!("{} succeeded", never.join(" and ")))
+    if never.is_empty() {
+        return None;
+    }
+    let error = errors.commonest_of(|kind| kinds[kind].ok == 0);
+    Some(with_error(&format!("{} succeeded", never.join(" and ")), error))
 }
 
 fn check_availability(finished: &Finished, expected: Availability) -> Option<String> {
@@ -60,11 +71,21 @@ fn check_availability(finished: &Finished, expected: Availability) -> Option<Str
         Availability::Total => total.ok == total.all(),
         Availability::AtLeast(part) => total.all() == 0 || ratio(total.ok, total.all()) >= part,
     };
-    let missed = || {
-        let (ok, all) = (total.ok, total.all());
-        format!("{ok} of {all} operations succeeded, fewer than --availability {expected} requires")
-    };
-    (!is_enough).then(missed)
+    if is_enough {
+        return None;
+    }
+    let (ok, all) = (total.ok, total.all());
+    let summary =
+        format!("{ok} of {all} operations succeeded, fewer than --availability {expected} requires");
+    Some(with_error(&summary, finished.statistics.errors.commonest()))
+}
+
+/// Appends the likely cause of a lack of successful operations, unless no node replied with an error.
+fn with_error(summary: &str, error: Option<CommonestError>) -> String {
+    match error {
+        Some(error) => format!("{summary}; {error}"),
+        None => summary.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -119,6 +140,30 @@ mod tests {
         assert!(problem(&late, None).is_some_and(|problem| problem.contains("after the last fault")));
         assert_eq!(problem(&Finished { is_recovery_due: false, ..late }, None), None);
         assert_eq!(problem(&run(&[(2, OK)], Some(1)), None), None);
+    }
+
+    #[test]
+    fn each_problem_quotes_an_error_of_the_operations_that_it_concerns() {
+        let fail = |finished: &mut Finished, kind, text, count| {
+            for _ in 0..count {
+                finished.statistics.count(kind, 0, 1, &FAILED);
+                finished.statistics.count_error(kind, 11, text);
+            }
+        };
+        let mut finished = run(&[(1, OK)], None);
+        fail(&mut finished, "read", "partitioned", 5);
+        let unavailable = problem(&finished, Some(Availability::Total)).unwrap();
+        assert!(unavailable.ends_with(r#"11 (5 replies): "partitioned""#), "{unavailable}");
+
+        fail(&mut finished, "cas", "not implemented", 2);
+        let expected =
+            r#"none of 2 cas requests succeeded; the commonest error was 11 (2 replies): "not implemented""#;
+        assert_eq!(problem(&finished, None).as_deref(), Some(expected));
+
+        finished.statistics.healed(9);
+        fail(&mut finished, "read", "no leader", 1);
+        let stuck = problem(&finished, None).unwrap();
+        assert!(stuck.ends_with(r#"healed; the commonest error was 11 (1 reply): "no leader""#), "{stuck}");
     }
 
     #[test]

@@ -54,8 +54,9 @@ fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Re
                 network.send(batch.arrival, batch.message(line, Place::Service(to)), kind);
             }
             Destination::Client { client: INIT_CLIENT, in_reply_to } => {
-                let confirmed = cluster.confirmed(node, in_reply_to, batch.text(&line.body));
-                confirmed.map_err(|violation| Error::Protocol { violation })?;
+                if let Err(problem) = cluster.confirmed(node, in_reply_to, batch.text(&line.body)) {
+                    return Err(Error::InitReply { problem, stderr: cluster.stop_failed(node) });
+                }
             }
             Destination::Client { client, .. } => {
                 let name = cluster.name(node);
@@ -70,11 +71,11 @@ fn accept(batch: &NodeLines, cluster: &mut Cluster, network: &mut Network) -> Re
 
 fn ended_early(cluster: &mut Cluster, node: usize) -> Error {
     let status = cluster.reap(node);
-    Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.stderr_tail(node) }
+    Error::EndedEarly { node: cluster.name(node).to_owned(), status, stderr: cluster.stop_failed(node) }
 }
 
 /// Returns the error for a node that did not respond to `init` in time.
-pub(crate) fn no_init(cluster: &Cluster, node: usize) -> Error {
+pub(crate) fn no_init(cluster: &mut Cluster, node: usize) -> Error {
     let seconds = INIT_TIMEOUT.as_secs();
-    Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.stderr_tail(node) }
+    Error::NoInit { node: cluster.name(node).to_owned(), seconds, stderr: cluster.stop_failed(node) }
 }

@@ -2,12 +2,12 @@
 
 pub(crate) mod init;
 pub(crate) mod node_binary;
+mod node_log;
 pub(crate) mod node_names;
 pub(crate) mod pipes;
 pub(crate) mod process;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,6 +31,9 @@ pub(crate) const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long nodes have to exit after their stdin is closed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for the exit status and the remaining stderr of a failed node.
+const FAILURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The nodes under test.
 pub(crate) struct Cluster {
@@ -239,26 +242,25 @@ impl Cluster {
 
     /// Describes the exit status of a node that closed its stdout.
     pub(crate) fn reap(&mut self, node: usize) -> String {
-        let deadline = Instant::now() + Duration::from_millis(500);
-        let process = &mut self.nodes[node].process;
-        let status = process.wait_until(deadline);
-        process.wait_for_log(deadline);
-        match status {
+        match self.nodes[node].process.wait_until(Instant::now() + FAILURE_TIMEOUT) {
             Some(status) => status.to_string(),
             None => "closed its stdout but is still running".to_owned(),
         }
     }
 
-    /// Returns the last lines that a node wrote to stderr.
-    pub(crate) fn stderr_tail(&self, node: usize) -> String {
-        const LINES: usize = 20;
-        let bytes = read_tail(&self.nodes[node].log_path).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        let lines: Vec<&str> = text.lines().collect();
-        match lines.len() {
-            0 => "(empty)".to_owned(),
-            count => lines[count.saturating_sub(LINES)..].join("\n"),
-        }
+    /// Kills a node that has failed the run, and returns an excerpt of its stderr with the log's path.
+    pub(crate) fn stop_failed(&mut self, node: usize) -> String {
+        // A panic's message may still be in the pipe. Only the end of the process shows that it is drained.
+        self.kill(node);
+        let node = &self.nodes[node];
+        node.process.wait_for_log(Instant::now() + FAILURE_TIMEOUT);
+        node_log::describe(&node.log_path)
+    }
+
+    /// Describes the first node that has logged a panic. A node may survive one, and only fail its requests.
+    pub(crate) fn find_panic(&self) -> Option<String> {
+        let node = self.nodes.iter().position(|node| node_log::has_panic(&node.log_path))?;
+        Some(format!("{} panicked: {}", self.name(node), node_log::describe(&self.nodes[node].log_path)))
     }
 
     /// Closes every node's stdin to make it exit, and kills the nodes that keep running.
@@ -288,27 +290,8 @@ fn start_process(
     log_path: &Path,
     inbox: &Arc<Inbox>,
 ) -> Result<Process, Error> {
-    let log = open_log(log_path, origin.life)
+    let log = node_log::open(log_path, origin.life)
         .map_err(|source| Error::Store { path: log_path.to_owned(), source })?;
     Process::start(program, data_directory, origin, log, inbox)
         .map_err(|source| Error::Start { node: program.names.of(origin.node).to_owned(), source })
-}
-
-/// Reads the end of a log file, which may be larger than memory.
-fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
-    const TAIL_BYTES: u64 = 16 << 10;
-    let mut log = File::open(path)?;
-    let start = log.metadata()?.len().saturating_sub(TAIL_BYTES);
-    log.seek(SeekFrom::Start(start))?;
-    let mut tail = Vec::new();
-    log.take(TAIL_BYTES).read_to_end(&mut tail)?;
-    Ok(tail)
-}
-
-fn open_log(path: &Path, life: u64) -> io::Result<File> {
-    let mut log = OpenOptions::new().create(true).append(true).open(path)?;
-    if life > 1 {
-        writeln!(log, "--- start {life}: restarted after a kill ---")?;
-    }
-    Ok(log)
 }

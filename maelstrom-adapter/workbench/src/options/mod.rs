@@ -198,7 +198,7 @@ impl TestOptions {
             return false;
         }
         match outcome {
-            // Maelstrom neither kills nor pauses nodes, and a node cannot tell how long it was away.
+            // Maelstrom 0.2.4 neither kills nor pauses nodes, and a node cannot tell how long it was away.
             Outcome::Ok(()) | Outcome::Unknown(UnknownReason::NodeKilled) => false,
             Outcome::Unknown(UnknownReason::TimedOut) => !self.nemesis.contains(&FaultKind::Pause),
             Outcome::Unknown(UnknownReason::Error(_)) => true,

@@ -2,6 +2,7 @@
 
 pub(crate) mod console;
 pub(crate) mod diagram;
+pub(crate) mod error_counts;
 pub(crate) mod replay;
 pub(crate) mod statistics;
 pub(crate) mod store;

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::history::{Outcome, UnknownReason};
+use crate::{
+    history::{Outcome, UnknownReason},
+    report::error_counts::ErrorCounts,
+};
 
 /// Operation counts by outcome.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub(crate) struct Statistics {
     pub(crate) last_heal: Option<u64>,
     pub(crate) last_success: Option<u64>,
     pub(crate) first_success_after_heal: Option<u64>,
+    pub(crate) errors: ErrorCounts,
+    pub(crate) errors_after_heal: ErrorCounts,
     /// The latencies of successful operations, in microseconds.
     latencies: Option<Histogram<u64>>,
 }
@@ -56,6 +61,8 @@ impl Default for Statistics {
             last_heal: None,
             last_success: None,
             first_success_after_heal: None,
+            errors: ErrorCounts::default(),
+            errors_after_heal: ErrorCounts::default(),
             // Three significant digits are precise enough.
             latencies: Histogram::new(3).ok(),
         }
@@ -85,10 +92,17 @@ impl Statistics {
         }
     }
 
+    /// Records an error reply to a request of type `kind`.
+    pub(crate) fn count_error(&mut self, kind: &str, code: i64, text: &str) {
+        self.errors.add(kind, code, text);
+        self.errors_after_heal.add(kind, code, text);
+    }
+
     /// Records that a fault healed.
     pub(crate) fn healed(&mut self, now: u64) {
         self.last_heal = Some(now);
         self.first_success_after_heal = None;
+        self.errors_after_heal = ErrorCounts::default();
     }
 
     /// Returns a quantile of the latency of successful operations, in milliseconds.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use rand::SeedableRng as _;
 use rand_pcg::Pcg64Mcg;
+use serde::de::IgnoredAny;
 
 use crate::{
     clients::{Clients, Matched, Outstanding},
@@ -30,7 +31,7 @@ use crate::{
     nemesis::Nemesis,
     network::{
         Network, Place,
-        wire::{Destination, INIT_CLIENT, excerpt},
+        wire::{Answer, Destination, INIT_CLIENT, excerpt, parse_answer},
     },
     options::{FaultKind, RECOVERY, TestOptions},
     report::{console::Progress, statistics::Statistics},
@@ -258,6 +259,12 @@ impl Run<'_> {
                     self.clients.replace(*row);
                 }
                 self.finished.statistics.count(kind, sent, end, &outcome);
+                if outcome != Outcome::Ok(())
+                    && let Ending::Reply(reply) = ending
+                    && let Ok(Answer::Error { code, text }) = parse_answer::<IgnoredAny>(reply, kind)
+                {
+                    self.finished.statistics.count_error(kind, code, &text);
+                }
             }
             Err(problem) => {
                 let reply = if let Ending::Reply(reply) = ending { excerpt(reply) } else { String::new() };

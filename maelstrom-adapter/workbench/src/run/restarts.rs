@@ -46,8 +46,8 @@ impl Run<'_> {
             }
             Ok(false) => {}
             Err(problem) => {
-                let words = self.cluster.stderr_tail(node);
-                self.violation(format!("{problem}\nlast lines of stderr:\n{words}"));
+                let stderr = self.cluster.stop_failed(node);
+                self.violation(format!("{problem}\n{stderr}"));
             }
         }
     }
@@ -57,12 +57,10 @@ impl Run<'_> {
         let node = origin.node;
         if self.cluster.is_running(node, origin.life) {
             let status = self.cluster.reap(node);
-            let words = self.cluster.stderr_tail(node);
+            let stderr = self.cluster.stop_failed(node);
             let name = self.names.of(node);
             let when = if origin.life > 1 { " after a restart" } else { "" };
-            self.violation(format!(
-                "{name} exited unexpectedly{when} ({status})\nlast lines of stderr:\n{words}"
-            ));
+            self.violation(format!("{name} exited unexpectedly{when} ({status})\n{stderr}"));
         }
     }
 

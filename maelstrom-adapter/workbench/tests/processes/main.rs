@@ -8,6 +8,7 @@
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "tests should fail if a process cannot be started")]
 
+mod diagnostics;
 mod kills;
 mod late_replies;
 mod limits;
