@@ -21,11 +21,13 @@
 //!   [supports](StateMachine::begin_sync) background syncs;
 //! - the **fetcher** reads old entries for a lagging follower or state machine.
 //!
-//! While a loop is busy and its state machine is quick, the loop's thread acts as the applier, which saves a wakeup. If a
-//! call turns out to be slow, a **standby** thread takes over the loop at its next timer, or after about 2 ms. While
-//! events keep arriving within 30 µs, the loop also spins for that long before it sleeps. A `Server`'s loops do neither.
+//! Waking a sleeping thread takes time, so a busy loop avoids it in two ways. First, if the state machine's calls
+//! have been quick, the loop's thread makes them itself instead of waking the applier. If such a call turns out to be
+//! slow, a **standby** thread takes over the loop when the loop's next timer is due, or after about 2 ms at the
+//! latest. Second, while events arrive less than 30 µs apart, the loop spins for up to 30 µs before it sleeps. The
+//! loops of a `Server` use neither optimization.
 //!
-//! A leader therefore keeps sending, ticking and receiving while its disk or state machine is busy.
+//! With slow work outside the loop, a leader keeps sending, ticking and receiving while its disk or state machine is busy.
 //! Everything that arrives during an iteration, fsync or batch is processed together in the next one, so
 //! batches grow with load.
 //!

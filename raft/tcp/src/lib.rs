@@ -6,20 +6,22 @@
 //! - Connections are unidirectional. Each node opens a connection to each peer to send messages, and receives
 //!   messages on the connections that its peers open. Nodes thus never have to choose between two
 //!   connections, and a node that can only dial or only accept still works in one direction. The reverse
-//!   direction carries only the handshake response and pongs.
-//! - Both sides check the protocol version, cluster ID, node ID and storage incarnation ([`Identity`]). If a
-//!   node comes back with an empty disk under its old ID, every peer that has seen it before refuses its
-//!   connections. Peers persist known incarnations in the [`TcpOptions::incarnations`] file. A
-//!   [`Node`](quorate_node::Node) that is an initial voter and has empty storage takes no part until all other
-//!   initial voters have done so. A node that joins does not wait, so always add it under a new ID.
+//!   direction of a connection carries only the handshake response and the replies to pings.
+//! - Both sides check the protocol version, cluster ID, node ID and incarnation ([`Identity`]). An **incarnation** is
+//!   a random number that identifies a node's storage, and each node stores those of its peers in the
+//!   [`TcpOptions::incarnations`] file. If a node comes back with an empty disk under its old ID, it has a new
+//!   incarnation, so every peer that has seen it before refuses its connections.
+//! - A [`Node`](quorate_node::Node) that is an initial voter and has empty storage neither votes nor stores entries
+//!   until all other initial voters have stored its incarnation. A node that joins the cluster later does not wait
+//!   like this, so some peers might not notice that it has lost its disk. Always add a node under a new ID.
 //! - Each process picks a random number at startup and sends it in its handshakes. If two processes
 //!   alternately connect with the same node ID and incarnation, someone has started a copy of the node's data
 //!   directory. This is dangerous, because together they could vote twice. All peers then log an error and
 //!   refuse both processes until one is stopped.
 //! - A frame's length is checked before memory is allocated for it, and a checksum protects its contents. An
 //!   unauthenticated peer can hold one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
-//! - A main loop writes small messages directly if it can do so without blocking. A single thread handles the
-//!   remaining writes and all reads, for all peers.
+//! - A node's main loop writes small messages to the socket itself, if it can do so without blocking. A single
+//!   thread, the poller, handles the remaining writes and all reads, for all peers.
 //! - Each peer has a bounded queue. When it is full, new messages are dropped. If a peer is unreachable, its
 //!   queue is cleared after each connection attempt. Votes, heartbeats and responses take priority over
 //!   queued entries.
@@ -47,6 +49,17 @@
 //! The security guide (`docs/guide/security.md`) explains what each option protects against.
 //!
 //! `docs/wire-format.md` specifies the protocol.
+//!
+//! # How to read the code
+//!
+//! [`TcpTransport`] is the public interface, and `state` has what its threads share. `outbound` dials peers, and
+//! `inbound` accepts connections. Both run the handshake of `handshake.rs` and `hello.rs`, and `security` adds the
+//! shared secret or TLS. `connection.rs` wraps the socket, and `frame.rs` frames the data on it.
+//!
+//! An outgoing message goes from `sender.rs` to `peer`, which queues it and writes it. `poller.rs` finishes those
+//! writes, and reads and delivers incoming messages. `flow_control.rs` keeps bulk data from delaying heartbeats.
+//! `outbound` and `inbound` also transfer snapshots, whose data `snapshot` reads and buffers. `client.rs` and
+//! `pacer.rs` let a `Server` serve its clients on the same port.
 //!
 //! # Example: a three-node cluster
 //! ```

@@ -54,19 +54,26 @@
 //!
 //! # Large states
 //! To take a snapshot, the library clones the state on the state machine's thread, while no commands are applied. A
-//! state within 1 MiB is encoded there too, unless its last snapshot was larger. Otherwise, the clone is encoded on
-//! another thread. A backup encodes a small state on the state machine's thread only if it changes before it is
-//! written. Beyond 16 MiB of one type on a server, that thread only hashes it.
+//! small state, of up to 1 MiB, is also encoded on that thread. If the state is larger, or was larger at its last
+//! snapshot, the clone is encoded on another thread instead.
+//!
+//! A backup covers all groups of a server, so it encodes even small states on another thread. If a small state is
+//! about to change before the backup has written it, the state machine's thread encodes it first. Each server does
+//! that for up to 16 MiB per state type and backup. After that, the thread only hashes the state, so that the backup
+//! can check that its clone has not changed.
+//!
 //! [Verification](Replicated::VERIFY_SNAPSHOTS) decodes another copy of the state.
 //! `docs/guide/operations.md` says how much memory to allow. Three kinds of types need more:
 //!
 //! - If a type deserializes from a borrowed string, as `SmolStr` does, its strings are in memory once more while a
 //!   snapshot is decoded. Use `String` or `Arc<str>` for large values.
 //! - When a state with `tag`, `untagged`, `flatten` or a `Value` is loaded, the encoding of those parts stays in memory
-//!   until the library has checked that no field is lost. The state is decoded a second time if those parts have
-//!   changed, other than by gaining or [removing](Replicated::REMOVED_FIELDS) a field, or are inside a tuple.
+//!   until the library has checked that no field is lost. That check decodes the state a second time if those parts
+//!   are inside a tuple. It also does so if their types have changed since the snapshot was written, unless they have
+//!   only gained fields or lost [removed fields](Replicated::REMOVED_FIELDS).
 //! - If a `Serialize` implementation sorts or copies a whole collection, commands wait for that at the start of each
-//!   snapshot, when the library samples the [clone](Replicated). Use an ordered map instead.
+//!   snapshot. The library then serializes the first elements of each collection on the state machine's thread, so
+//!   that it can notice later if the [clone has changed](Replicated). Use an ordered map instead.
 //!
 //! These costs are negligible for a few tens of megabytes. Keep larger state in persistent maps (the `rpds`
 //! or `imbl` crate with the `serde` feature), whose clones share memory with the original. If even writing
@@ -82,15 +89,16 @@
 //! **The encoding never changes a value.** The library decodes each value right after encoding it, and compares the
 //! result with the original. It rejects a value if:
 //!
-//! - it is a new command or a query that would take more than 320 MiB when decoded, has more than 250,000 non-empty
-//!   maps, not counting structs, or has more than 1,250,000 lists, maps and structs inside `tag`, `untagged`, `flatten`
-//!   or a `Value`. The memory is estimated from the sizes of its types. A non-empty map counts as at least 512 bytes,
-//!   and a non-empty B-tree as at least 11 elements. These limits protect a server's memory, except from the types that
-//!   `docs/guide/limits.md` names;
+//! - it is a query or a new command (one that is not in the log yet), and exceeds one of three limits when decoded:
+//!   320 MiB of memory; 250,000 non-empty maps, not counting structs; or 1,250,000 lists, maps and structs inside
+//!   `tag`, `untagged`, `flatten` or a `Value`. The memory is estimated from the sizes of the value's types. A
+//!   non-empty map counts as at least 512 bytes, and a non-empty B-tree as at least 11 elements. These limits keep a
+//!   request from exhausting a server's memory. `docs/guide/limits.md` names the types for which they do not;
 //! - it is nested more than 128 levels deep, or 100 for a new command, which leaves room for the state to
 //!   wrap the command's data. Each struct, tuple, list, map and data-carrying variant counts as one level,
 //!   and a variant with named or multiple fields as two. The limit keeps a value from overflowing a server's
-//!   stack. A bare [`Node`](quorate_node::Node) rejects a command of more than 100 levels as unknown;
+//!   stack. A bare [`Node`](quorate_node::Node) rejects a command of more than 100 levels in the same way as an
+//!   unknown command;
 //! - it cannot be decoded, such as an empty list with `skip_serializing_if` but without `default`, or a
 //!   128-bit integer inside `tag`, `untagged` or `flatten`, where serde does not support it;
 //! - it would decode to a different value, such as an untagged enum variant that an earlier variant also
@@ -99,14 +107,18 @@
 //! Some types **normalize** a float or a string that they read, for example by rounding a decimal. Such a difference is
 //! accepted in a query, a reply or an answer. In a command, it is accepted if the decoded value itself round-trips
 //! exactly (on a bare `Node`, use [`encode_new_command`]). A state must always round-trip exactly, because a restored
-//! replica would otherwise diverge. If a value has both such a difference and `tag`, `untagged`, `flatten` or a `Value`,
-//! proving that the type read it takes two or more decodings for each field that differs. If many differ, these decode
-//! a copy in which collections above 2 KiB are shortened. A custom decoder may thus get input that its type never
-//! writes. It should return an error then, because a panic is caught but still runs the panic hook.
+//! replica would otherwise diverge.
+//!
+//! Inside `tag`, `untagged`, `flatten` or a `Value`, such a difference can also mean that the type has ignored a
+//! field and filled in a default. To rule that out, the library alters the field in the encoding and checks that the
+//! type notices. This takes two or more decodings for each field that differs. If many fields differ, the library
+//! decodes a copy in which collections above 2 KiB are shortened. A custom `Deserialize` implementation may thus get
+//! input that its type never writes, and should return an error for it. The library catches a panic too, but the
+//! panic hook still runs.
 //!
 //! | rejected value | consequence |
 //! |---|---|
-//! | a command | The call returns `CallError::Encoding`, and nothing is sent. A server rejects such a command from any other client as unknown |
+//! | a command | The call returns `CallError::Encoding`, and nothing is sent. If a client without this check sends it, the server rejects it as an unknown command |
 //! | a reply | The command has taken effect. Its caller gets `CallError::ReplyNotEncoded` |
 //! | the state | Snapshots and backups fail, so the log keeps growing. A warning is logged, and [`Counters::snapshots_failed`](quorate_node::Counters::snapshots_failed) counts the failures. Change the value with a command, or fix the type and restart |
 //!
@@ -115,22 +127,28 @@
 //! that a flattened `None` is decoded as a `Some` with all its fields omitted.
 //!
 //! # Unknown fields
-//! A server rejects a command or query with a field that it does not know, unless the field's value is null. It never
-//! applies a command without one of its fields.
+//! A server rejects a command or query with a field that it does not know, unless the field's value is null. It would
+//! otherwise apply the command as if that field had not been sent.
 //!
 //! Serde does not reveal what it ignores inside `tag`, `untagged`, `flatten` or a `serde_json::Value`. If a command
-//! contains any of these, the server encodes it again, and **every key must reappear, unless its value is null**. Keys are
-//! counted per path, regardless of array positions. Those that are not empty are also counted apart, so that one
-//! element's default does not stand in for another's unknown field. A default that is not empty still can.
+//! contains any of these, the server decodes it, encodes the result again, and compares the two encodings: **every
+//! key of the original must reappear in the second encoding, unless its value is null**.
 //!
-//! Whatever a Rust client with the same types sends passes. Other clients, and clients with earlier types, must not use
-//! any of the following anywhere in such a command:
+//! The comparison counts how often each path of keys, such as `items.note`, occurs in each encoding. It ignores array
+//! positions, which leaves one gap. Suppose that the type ignores `note` in one element of `items`, and fills in a
+//! default `note` in another element. The two counts are then equal. The server still detects the unknown field if
+//! that field has data and the default is empty (such as `0`, `false` or `""`), because it also counts the keys with
+//! data separately. Otherwise, the unknown field goes unnoticed.
+//!
+//! A command from a Rust client with the same types as the server always passes this check. Other clients, and
+//! clients with earlier types, must not use any of the following anywhere in such a command:
 //!
 //! - an `alias`, a duplicate key, or a key that the type normalizes, for example to lower case;
 //! - an explicit value such as `[]`, `0` or `false` for a field that `skip_serializing_if` then omits.
 //!
-//! A command in the log may use all of these. A replica halts on it only if a key does not reappear, and other values
-//! in its place decode to the same command.
+//! A command that is already in the log can no longer be rejected, so it may use all of these. A replica halts on
+//! such a command only if a key does not reappear and the type provably ignores that key. The proof is that the
+//! command decodes to the same result when the key's value is replaced with other values.
 //!
 //! # Changing the types
 //! The log and the client sessions contain values encoded by earlier versions of the application, and old and
@@ -142,10 +160,10 @@
 //!   old name on the wire with `#[serde(rename)]`. Tuple fields have no names, so never reorder them.
 //! - **Give a new field `#[serde(default)]`**, so that earlier commands, replies and snapshots can still be
 //!   decoded.
-//! - **In a state, a new field is an `Option`, or has `skip_serializing_if`.** Leave it unset while older binaries run,
-//!   because they stop at a snapshot that they would lose data from. They cannot tell a default from data if it is an
-//!   enum variant, a struct, a `Duration` or a decimal. To remove a field from a state, list it in
-//!   [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
+//! - **In a state, make a new field an `Option`, or give it `skip_serializing_if`.** Leave it unset while older
+//!   binaries run, because they stop at a snapshot that has data in a field that they do not know. To them, even a
+//!   default value is data if it is an enum variant, a struct, a `Duration` or a decimal. To remove a field from a
+//!   state, list it in [`REMOVED_FIELDS`](Replicated::REMOVED_FIELDS).
 //! - **Never remove a field from a command**, because it would become [unknown](#unknown-fields). Give a new field
 //!   `skip_serializing_if`, so that older servers accept commands that do not use it.
 //! - In a command with `tag`, `untagged`, `flatten` or a `Value`, **never add `alias` or `skip_serializing_if` to an
@@ -160,6 +178,18 @@
 //! rejects commands that it does not recognize. However, if a newer leader accepts such a command, older
 //! nodes [stop](quorate_node::StopReason::UnknownCommand) when it commits, because their states would otherwise
 //! diverge. Nothing is lost: once upgraded, they apply the command and continue.
+//!
+//! # How to read the code
+//! `lib.rs` defines [`Replicated`]. `state_machine.rs` has [`Typed`], which adapts it to a node's state machine
+//! trait, and `query.rs` runs typed queries through a node's handle. `clone_check` takes snapshots, and detects
+//! clones that share mutable data. `verify.rs` reads a snapshot back as it is written.
+//!
+//! `encoding.rs` has the functions that encode and decode values, and `encoding` their parts. There, `serializer.rs`
+//! and `deserializer.rs` map serde's data model to CBOR, within the bounds of `limits.rs`. `digest.rs` hashes values,
+//! for the round-trip check and to compare replicas. Three files find data that a type ignores: `unknown_fields.rs`
+//! in commands and queries, `lost_fields.rs` in states, and `normalization.rs` in values that change when they are
+//! decoded. They build on `keys.rs`, which compares two encodings, and `probe.rs`, which tests whether a type reads a
+//! key.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
