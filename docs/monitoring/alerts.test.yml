@@ -169,6 +169,41 @@ tests:
               summary: "The leader of hurt changed 4 times in the last hour"
               description: "A disk, the network or a machine is stalling intermittently. Look for `main loop iteration took` in the logs."
 
+  # Three leader changes are tolerated, also in a new cluster or around a restart. The fourth fires the alert.
+  # As in production, the scrapes do not coincide with the evaluations.
+  - interval: 35s
+    input_series:
+      - { series: 'quorate_leader_changes_total{job="three", instance="a"}', values: "1x40 2x9 3x9 4x60" }
+      - { series: 'quorate_leader_changes_total{job="new", instance="a"}', values: "_x100 1 1 2 3 4x20" }
+      - { series: 'quorate_leader_changes_total{job="restarted", instance="a"}', values: "5x40 6x9 7x9 8x9 1x50" }
+      - { series: 'quorate_leader_changes_total{job="four", instance="a"}', values: "1x40 2x9 3x9 stale 1x9 2x9 3x40" }
+    alert_rule_test:
+      - alertname: QuorateLeaderUnstable
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: { job: four, severity: ticket }
+            exp_annotations:
+              summary: "The leader of four changed 4 times in the last hour"
+              description: "A disk, the network or a machine is stalling intermittently. Look for `main loop iteration took` in the logs."
+
+  # The other rules that use `rate` or `increase` are at their thresholds: 1% failed or slow, and a single event.
+  - interval: 15s
+    input_series:
+      - { series: 'quorate_commands_total{job="jobs", outcome="applied"}', values: "0+99x120" }
+      - { series: 'quorate_commands_total{job="jobs", outcome="rejected"}', values: "0+1x120" }
+      - { series: 'quorate_write_seconds_bucket{job="jobs", instance="a", le="0.131072"}', values: "0+99x120" }
+      - { series: 'quorate_write_seconds_bucket{job="jobs", instance="a", le="0.262144"}', values: "0+100x120" }
+      - { series: 'quorate_write_seconds_bucket{job="jobs", instance="a", le="+Inf"}', values: "0+100x120" }
+      - { series: 'quorate_command_seconds_bucket{job="jobs", le="1.048576"}', values: "0+99x120" }
+      - { series: 'quorate_command_seconds_bucket{job="jobs", le="2.097152"}', values: "0+100x120" }
+      - { series: 'quorate_command_seconds_bucket{job="jobs", le="+Inf"}', values: "0+100x120" }
+      - { series: 'quorate_events_total{job="jobs", instance="a", event="overloaded"}', values: "0x40 1x80" }
+    alert_rule_test:
+      - { alertname: QuorateCommandsFail, eval_time: 25m, exp_alerts: [] }
+      - { alertname: QuorateDiskSlow, eval_time: 25m, exp_alerts: [] }
+      - { alertname: QuorateCommandsSlow, eval_time: 25m, exp_alerts: [] }
+      - { alertname: QuorateRepeatedEvent, eval_time: 16m, exp_alerts: [] }
+
   # In one cluster, 2% of the latencies exceed the thresholds. In the other, all lie in the bucket just below.
   - interval: 1m
     input_series:

@@ -95,8 +95,12 @@ groups:
           summary: "{{ $value | humanizePercentage }} of commands to {{ $labels.job }} are failing"
           description: "Check for a full disk, a missing leader or overloaded servers."
 
+      # Sums the changes of each minute. `increase` would extrapolate three changes to more than 3, and count a restart.
       - alert: QuorateLeaderUnstable
-        expr: max by (job) (increase(quorate_leader_changes_total[1h])) > 3
+        expr: >-
+          max by (job) (sum_over_time(
+          clamp_min(quorate_leader_changes_total - quorate_leader_changes_total offset 1m, 0)[1h:1m]
+          )) > 3
         labels: { severity: ticket }
         annotations:
           summary: "The leader of {{ $labels.job }} changed {{ $value | humanize }} times in the last hour"
