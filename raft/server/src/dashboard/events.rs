@@ -1,4 +1,7 @@
 //! The events of all servers, including those that have stopped or restarted since.
+//!
+//! Each server dates its events by its own clock. They are converted to this server's clock, so that they can be
+//! ordered, merged and marked in the plots even if the clocks differ.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +10,57 @@ use crate::{
     admin::{Event, ServerStatus},
 };
 
-/// The maximum number of events that are shown, and that are kept from before a server's own list.
+/// The maximum number of events that are shown, and that are kept in addition to a server's own list.
 const EVENTS_MAX: usize = 200;
 
 /// If several servers report the same event within this time, it is shown once.
 const SAME_EVENT_MS: u64 = 10_000;
 
-/// Each server's events, oldest first.
+/// A server can take this long to respond, so a smaller difference between two clocks cannot be measured.
+const SKEW_TOLERANCE_MS: u64 = 1_000;
+
+/// The events of each server.
 #[derive(Default)]
-pub(super) struct Events(BTreeMap<NodeId, Vec<Event>>);
+pub(super) struct Events(BTreeMap<NodeId, ServerEvents>);
+
+#[derive(Default)]
+struct ServerEvents {
+    /// How far this server's clock is ahead of the clock of the server that logged the events.
+    offset_ms: i64,
+    /// Each event as it was reported, with its time on this server's clock. Oldest first.
+    events: Vec<(Event, u64)>,
+}
 
 impl Events {
-    /// Updates a server's events. Keeps those that precede its list, which starts over when the server restarts.
-    pub(super) fn record(&mut self, server: &ServerStatus) {
-        let Some(first) = server.events.first() else { return };
+    /// Adds the new events of a server that responded at `clock_ms` on this server's clock. Keeps those that it
+    /// no longer lists, because its list starts over when it restarts.
+    pub(super) fn record(&mut self, server: &ServerStatus, clock_ms: u64) {
         let kept = self.0.entry(server.id).or_default();
-        kept.retain(|event| event.clock_ms < first.clock_ms);
-        kept.drain(..kept.len().saturating_sub(EVENTS_MAX));
-        kept.extend_from_slice(&server.events);
+        let offset_ms = clock_ms.wrapping_sub(server.clock_ms).cast_signed();
+        if offset_ms.abs_diff(kept.offset_ms) > SKEW_TOLERANCE_MS {
+            kept.offset_ms = offset_ms;
+        }
+        let (listed, mut events): (Vec<_>, Vec<_>) =
+            kept.events.drain(..).partition(|(event, _)| server.events.contains(event));
+        events.drain(..events.len().saturating_sub(EVENTS_MAX));
+        for event in &server.events {
+            // An event keeps its time if the server's clock is corrected later.
+            let time_ms = match listed.iter().find(|(known, _)| known == event) {
+                Some((_, time_ms)) => *time_ms,
+                None => event.clock_ms.saturating_add_signed(kept.offset_ms),
+            };
+            events.push((event.clone(), time_ms));
+        }
+        kept.events = events;
     }
 
-    /// Returns the most recent events, each with the servers that logged it.
+    /// Returns the most recent events on this server's clock, each with the servers that logged it.
     pub(super) fn merged(&self) -> Vec<(Event, Vec<NodeId>)> {
         let mut all = Vec::new();
-        for (server, events) in &self.0 {
-            all.extend(events.iter().map(|event| (event, *server)));
+        for (server, kept) in &self.0 {
+            for (event, time_ms) in &kept.events {
+                all.push((Event { clock_ms: *time_ms, ..event.clone() }, *server));
+            }
         }
         all.sort_by_key(|(event, _)| event.clock_ms);
         let mut shown: Vec<(Event, Vec<NodeId>)> = Vec::new();
@@ -42,7 +71,7 @@ impl Events {
             });
             match recent.find(|(other, _)| other.text == event.text) {
                 Some((_, servers)) => servers.push(server),
-                None => shown.push((event.clone(), vec![server])),
+                None => shown.push((event, vec![server])),
             }
         }
         shown.split_off(shown.len().saturating_sub(EVENTS_MAX))
@@ -60,7 +89,7 @@ mod tests {
         let mut all = Events::default();
         for (id, list) in lists {
             let events = list.iter().map(event).collect();
-            all.record(&ServerStatus { id: NodeId(*id), events, ..ServerStatus::default() });
+            all.record(&ServerStatus { id: NodeId(*id), events, ..ServerStatus::default() }, 0);
         }
         all.merged().iter().map(|(event, servers)| (event.clock_ms, servers.len())).collect()
     }
@@ -84,5 +113,22 @@ mod tests {
         let after = [(3, "started")];
         let lists = [(1, &before[..1]), (1, &before), (1, &[]), (1, &after), (1, &after)];
         assert_eq!(merged(&lists), [(1, 1), (2, 1), (3, 1)]);
+    }
+
+    #[test]
+    fn events_keep_their_times_when_a_skewed_clock_is_corrected() {
+        let mut all = Events::default();
+        let mut record = |own_ms, clock_ms, times: &[u64]| {
+            let events = times.iter().map(|&clock_ms| Event { clock_ms, ..Event::default() }).collect();
+            all.record(&ServerStatus { clock_ms, events, ..ServerStatus::default() }, own_ms);
+        };
+        // The server's clock is ten minutes ahead, and its second response is slow.
+        record(10_000, 610_000, &[605_000]);
+        record(20_000, 620_900, &[605_000, 615_000]);
+        // Its clock is corrected, and then it restarts.
+        record(30_000, 30_000, &[605_000, 615_000, 25_000]);
+        record(40_000, 40_000, &[35_000]);
+        let times = Vec::from_iter(all.merged().iter().map(|(event, _)| event.clock_ms));
+        assert_eq!(times, [5_000, 15_000, 25_000, 35_000]);
     }
 }

@@ -13,6 +13,12 @@ use crate::{
 /// The minimum interval between points.
 const STEP: Duration = Duration::from_secs(5);
 
+/// A longer time between two observations means that this server was frozen or overloaded.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A rate below this fraction of the previous one is a dip, and not noise.
+const DIP_FRACTION: f64 = 0.9;
+
 /// The retention period for points, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
@@ -26,32 +32,58 @@ pub(super) type Point = (u64, [Option<f64>; 4]);
 pub(super) struct History {
     /// Oldest first.
     pub(super) points: VecDeque<Point>,
-    /// The status at the last point.
-    last: Option<Observation>,
+    /// The observation at the last point, and all that followed it.
+    interval: Vec<Observation>,
 }
 
 impl History {
-    /// Adds a point, if one is due, for all servers' activity since the previous point.
+    /// Records an observation that was made at `clock_ms`. Adds a point, if one is due, for all servers' activity
+    /// since the previous point.
     pub(super) fn record(&mut self, clock_ms: u64, now: Observation) {
-        let before = self.last.get_or_insert_with(|| now.clone());
-        if now.at < before.at + STEP {
+        if self.interval.last().is_some_and(|last| last.at == now.at) {
             return;
         }
-        let values =
-            if are_counts_complete(&before.status, &now.status) { activity(before, &now) } else { [None; 4] };
-        self.points.retain(|(end, _)| end.abs_diff(clock_ms) < HOUR_MS);
+        self.interval.push(now.clone());
+        if now.at < self.interval[0].at + STEP {
+            return;
+        }
+        let values = self.measure(&self.interval[0], &now).unwrap_or_default();
+        // If the clock was set back, drop the points that now lie in the future.
+        self.points.retain(|(end, _)| *end < clock_ms && clock_ms - end < HOUR_MS);
         self.points.push_back((clock_ms, values));
-        self.last = Some(now);
+        self.interval = vec![now];
     }
-}
 
-/// Returns whether the difference between two statuses' counters covers the activity between them. A server that stops
-/// or restarts takes its counts with it, and an unreachable leader hides its own. Idle servers do not matter.
-fn are_counts_complete(before: &ClusterStatus, now: &ClusterStatus) -> bool {
-    let is_idle = |server: &ServerStatus| server.totals.commands == 0 && server.totals.queries == 0;
-    let mut all = before.servers.values().chain(now.servers.values());
-    now.leader.is_some()
-        && all.all(|server| is_idle(server) || same_process(server.id, before, now).is_some())
+    /// Returns the activity in the current interval, or `None` if the servers' counters may not cover it.
+    fn measure(&self, before: &Observation, now: &Observation) -> Option<[Option<f64>; 4]> {
+        let was_paused =
+            self.interval.array_windows().any(|[earlier, later]| later.at - earlier.at > PAUSE_MAX);
+        // An unreachable leader hides its counts.
+        if was_paused || now.status.leader.is_none() {
+            return None;
+        }
+        let values = activity(before, now);
+        for server in self.interval.iter().flat_map(|observed| observed.status.servers.values()) {
+            if same_process(server.id, &before.status, &now.status).is_some() {
+                continue;
+            }
+            // A server that stops or restarts takes its counts with it. Even if it was idle when it last
+            // responded, clients may have moved to it since, which would look like a dip.
+            let is_idle = server.totals.commands == 0 && server.totals.queries == 0;
+            if !is_idle || self.is_dip(values) {
+                return None;
+            }
+        }
+        Some(values)
+    }
+
+    /// Returns whether the rate of commands or of queries is clearly below the last one that was plotted.
+    fn is_dip(&self, [commands, queries, ..]: [Option<f64>; 4]) -> bool {
+        let last = self.points.iter().rev().find_map(|(_, values)| values[0].zip(values[1]));
+        last.is_some_and(|(last_commands, last_queries)| {
+            commands < Some(DIP_FRACTION * last_commands) || queries < Some(DIP_FRACTION * last_queries)
+        })
+    }
 }
 
 /// Returns both statuses of a server, if it has responded twice without a restart in between.
@@ -95,13 +127,13 @@ mod tests {
     use super::*;
     use crate::env::Instant;
 
-    /// The step, the leader, and each responding server's ID, uptime in seconds and command count.
-    type Sample<'a> = (u32, u64, &'a [(u64, u64, u64)]);
+    /// The time in seconds, the leader, and each responding server's ID, uptime in seconds and command count.
+    type Sample<'a> = (u64, u64, &'a [(u64, u64, u64)]);
 
     fn rates(samples: &[Sample<'_>]) -> Vec<Option<f64>> {
         let mut history = History::default();
         let begin = Instant::now();
-        for &(step, leader, servers) in samples {
+        for &(seconds, leader, servers) in samples {
             let mut status = ClusterStatus::default();
             for &(id, uptime, commands) in servers {
                 let mut server =
@@ -112,10 +144,8 @@ mod tests {
                     status.leader = Some(NodeId(id));
                 }
             }
-            history.record(
-                millis(step * STEP),
-                Observation { at: begin + step * STEP, status: Arc::new(status) },
-            );
+            let at = begin + Duration::from_secs(seconds);
+            history.record(1_000 * seconds, Observation { at, status: Arc::new(status) });
         }
         history.points.iter().map(|(_, values)| values[0]).collect()
     }
@@ -124,14 +154,14 @@ mod tests {
     fn missing_counts_leave_a_gap() {
         let rates = rates(&[
             (0, 1, &[(1, 10, 50), (2, 10, 0)]),
-            (1, 1, &[(1, 15, 100), (2, 15, 0)]),
+            (5, 1, &[(1, 15, 100), (2, 15, 0)]),
             // The leader is killed, and stays down.
-            (2, 2, &[(2, 20, 5)]),
-            (3, 2, &[(2, 25, 55)]),
+            (10, 2, &[(2, 20, 5)]),
+            (15, 2, &[(2, 25, 55)]),
             // The new leader restarts within one step.
-            (4, 2, &[(2, 1, 5)]),
+            (20, 2, &[(2, 1, 5)]),
             // The first server leads again, but this one cannot reach it.
-            (5, 1, &[(2, 6, 5)]),
+            (25, 1, &[(2, 6, 5)]),
         ]);
         assert_eq!(rates, [Some(10.0), None, Some(10.0), None, None]);
     }
@@ -140,16 +170,53 @@ mod tests {
     fn restarts_of_an_idle_follower_leave_no_gap() {
         let rates = rates(&[
             (0, 1, &[(1, 10, 0), (2, 10, 0)]),
-            (1, 1, &[(1, 15, 50)]),
-            (2, 1, &[(1, 20, 100), (2, 4, 0)]),
-            (3, 1, &[(1, 25, 150), (2, 1, 0)]),
+            (5, 1, &[(1, 15, 50)]),
+            (10, 1, &[(1, 20, 100), (2, 4, 0)]),
+            (15, 1, &[(1, 25, 150), (2, 1, 0)]),
         ]);
         assert_eq!(rates, [Some(10.0); 3]);
     }
 
     #[test]
+    fn loss_of_a_server_that_just_got_the_clients_leaves_a_gap() {
+        let steady: [Sample<'_>; 2] = [(0, 1, &[(1, 10, 0), (2, 10, 0)]), (5, 1, &[(1, 15, 50), (2, 15, 0)])];
+        let then = |samples: &[Sample<'_>]| rates(&[&steady, samples].concat());
+        // The second server reports its first commands between two points.
+        let reported = then(&[(7, 1, &[(1, 17, 70), (2, 17, 20)]), (10, 1, &[(1, 20, 100)])]);
+        assert_eq!(reported, [Some(10.0), None]);
+        // It stops, or restarts, before it can report them.
+        assert_eq!(then(&[(10, 1, &[(1, 20, 60)])]), [Some(10.0), None]);
+        assert_eq!(then(&[(10, 1, &[(1, 20, 60), (2, 1, 0)])]), [Some(10.0), None]);
+        // If the rate stays low, the next point shows that.
+        let low = then(&[(10, 1, &[(1, 20, 60)]), (15, 1, &[(1, 25, 70)])]);
+        assert_eq!(low, [Some(10.0), None, Some(2.0)]);
+    }
+
+    #[test]
+    fn freeze_leaves_a_gap() {
+        let rates = rates(&[
+            (0, 1, &[(1, 10, 0)]),
+            (5, 1, &[(1, 15, 100)]),
+            (7, 1, &[(1, 17, 140)]),
+            (37, 1, &[(1, 47, 160)]),
+            (42, 1, &[(1, 52, 160)]),
+        ]);
+        assert_eq!(rates, [Some(20.0), None, Some(0.0)]);
+    }
+
+    #[test]
     fn points_expire_after_an_hour() {
-        let rates = rates(&[(0, 1, &[(1, 0, 0)]), (1, 1, &[(1, 5, 50)]), (800, 1, &[(1, 4_000, 50)])]);
-        assert_eq!(rates, [Some(0.0)]);
+        let rates = rates(&[(0, 1, &[(1, 0, 0)]), (5, 1, &[(1, 5, 50)]), (4_000, 1, &[(1, 4_000, 50)])]);
+        assert_eq!(rates, [None]);
+    }
+
+    #[test]
+    fn points_stay_in_order_when_the_clock_is_set_back() {
+        let mut history = History::default();
+        let begin = Instant::now();
+        for (step, clock_ms) in (0..).zip([0, 5_000, 10_000, 15_000, 8_000]) {
+            history.record(clock_ms, Observation { at: begin + step * STEP, status: Arc::default() });
+        }
+        assert_eq!(Vec::from_iter(history.points.iter().map(|(end, _)| *end)), [5_000, 8_000]);
     }
 }

@@ -1,6 +1,9 @@
 // The polling interval, in milliseconds.
 const POLL_INTERVAL_MS = 3000;
 
+// Smaller differences between the servers' clocks are not mentioned. They may be due to a slow response.
+const SKEW_MIN_MS = 3000;
+
 const byId = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
@@ -15,7 +18,31 @@ function element(tag, properties = {}, ...children) {
   return made;
 }
 
+// Like `replaceChildren`, but keeps the nodes that have not changed, so that selected text stays selected and screen
+// readers do not repeat it. A node is matched by its `key` property, or else by its position.
+function patch(parent, ...children) {
+  const existing = new Map([...parent.childNodes].map((node, position) => [node.key ?? position, node]));
+  const nodes = children.map((child, position) => {
+    const node = typeof child === "string" ? new Text(child) : child;
+    const key = node.key ?? position;
+    const match = existing.get(key);
+    if (!match?.cloneNode().isEqualNode(node.cloneNode())) return node;
+    existing.delete(key);
+    patch(match, ...node.childNodes);
+    return match;
+  });
+  for (const node of [...parent.childNodes]) {
+    if (!nodes.includes(node)) node.remove();
+  }
+  nodes.forEach((node, position) => {
+    const current = parent.childNodes[position] ?? null;
+    if (current !== node) parent.insertBefore(node, current);
+  });
+}
+
+const faint = (text) => (text ? element("span", { className: "faint" }, text) : null);
 const name = (node) => `n${node}`;
+const names = (nodes) => nodes.map(name).join(", ");
 
 function bytes(count) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -48,17 +75,17 @@ function showHealth({ health: { fault_tolerance, problems }, summary, is_startin
 
 function showVerdict(grade, text, problems) {
   byId("verdict").className = grade;
-  // Screen readers announce the text each time it is set, so set it only when it changes.
-  if (byId("verdict-text").textContent !== text) byId("verdict-text").textContent = text;
-  byId("problems").replaceChildren(...problems.map((line) => element("li", {}, line)));
+  patch(byId("verdict-text"), text);
+  patch(byId("problems"), ...problems.map((line) => element("li", { key: line }, line)));
   document.title = `${{ fair: "▲ ", bad: "■ " }[grade] ?? ""}Quorate`;
 }
 
 function table(id, headings, rows) {
   const title = ([text, className]) => element("th", { scope: "col", className: className || "" }, text);
-  byId(id).replaceChildren(
+  patch(
+    byId(id),
     element("thead", {}, element("tr", {}, ...headings.map(title))),
-    element("tbody", {}, ...rows.map((cells) => element("tr", {}, ...cells))),
+    element("tbody", {}, ...rows.map((cells) => element("tr", { key: cells[0].textContent }, ...cells))),
   );
 }
 
@@ -66,14 +93,11 @@ function showServers(view) {
   const members = view.servers[view.leader]?.main.members ?? [];
   const headings = [["Server"], ["Role"], ["Behind", "number"], ["Committed", "number"], ["Applied", "number"], ["Log", "number"], ["Free disk", "number"], ["Uptime", "number"]];
   const cell = (column, text, note) =>
-    element("td", { className: "number", label: headings[column][0] }, text, note ? element("span", { className: "faint" }, note) : null);
+    element("td", { className: "number", label: headings[column][0] }, text, faint(note));
   const rows = Object.entries(view.addresses).map(([id, address]) => {
     const server = view.servers[id];
-    const title = element("th", { scope: "row" }, name(id), element("span", { className: "faint" }, address || "no address"));
-    const [style, role] = server ? [server.main.role, server.main.role] : view.is_starting || view.is_outdated ? ["start", "not asked yet"] : ["down", "not responding"];
-    const badge = element("span", { className: `badge ${style}` }, isStale ? `was ${role}` : role);
-    const note = server ? element("span", { className: "faint" }, `term ${server.main.term}`) : null;
-    const state = element("td", { label: "Role" }, badge, note);
+    const title = element("th", { scope: "row" }, name(id), faint(address || "no address"));
+    const state = element("td", { label: "Role" }, roleBadge(view, server), faint(server && `term ${server.main.term}`));
     if (!server) return [title, state];
     const progress = members.find((member) => member.id === server.id)?.progress;
     return [
@@ -90,18 +114,44 @@ function showServers(view) {
   table("servers", headings, rows);
 }
 
+function roleBadge(view, server) {
+  const badge = (style, text) => element("span", { className: `badge ${style}` }, text);
+  if (!server && (view.is_starting || view.is_outdated)) return badge("past", "not asked yet");
+  const role = server?.main.role ?? "not responding";
+  // A leader that was frozen or partitioned keeps its role until it hears of the new term.
+  const isDeposed = role === "leader" && server.id !== view.leader;
+  if (isDeposed || !isCurrent()) return badge("past", `was ${role}`);
+  return badge(server ? role : "down", role);
+}
+
 function showGroups(view) {
   byId("groups-section").hidden = view.group_count === 0;
   const rest = view.group_count - view.groups.length;
-  byId("groups-title").textContent = `Groups: ${number.format(view.group_count)}`;
+  patch(byId("groups-title"), `Groups: ${number.format(view.group_count)}`);
   const rows = view.groups.map((group) => [
     element("th", { scope: "row" }, group.name),
-    element("td", { label: "Leader" }, group.leader ? name(group.leader) : group.applied === null ? "unknown" : "none", group.is_moving ? element("span", { className: "badge warning" }, "moving") : null),
-    element("td", { label: "Replicas on" }, group.servers.map(name).join(", ")),
+    element("td", { label: "Leader" }, ...groupLeader(view, group)),
+    element("td", { label: "Replicas on" }, ...groupReplicas(view, group)),
     element("td", { label: "Entries applied", className: "number" }, group.applied === null ? "–" : number.format(group.applied)),
   ]);
-  if (rest > 0) rows.push([element("td", { colSpan: 4, className: "faint" }, `and ${number.format(rest)} more with less activity`)]);
+  if (rest > 0) rows.push([element("td", { colSpan: 4, className: "faint" }, `and ${number.format(rest)} more, which \`quorate groups\` lists`)]);
   table("groups", [["Group"], ["Leader"], ["Replicas on"], ["Entries applied", "number"]], rows);
+}
+
+// A server knows a group's leader only from its own replica.
+function groupLeader(view, group) {
+  if (group.applied === null) return ["unknown", faint(`no replica on ${name(view.own)}`)];
+  const leader = group.leader === null ? "none" : name(group.leader);
+  return [isCurrent() ? leader : `was ${leader}`];
+}
+
+function groupReplicas(view, group) {
+  const parts = [names(group.servers)];
+  if (group.is_moving) parts.push(" ", element("span", { className: "badge warning" }, "moving"));
+  if (group.learners.length > 0) parts.push(faint(`non-voting: ${names(group.learners)}`));
+  const down = [...group.servers, ...group.learners].filter((server) => server in view.unreachable);
+  if (down.length > 0) parts.push(faint(`not responding: ${names(down)}`));
+  return parts;
 }
 
 const FILTERS = {
@@ -115,18 +165,46 @@ let eventsMax = 20;
 
 function showEvents(view) {
   const events = view.events.map(([event, servers]) => ({ ...event, servers })).filter(FILTERS[document.querySelector("#filter input:checked").value]).reverse();
-  const items = events.slice(0, eventsMax).map((event) =>
-    element("li", {},
+  const keyOf = (event) => `${event.clock_ms} ${event.text}`;
+  // New events must not push a selected one off the list.
+  const lastSelected = [...byId("events").children].findLast((item) => getSelection().containsNode(item, true));
+  const count = Math.max(eventsMax, events.findIndex((event) => keyOf(event) === lastSelected?.key) + 1);
+  const items = events.slice(0, count).map((event) =>
+    element("li", { key: keyOf(event) },
       element("time", { dateTime: new Date(event.clock_ms).toISOString() }, clock(event.clock_ms)),
       element("span", { className: `badge ${event.kind}` }, event.kind),
       element("span", { className: "text" }, event.text),
-      element("span", { className: "faint" }, event.servers.sort().map(name).join(" ")),
+      faint(event.servers.toSorted((a, b) => a - b).map(name).join(" ")),
     ));
-  const silent = Object.keys(view.unreachable).map(name);
-  byId("events-note").textContent = silent.length > 0 ? `Some events of ${silent.join(", ")} may be missing.` : "";
-  byId("events").replaceChildren(...(items.length > 0 ? items : [element("li", {}, "No events yet.")]));
-  byId("older").hidden = events.length <= eventsMax;
-  byId("older").textContent = `Show ${events.length - eventsMax} older`;
+  patch(byId("events-note"), [coverageNote(view), silenceNote(view), skewNote(view)].filter(Boolean).join(" "));
+  patch(byId("events"), ...(items.length > 0 ? items : [element("li", {}, "No events yet.")]));
+  byId("older").hidden = events.length <= count;
+  byId("older").textContent = `Show ${events.length - count} older`;
+}
+
+// Says how far back each server's events go. Servers keep them in memory, so a restart loses the earlier ones.
+function coverageNote(view) {
+  const oldest = (id) => view.events.find(([, servers]) => servers.includes(id))?.[0];
+  const servers = Object.keys(view.addresses).map(Number).filter(oldest);
+  if (servers.length === 0) return null;
+  const byTime = Map.groupBy(servers, (id) => clock(oldest(id).clock_ms));
+  const parts = [...byTime].map(([time, ids]) => `${time} for ${names(ids)}`);
+  return `Events go back to ${parts.join("; ")}. For earlier ones, see the servers' logs.`;
+}
+
+function silenceNote(view) {
+  const silent = Object.keys(view.unreachable);
+  return silent.length > 0 ? `Some events of ${names(silent)} may be missing.` : null;
+}
+
+// Explains why the time of an event differs from the time in its server's log.
+function skewNote(view) {
+  const parts = [];
+  for (const server of Object.values(view.servers)) {
+    const skew = server.clock_ms - view.servers[view.own]?.clock_ms;
+    if (Math.abs(skew) >= SKEW_MIN_MS) parts.push(`${name(server.id)} is ${duration(Math.abs(skew))} ${skew > 0 ? "ahead" : "behind"}`);
+  }
+  return parts.length > 0 ? `Times are on the clock of ${name(view.own)}: ${parts.join(", ")}.` : null;
 }
 
 let view = null;
@@ -134,10 +212,13 @@ let lastResponseAt = Date.now();
 // Whether the last request failed, so that `view` is out of date.
 let isStale = false;
 
+// Whether `view` describes the present. A server that has just been thawed knows only the past.
+const isCurrent = () => !isStale && !view.is_outdated;
+
 function show() {
-  byId("updated").textContent = `as of ${clock(lastResponseAt)}`;
+  byId("updated").textContent = `as of ${clock(view.clock_ms)}`;
   const own = view.servers[view.own];
-  byId("cluster").textContent = `cluster ${own?.cluster ?? ""}, state version ${own?.main.state_version ?? "unknown"}, seen by ${name(view.own)}`;
+  patch(byId("cluster"), `cluster ${own?.cluster ?? ""}, state version ${own?.main.state_version ?? "unknown"}, seen by ${name(view.own)}`);
   showServers(view);
   showPlots(view);
   showGroups(view);
@@ -155,7 +236,7 @@ async function update() {
     isStale = true;
   }
   setTimeout(update, POLL_INTERVAL_MS);
-  document.body.classList.toggle("stale", isStale);
+  document.body.classList.toggle("stale", !isCurrent());
   if (isStale) showVerdict("bad", `This server has not responded for ${duration(Date.now() - lastResponseAt)}. Try another server's dashboard.`, []);
   else showHealth(view);
   if (view) show();

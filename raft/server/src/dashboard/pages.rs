@@ -19,7 +19,7 @@ use super::{
     view::{Status, View},
 };
 use crate::{
-    cluster::monitoring::Reporter,
+    cluster::monitoring::{Observation, Reporter},
     env::{Instant, random_u64, unix_millis},
     health::Condition,
     metadata::OptionalAddress,
@@ -64,11 +64,23 @@ impl Pages {
 
     pub(super) fn tick(&mut self) {
         if let Some(observed) = self.reporter.observed() {
-            for server in observed.status.servers.values() {
-                self.events.record(server);
-            }
-            self.history.record(unix_millis(), observed);
+            self.record(observed);
         }
+    }
+
+    /// Adds an observation to the events and the plots.
+    fn record(&mut self, observed: Observation) {
+        // If this process froze during the collection, the servers responded at very different times.
+        if observed.is_outdated() {
+            return;
+        }
+        // This server's own status dates the observation, which may be several seconds old by now.
+        let own = observed.status.servers.get(&self.metadata.server.node_id());
+        let clock_ms = own.map_or_else(unix_millis, |own| own.clock_ms);
+        for server in observed.status.servers.values() {
+            self.events.record(server, clock_ms);
+        }
+        self.history.record(clock_ms, observed);
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
@@ -102,7 +114,7 @@ impl Pages {
         match request.path.as_str() {
             "/" => page(),
             "/view.json" => json(self.view_json()),
-            "/status.json" => json(public_json(&Status::of(&self.reporter))),
+            "/status.json" => json(public_json(&Status::of(&self.reporter, self.reporter.observed()))),
             _ => Response::text(
                 "404 Not Found",
                 "Page not found. Available pages: /, /metrics, /status.json, /livez and /readyz.\n",
@@ -111,13 +123,22 @@ impl Pages {
     }
 
     fn view_json(&mut self) -> Bytes {
-        self.view_json.take_if(|(since, _)| since.elapsed() >= CACHE_TTL);
-        let (_, view_json) = self.view_json.get_or_insert_with(|| {
-            let now = Instant::now();
-            let own = self.metadata.server.node_id();
-            (now, public_json(&View::of(own, &self.reporter, &self.history, &mut self.events)))
-        });
-        view_json.clone()
+        let now = Instant::now();
+        if let Some((since, cached)) = &self.view_json
+            && now - *since < CACHE_TTL
+        {
+            return cached.clone();
+        }
+        // Record the observation first. After a freeze, a current status must not come with an old plot.
+        let observed = self.reporter.observed();
+        if let Some(observed) = observed.clone() {
+            self.record(observed);
+        }
+        let own = self.metadata.server.node_id();
+        let status = Status::of(&self.reporter, observed);
+        let view_json = public_json(&View::of(own, status, &self.reporter, &self.history, &mut self.events));
+        self.view_json = Some((now, view_json.clone()));
+        view_json
     }
 
     /// Returns whether it is safe to serve the page under this host name.

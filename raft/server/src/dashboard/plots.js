@@ -76,7 +76,7 @@ function showPlot(plot, { history, events }) {
 
   const labels = plot.lines.map(([label, index]) => `${label} ${values[index] === null ? "–" : plot.format(values[index])}`);
   figure.querySelectorAll(".value").forEach((value, order) => (value.textContent = labels[order]));
-  const moment = selected === null && !isStale ? "now" : clock(time);
+  const moment = selected === null && isCurrent() ? "now" : clock(time);
   figure.querySelector(".moment").textContent = moment;
   svg.setAttribute("aria-label", `${plot.title} in the last hour. ${moment}: ${labels.join(", ")}. Use the arrow keys to select another time.`);
 }
@@ -138,14 +138,14 @@ function marks(events, start, end, x, height) {
 
 // Draws a line through all points that have a value. Missing values leave a gap.
 function path(history, index, x, y) {
-  let [line, isDown] = ["", false];
-  for (const [time, values] of history) {
-    if (values[index] === null) {
-      isDown = false;
-    } else {
-      line += `${isDown ? "L" : "M"}${x(time).toFixed(1)} ${y(values[index]).toFixed(1)}`;
-      isDown = true;
-    }
+  const hasValue = (position) => (history[position]?.[1][index] ?? null) !== null;
+  let line = "";
+  for (const [position, [time, values]] of history.entries()) {
+    if (!hasValue(position)) continue;
+    const continues = hasValue(position - 1);
+    line += `${continues ? "L" : "M"}${x(time).toFixed(1)} ${y(values[index]).toFixed(1)}`;
+    // A point without neighbors would be invisible, so draw a short dash.
+    if (!continues && !hasValue(position + 1)) line += "h-3";
   }
   return line;
 }

@@ -14,13 +14,13 @@ use super::{
 use crate::{
     NodeId,
     admin::{ClusterStatus, Event, GroupStatus},
-    cluster::monitoring::Reporter,
+    cluster::monitoring::{Observation, Reporter},
     env::unix_millis,
     group::GroupId,
 };
 
-/// The maximum number of groups that are shown. Groups that need attention come first, followed by the
-/// busiest ones.
+/// The maximum number of groups that are shown. Groups that need attention come first, followed by those
+/// with the most applied entries.
 const GROUPS_MAX: usize = 100;
 
 const STARTING: &str = "This server is starting, and has not checked the cluster's health yet";
@@ -58,8 +58,7 @@ pub(super) struct Status {
 
 impl Status {
     /// Returns the observed status. Without a current one, the result describes only this server.
-    pub(super) fn of(reporter: &Reporter) -> Self {
-        let observed = reporter.observed();
+    pub(super) fn of(reporter: &Reporter, observed: Option<Observation>) -> Self {
         let is_starting = observed.is_none();
         if let Some(observed) = observed
             && !observed.is_outdated()
@@ -80,18 +79,32 @@ impl Status {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn of(own: NodeId, reporter: &Reporter, history: &'a History, events: &mut Events) -> Self {
-        let mut status = Status::of(reporter);
+    pub(super) fn of(
+        own: NodeId,
+        mut status: Status,
+        reporter: &Reporter,
+        history: &'a History,
+        events: &mut Events,
+    ) -> Self {
+        // Without a current observation, this server's events are only in this status.
+        if let Some(server) = status.cluster.servers.get(&own) {
+            events.record(server, server.clock_ms);
+        }
         for server in status.cluster.servers.values_mut() {
-            events.record(server);
             server.events.clear();
         }
         let events = events.merged();
         let mut groups = reporter.group_statuses(GroupId::MAIN, usize::MAX);
         let group_count = groups.len();
         let summary = status.summary();
-        let needs_attention =
-            |group: &GroupStatus| group.is_moving || (group.applied.is_some() && group.leader.is_none());
+        let unreachable = &status.cluster.unreachable;
+        let needs_attention = |group: &GroupStatus| {
+            // The leader is known only for the groups that have a replica on this server.
+            let has_no_leader = group.applied.is_some() && group.leader.is_none();
+            let down = group.servers.iter().filter(|server| unreachable.contains_key(server)).count();
+            let has_no_quorum = 2 * down >= group.servers.len();
+            group.is_moving || has_no_leader || has_no_quorum
+        };
         groups.sort_by_key(|group| (!needs_attention(group), std::cmp::Reverse(group.applied)));
         groups.truncate(GROUPS_MAX);
         let history = &history.points;

@@ -1,9 +1,17 @@
 //! Tests the dashboard, including access control and resistance to slow clients.
 
 #[cfg(unix)]
+mod events;
+#[cfg(unix)]
+mod groups;
+#[cfg(unix)]
 mod outages;
 #[cfg(unix)]
+mod page;
+#[cfg(unix)]
 mod rendering;
+#[cfg(unix)]
+mod server_process;
 
 use std::{
     io::{Read as _, Write as _},

@@ -40,20 +40,7 @@ fn dashboard_is_legible_in_all_layouts() {
     });
     expect_truth(&mut browser);
 
-    for (name, width, height) in SIZES {
-        for scheme in ["light", "dark"] {
-            let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": name == "phone" });
-            browser.call("Emulation.setDeviceMetricsOverride", size);
-            let scheme_feature = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-            browser.call("Emulation.setEmulatedMedia", scheme_feature);
-            browser.evaluate(
-                "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))",
-            );
-            browser.keep_screenshot(&format!("{name}-{scheme}"));
-            let complaints = browser.evaluate(COMPLAINTS);
-            assert_eq!(complaints, json!([]), "{name}, {scheme}");
-        }
-    }
+    expect_legible(&mut browser, "outage");
     let look_back = "(() => { const plot = document.querySelector('#rates svg'); plot.focus(); \
                      plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft' })); \
                      return document.activeElement === plot && document.querySelector('#rates .moment').textContent !== 'now'; })()";
@@ -103,5 +90,23 @@ fn expect_truth(browser: &mut Browser) {
     let committed = rows.iter().map(|row| number(&row[1])).max().unwrap();
     for [behind, _, applied, log] in &rows {
         assert!(number(behind) + number(applied) == committed && log.ends_with("KiB"), "{rows:?}");
+    }
+}
+
+/// Checks the page in every size and color scheme, and saves screenshots whose names start with `scene`.
+pub(super) fn expect_legible(browser: &mut Browser, scene: &str) {
+    for (name, width, height) in SIZES {
+        for scheme in ["light", "dark"] {
+            let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": name == "phone" });
+            browser.call("Emulation.setDeviceMetricsOverride", size);
+            let scheme_feature = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+            browser.call("Emulation.setEmulatedMedia", scheme_feature);
+            browser.evaluate(
+                "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))",
+            );
+            browser.keep_screenshot(&format!("{scene}-{name}-{scheme}"));
+            let complaints = browser.evaluate(COMPLAINTS);
+            assert_eq!(complaints, json!([]), "{name}, {scheme}");
+        }
     }
 }
