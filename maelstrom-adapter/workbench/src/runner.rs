@@ -95,8 +95,8 @@ fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdi
     store.save("messages.json", |out| store::write_messages(journal.counts(), out))?;
 
     let mut findings = verdict::judge(&finished, &mut *adapter, names, options.availability);
-    // A violation already names its cause.
-    if !findings.problems.is_empty() && finished.violation.is_none() {
+    // A panic that only leaves some outcomes unknown does not make the run invalid. A violation already shows its panic.
+    if finished.violation.is_none() {
         findings.remarks.extend(cluster.find_panic());
     }
     store

@@ -17,6 +17,8 @@ pub(crate) enum Place {
     AfterInit,
     /// The library catches the panics, and responds to each client request with an error.
     RequestHandler,
+    /// The node has survived a panic, and echoes each request correctly.
+    OtherThread,
 }
 
 pub(crate) fn run(place: Place) -> maelstrom::Result {
@@ -25,6 +27,12 @@ pub(crate) fn run(place: Place) -> maelstrom::Result {
         Place::InitHandler => maelstrom::run(|_, _: Value| fail()),
         Place::RequestHandler => {
             maelstrom::run(|_, request: Value| if request["type"] == "init" { Ok(()) } else { fail() })
+        }
+        Place::OtherThread => {
+            let _panicked = std::thread::spawn(fail).join();
+            maelstrom::run(|_, request: Value| {
+                if request["type"] == "init" { Ok(json!({})) } else { Ok(json!({ "echo": request["echo"] })) }
+            })
         }
         Place::AfterInit => {
             println!("{}", json!({"src": "n0", "dest": "c0", "body": {"type": "init_ok", "in_reply_to": 1}}));

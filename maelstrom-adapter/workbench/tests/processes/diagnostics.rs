@@ -51,7 +51,9 @@ fn expect_panic(place: &str, exit_code: i32) {
     for backtrace in [Some("full"), Some("1"), None] {
         let mut command = Command::new(WORKBENCH);
         command.args(["test", "--bin", TEST_NODE]);
-        command.args("--node-count 1 --rate 200 --time-limit 0.15 --seed 1 -- panics".split(' ')).arg(place);
+        command
+            .args("-w echo --node-count 1 --rate 200 --time-limit 0.15 --seed 1 -- panics".split(' '))
+            .arg(place);
         command.current_dir(&directory).env_remove("RUST_BACKTRACE");
         if let Some(backtrace) = backtrace {
             command.env("RUST_BACKTRACE", backtrace);
@@ -88,4 +90,9 @@ fn fatal_panic_after_init_is_shown() {
 #[test]
 fn caught_panic_in_a_request_is_shown() {
     expect_panic("request-handler", 1);
+}
+
+#[test]
+fn panic_is_shown_although_the_run_is_valid() {
+    expect_panic("other-thread", 0);
 }
