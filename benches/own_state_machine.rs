@@ -4,7 +4,7 @@
 
 #![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
 
-use std::{collections::BTreeMap, error::Error, hint::black_box, time::Duration};
+use std::{cell::LazyCell, collections::BTreeMap, hint::black_box, time::Duration};
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use quorate::{Client, Replicated, TestCluster, log::DiskOptions};
@@ -87,17 +87,30 @@ fn measure_apply(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn measure_replicated(criterion: &mut Criterion, client: &Client<Bank>) {
+/// Starts three servers, and preloads their state.
+fn start_cluster() -> (Client<Bank>, TestCluster<Bank>) {
+    // A test cluster has small log segments, whose rollovers would distort the result.
+    let cluster = TestCluster::start_with(3, Bank::default(), |builder| {
+        builder.configure(|config| config.disk.segment_bytes = DiskOptions::default().segment_bytes)
+    });
+    let cluster = cluster.expect("the cluster starts");
+    let client = cluster.client();
     let mut commands = preload().peekable();
     while commands.peek().is_some() {
-        pipeline(client, commands.by_ref().take(256));
+        pipeline(&client, commands.by_ref().take(256));
     }
+    (client, cluster)
+}
 
+fn measure_replicated(criterion: &mut Criterion) {
+    // A filter may skip all these cases.
+    let started = LazyCell::new(start_cluster);
     let mut first = 0;
     let mut group = criterion.benchmark_group("replicated");
     for count in [1, 16, 256] {
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
+            let (client, _cluster) = &*started;
             bencher.iter(|| {
                 pipeline(client, (first..first + count).map(command));
                 first += count;
@@ -115,15 +128,9 @@ fn pipeline(client: &Client<Bank>, commands: impl Iterator<Item = Command>) {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() {
     let mut criterion = Criterion::default().sample_size(20).configure_from_args();
     measure_apply(&mut criterion);
-
-    // A test cluster has small log segments, whose rollovers would distort the result.
-    let cluster = TestCluster::start_with(3, Bank::default(), |builder| {
-        builder.configure(|config| config.disk.segment_bytes = DiskOptions::default().segment_bytes)
-    })?;
-    measure_replicated(&mut criterion, &cluster.client());
+    measure_replicated(&mut criterion);
     criterion.final_summary();
-    Ok(())
 }
