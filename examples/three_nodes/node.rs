@@ -58,7 +58,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         match ticket.wait_result(Duration::from_secs(10)) {
             Ok(total) => println!("the total is {total}"),
             Err(RequestError::Rejected(reason)) => println!("rejected, so it had no effect: {reason}"),
-            Err(RequestError::Unknown(reason)) => println!("unknown, so a retry may add it twice: {reason}"),
+            Err(RequestError::Unknown(reason)) => println!("unknown, so it may have an effect: {reason}"),
         }
     }
     Ok(node.stop()?)

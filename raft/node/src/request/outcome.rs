@@ -162,8 +162,8 @@ pub enum RejectionReason {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownReason {
-    /// The outcome was not decided in time. Either the caller's timeout expired, or the command's leader stepped down
-    /// or stopped making progress for [`Options::request_timeout`](crate::Options::request_timeout).
+    /// The command was in the log when its leader stepped down or stopped making progress, and its outcome
+    /// was not decided in time ([`Options::request_timeout`](crate::Options::request_timeout)).
     #[error("timed out waiting for the outcome; the command may or may not take effect")]
     Undecided,
     /// This node received a snapshot from the leader that covers the command's index, so it does not know
@@ -198,11 +198,14 @@ pub enum UnknownReason {
         /// The log index at which the state machine failed.
         index: LogIndex,
     },
+    /// The request was still pending when [`Ticket::wait_result`](crate::Ticket::wait_result) returned.
+    #[error("the request is still pending; a command may still take effect, but a query is safe to retry")]
+    StillPending,
 }
 
 quorate_consensus::debug_with_message! {
     UnknownReason: Undecided, CoveredBySnapshot, LeadershipLost, PartlyApplied, ForwardUnanswered, Stopped,
-    StateMachineFailed
+    StateMachineFailed, StillPending
 }
 
 impl<T> Outcome<T> {

@@ -66,7 +66,7 @@ impl<T> Ticket<T> {
     /// [`RequestError`] says whether the request may have taken effect. Where [`wait`](Self::wait) would fail, as on
     /// timeout, the error is [`Unknown`](RequestError::Unknown), because the command may still be applied.
     pub fn wait_result(self, timeout: Duration) -> Result<T, RequestError> {
-        self.wait(timeout).unwrap_or(Outcome::Unknown(UnknownReason::Undecided)).into_result()
+        self.wait(timeout).unwrap_or(Outcome::Unknown(UnknownReason::StillPending)).into_result()
     }
 
     /// Waits up to `timeout` for the outcome. Unlike [`wait_result`](Self::wait_result), this lets you wait again.

@@ -112,7 +112,7 @@ fn command_whose_wait_times_out_is_unknown_and_takes_effect() {
     simulate(|| {
         let node = launch::<Slots>(&Nodes::new(1), N1);
         let result = node.handle().propose(encode(&7_u8).unwrap()).wait_result(Duration::ZERO);
-        assert_eq!(result, Err(RequestError::Unknown(UnknownReason::Undecided)));
+        assert_eq!(result, Err(RequestError::Unknown(UnknownReason::StillPending)));
         sleep(SECOND);
         assert_eq!(node.handle().query_typed(0, Consistency::Linearizable).wait_result(TIMEOUT), Ok(Some(7)));
     });
