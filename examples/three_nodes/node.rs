@@ -4,7 +4,7 @@ use std::{env, error::Error, io, time::Duration};
 
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::consensus::{Membership, NodeId};
-use quorate_node::{Consistency, GroupId, Node, RequestError, logging::default_logger};
+use quorate_node::{GroupId, Node, RequestError, logging::default_logger};
 use quorate_tcp::{Identity, Secret, TcpOptions, TcpTransport};
 use quorate_typed::{QueryTyped, Replicated, Typed, encode};
 
@@ -50,12 +50,13 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let node = Node::start(id, Typed::new(Counter(0)), storage, transport.sender())?;
     transport.attach(node.handle());
 
+    let timeout = Duration::from_secs(10);
     for line in io::stdin().lines() {
-        let ticket = match line?.trim().parse::<i64>() {
-            Ok(amount) => node.handle().propose(encode(&amount)?),
-            Err(_) => node.handle().query_typed((), Consistency::Linearizable),
+        let result = match line?.trim().parse::<i64>() {
+            Ok(amount) => node.handle().propose(encode(&amount)?).wait_result(timeout),
+            Err(_) => node.handle().query_and_wait((), timeout),
         };
-        match ticket.wait_result(Duration::from_secs(10)) {
+        match result {
             Ok(total) => println!("the total is {total}"),
             Err(RequestError::Rejected(reason)) => println!("rejected, so it had no effect: {reason}"),
             Err(RequestError::Unknown(reason)) => println!("unknown, so it may have an effect: {reason}"),

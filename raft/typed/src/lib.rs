@@ -298,7 +298,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// replica stops applying commands until the application is fixed or an operator skips the command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
-    /// Answers a query from `Group::query`, `Group::watch` or [`query_typed`](crate::QueryTyped::query_typed).
+    /// Answers a query from `Group::query`, `Group::watch` or [`QueryTyped`].
     /// A panic fails only this query.
     ///
     /// Equal states must give equal answers. Otherwise, the result depends on which server is asked, and a watch

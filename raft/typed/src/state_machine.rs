@@ -23,7 +23,7 @@ const NO_LOG_TIME: &str = "the state uses log time, which does not advance becau
 /// A [`StateMachine`] that wraps a [`Replicated`] type. See the [crate documentation](super).
 ///
 /// A query is a closure that reads the state on the state machine's thread and delivers its own result. If it
-/// panics, the state machine keeps running. Use [`query_typed`](crate::QueryTyped::query_typed) to call
+/// panics, the state machine keeps running. Use [`QueryTyped`](crate::QueryTyped) to call
 /// [`Replicated::query`] instead.
 ///
 /// ```

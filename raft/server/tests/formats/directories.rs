@@ -100,7 +100,7 @@ fn on_disk_state_of_every_release_starts() {
 fn check_node(node: &Node<Typed<Store>>, count: u64) {
     samples::propose(node, &add(count + 1));
     let query = node.handle().query_typed((), Consistency::Linearizable);
-    assert_eq!(query.wait_result(TIMEOUT).unwrap(), keys(count + 1));
+    assert_eq!(query.wait(TIMEOUT).unwrap().into_result().unwrap(), Some(keys(count + 1)));
 }
 
 #[test]

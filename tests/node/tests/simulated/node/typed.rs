@@ -99,7 +99,7 @@ impl Replicated for Slots {
 fn typed_query_that_panics_is_rejected_and_an_empty_answer_is_not() {
     simulate_with_panics(|| {
         let node = launch::<Slots>(&Nodes::new(1), N1);
-        let query = |index| node.handle().query_typed(index, Consistency::Linearizable).wait_result(TIMEOUT);
+        let query = |index| node.handle().query_and_wait(index, TIMEOUT);
         let Err(RequestError::Rejected(rejection)) = query(1) else { panic!("the query was not rejected") };
         assert_eq!(rejection.reason, RejectionReason::QueryPanicked);
         assert!(!rejection.reason.is_retryable());
@@ -114,7 +114,7 @@ fn command_whose_wait_times_out_is_unknown_and_takes_effect() {
         let result = node.handle().propose(encode(&7_u8).unwrap()).wait_result(Duration::ZERO);
         assert_eq!(result, Err(RequestError::Unknown(UnknownReason::StillPending)));
         sleep(SECOND);
-        assert_eq!(node.handle().query_typed(0, Consistency::Linearizable).wait_result(TIMEOUT), Ok(Some(7)));
+        assert_eq!(node.handle().query_and_wait(0, TIMEOUT), Ok(Some(7)));
     });
 }
 
@@ -338,7 +338,7 @@ fn time_and_epoch_are_replicated_and_survive_snapshot() {
         for (time, is_held) in [(9500, true), (700, false)] {
             sleep(time * MILLISECOND);
             let answer = outcome(three.handle().query_typed((), Consistency::Linearizable));
-            assert_eq!(answer, Outcome::Applied(is_held));
+            assert_eq!(answer, Outcome::Applied(Some(is_held)));
         }
         let state = read(&three, Consistency::Linearizable);
         assert_eq!(state, read(&two, Consistency::Linearizable));
@@ -411,6 +411,6 @@ fn deadline_expires_at_the_first_tick_after_it() {
         elect(&one);
         call(&one, &()).into_result().unwrap();
         sleep(LONG_TICK);
-        assert_eq!(outcome(two.handle().query_typed((), Consistency::Local)), Outcome::Applied(false));
+        assert_eq!(outcome(two.handle().query_typed((), Consistency::Local)), Outcome::Applied(Some(false)));
     });
 }
