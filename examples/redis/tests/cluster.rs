@@ -138,7 +138,10 @@ fn read_to_end(mut socket: TcpStream) -> String {
 }
 
 fn reset(socket: TcpStream) {
-    set_socket_linger(socket, Some(Duration::ZERO)).unwrap();
+    set_socket_linger(&socket, Some(Duration::ZERO)).unwrap();
+    // Closing sends no reset while a process that another test is spawning still has a copy of the socket.
+    #[cfg(target_os = "linux")]
+    rustix::net::connect_unspec(&socket).unwrap();
 }
 
 /// Returns a request that sets the key `large` to a value of 100 kB, and the reply to a `GET` of it.
