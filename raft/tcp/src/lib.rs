@@ -8,7 +8,7 @@
 //!   connections, and a node that can only dial or only accept still works in one direction. The reverse
 //!   direction of a connection carries only the handshake response and the replies to pings.
 //! - Both sides check the protocol version, cluster ID, node ID and incarnation ([`Identity`]). An **incarnation** is
-//!   a random number that identifies a node's storage, and each node stores those of its peers in the
+//!   a random number that identifies a node's storage, and each node stores its peers' incarnations in the
 //!   [`TcpOptions::incarnations`] file. If a node comes back with an empty disk under its old ID, it has a new
 //!   incarnation, so every peer that has seen it before refuses its connections.
 //! - A [`Node`](quorate_node::Node) that is an initial voter and has empty storage neither votes nor stores entries

@@ -74,7 +74,8 @@ fn check_availability(finished: &Finished, expected: Availability) -> Option<Str
     if is_enough {
         return None;
     }
-    let (ok, all) = (total.ok, total.all());
+    let ok = total.ok;
+    let all = total.all();
     let summary =
         format!("{ok} of {all} operations succeeded, fewer than --availability {expected} requires");
     Some(with_error(&summary, finished.statistics.errors.commonest()))
