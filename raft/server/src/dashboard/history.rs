@@ -16,9 +16,6 @@ const STEP: Duration = Duration::from_secs(5);
 /// A longer time between two observations means that this server was frozen or overloaded.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A rate below this fraction of the previous one is a dip, and not noise.
-const DIP_FRACTION: f64 = 0.9;
-
 /// The retention period for points, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
@@ -58,31 +55,12 @@ impl History {
     fn measure(&self, before: &Observation, now: &Observation) -> Option<[Option<f64>; 4]> {
         let was_paused =
             self.interval.array_windows().any(|[earlier, later]| later.at - earlier.at > PAUSE_MAX);
-        // An unreachable leader hides its counts.
-        if was_paused || now.status.leader.is_none() {
-            return None;
-        }
-        let values = activity(before, now);
-        for server in self.interval.iter().flat_map(|observed| observed.status.servers.values()) {
-            if same_process(server.id, &before.status, &now.status).is_some() {
-                continue;
-            }
-            // A server that stops or restarts takes its counts with it. Even if it was idle when it last
-            // responded, clients may have moved to it since, which would look like a dip.
-            let is_idle = server.totals.commands == 0 && server.totals.queries == 0;
-            if !is_idle || self.is_dip(values) {
-                return None;
-            }
-        }
-        Some(values)
-    }
-
-    /// Returns whether the rate of commands or of queries is clearly below the last one that was plotted.
-    fn is_dip(&self, [commands, queries, ..]: [Option<f64>; 4]) -> bool {
-        let last = self.points.iter().rev().find_map(|(_, values)| values[0].zip(values[1]));
-        last.is_some_and(|(last_commands, last_queries)| {
-            commands < Some(DIP_FRACTION * last_commands) || queries < Some(DIP_FRACTION * last_queries)
-        })
+        // A server that stops or restarts takes its counts with it. Even if it was idle when it last responded,
+        // clients may have moved to it since. An unreachable leader hides its counts too.
+        let mut servers = self.interval.iter().flat_map(|observed| observed.status.servers.keys());
+        let has_all_counts = now.status.leader.is_some()
+            && servers.all(|server| same_process(*server, &before.status, &now.status).is_some());
+        if has_all_counts && !was_paused { Some(activity(before, now)) } else { None }
     }
 }
 
@@ -167,17 +145,6 @@ mod tests {
     }
 
     #[test]
-    fn restarts_of_an_idle_follower_leave_no_gap() {
-        let rates = rates(&[
-            (0, 1, &[(1, 10, 0), (2, 10, 0)]),
-            (5, 1, &[(1, 15, 50)]),
-            (10, 1, &[(1, 20, 100), (2, 4, 0)]),
-            (15, 1, &[(1, 25, 150), (2, 1, 0)]),
-        ]);
-        assert_eq!(rates, [Some(10.0); 3]);
-    }
-
-    #[test]
     fn loss_of_a_server_that_just_got_the_clients_leaves_a_gap() {
         let steady: [Sample<'_>; 2] = [(0, 1, &[(1, 10, 0), (2, 10, 0)]), (5, 1, &[(1, 15, 50), (2, 15, 0)])];
         let then = |samples: &[Sample<'_>]| rates(&[&steady, samples].concat());
@@ -187,6 +154,9 @@ mod tests {
         // It stops, or restarts, before it can report them.
         assert_eq!(then(&[(10, 1, &[(1, 20, 60)])]), [Some(10.0), None]);
         assert_eq!(then(&[(10, 1, &[(1, 20, 60), (2, 1, 0)])]), [Some(10.0), None]);
+        // Its clients were a small part of the load, or the load has grown meanwhile.
+        assert_eq!(then(&[(10, 1, &[(1, 20, 98)])]), [Some(10.0), None]);
+        assert_eq!(then(&[(10, 1, &[(1, 20, 200)])]), [Some(10.0), None]);
         // If the rate stays low, the next point shows that.
         let low = then(&[(10, 1, &[(1, 20, 60)]), (15, 1, &[(1, 25, 70)])]);
         assert_eq!(low, [Some(10.0), None, Some(2.0)]);
